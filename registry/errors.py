@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from registry.urls import with_shown_urls
+from registry.redaction import redact_urls
 
 
 class RegistryError(Exception):
@@ -24,7 +24,7 @@ class NotFound(Rejected):
     """The named thing does not exist."""
 
 
-class Need(NamedTuple):
+class Permission(NamedTuple):
     """One right that a request needs. `name` is "" for a resource without names."""
 
     resource: str
@@ -33,9 +33,9 @@ class Need(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """Whether a token has a right, and why."""
+    """Whether a token has a permission, and why."""
 
-    need: Need
+    need: Permission
     allowed: bool
     accessor: str
     rule: str  # the text of the rule that decided; "" if no rule matched
@@ -55,8 +55,8 @@ class PermissionDenied(Rejected):
 
     @property
     def decision(self) -> Decision | None:
-        """The decision behind the error, or None if it is not about one right."""
-        need = Need(self.resource, self.name, self.access)
+        """The decision behind the error, or None if it is not about one permission."""
+        need = Permission(self.resource, self.name, self.access)
         return Decision(need, False, self.accessor, self.rule, self.policy) if self.access else None
 
 
@@ -336,7 +336,7 @@ class ConfigError(RegistryError):
     """A configuration file, flag or definition is wrong; the message says which, where and why."""
 
     def __init__(self, reason: str, *, file: str | None = None, field: str | None = None) -> None:
-        reason = with_shown_urls(reason)
+        reason = redact_urls(reason)
         self.file, self.field, self.reason = file, field, reason
         where = ": ".join(part for part in (file, field) if part)
         super().__init__(_one_line(f"{where}: {reason}" if where else reason))

@@ -39,7 +39,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol, get_origin
 import msgspec
 import pluggy
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.plugin_api import Api, PluginStore, Rule
 
 if TYPE_CHECKING:
@@ -51,12 +51,12 @@ else:
 
 PROJECT = "registry"
 
-#: The right that a route or panel needs while access control is on: resource, name and access, such
-#: as `("operator", "", "read")`. The name "{node}" is the agent's node, and "{argument}" the first
-#: parameter in a route's path, the path below a mount, or the subject of a panel. With "{each}" the
-#: agent only rejects unknown tokens: the plugin must then decide for each object, with the rights
-#: of the request.
-RequiredRight = tuple[
+#: The permission that a route or panel needs while access control is on: resource, name and access,
+#: such as `("operator", "", "read")`. The name "{node}" is the agent's node, and "{argument}" the
+#: first parameter in a route's path, the path below a mount, or the subject of a panel. With
+#: "{each}" the agent only rejects unknown tokens: the plugin must then decide for each object, with
+#: the permissions of the request.
+RequiredPermission = tuple[
     Literal[
         "key", "service", "node", "session", "event", "query", "agent", "operator", "keyring", "acl"
     ],
@@ -65,7 +65,7 @@ RequiredRight = tuple[
 ]
 
 #: The default, so that a plugin that knows nothing of access control opens nothing.
-MANAGEMENT_ONLY: RequiredRight = ("acl", "", "write")
+MANAGEMENT_ONLY: RequiredPermission = ("acl", "", "write")
 
 hookspec = pluggy.HookspecMarker(PROJECT)
 hookimpl = pluggy.HookimplMarker(PROJECT)
@@ -171,7 +171,8 @@ class ExternalLog(Protocol):
     """
 
     async def claim(self, holder: str, ttl_s: float) -> int:
-        """Take or renew the right to append, and return its epoch; 0 while another holder has it.
+        """Take or renew the permission to append, and return its epoch; 0 while another holder has
+        it.
 
         A claim lasts at least `ttl_s` from the start of the call. If it is not renewed, a rival
         that keeps asking gets it about `ttl_s` after its first attempt, or sooner. A new holder
@@ -382,7 +383,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     origin: Origin | None = None
 
 
-class PlaceLost(Exception):
+class CursorLost(Exception):
     """Raised by a sink's `deliver` if the sink has lost earlier changes. It then receives "reset"
     and the complete state."""
 
@@ -395,9 +396,9 @@ class ChangeSink(msgspec.Struct, frozen=True, kw_only=True):
 
     `deliver` receives up to `batch_max` changes of the requested `kinds`, and always "reset". It
     returns once they need not be delivered again, within 60 seconds. If it raises, the same changes
-    are delivered again, after a pause that grows up to a minute; `PlaceLost` is the exception. With
-    `where="leader"` only the leader delivers, and the next leader continues at the same position.
-    With "server" every server delivers on its own.
+    are delivered again, after a pause that grows up to a minute; `CursorLost` is the exception.
+    With `where="leader"` only the leader delivers, and the next leader continues at the same
+    position. With "server" every server delivers on its own.
 
     With `wants_origin`, every write records its origin; otherwise only writes with a reason or an
     identity do. `name` identifies the sink's saved position and must be unique in the cluster.
@@ -474,8 +475,8 @@ class HttpRoute(msgspec.Struct, frozen=True):
     | attribute | value |
     |---|---|
     | `user` | the `Identity` that an auth method has found, or None |
-    | `auth` | the `Rights` of the client's token |
-    | `state.api` | a `registry.plugin_api.Api` with these rights, not with those of the plugin |
+    | `auth` | the `Permissions` of the client's token |
+    | `state.api` | a `registry.plugin_api.Api` with these permissions, not the plugin's |
     | `state.settings` | the plugin's current settings, or None |
     | `state.api_request` | the `ApiRequest`, as the core's handlers see it, with its `token` |
 
@@ -494,7 +495,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     """
 
     route: Route | Mount
-    needs: RequiredRight = MANAGEMENT_ONLY
+    needs: RequiredPermission = MANAGEMENT_ONLY
     operations: tuple[Any, ...] = ()
     limit_s: Annotated[float, msgspec.Meta(gt=0)] = 60.0
     body_bytes_max: Annotated[int, msgspec.Meta(ge=0)] = 1 << 20
@@ -593,8 +594,8 @@ class LoginClaims(msgspec.Struct, frozen=True, kw_only=True):
 class LoginType(msgspec.Struct, frozen=True, kw_only=True):
     """A `Type` for `/v1/acl/auth-method`: verifies the bearer tokens of `/v1/acl/login`.
 
-    A login gives an ACL token, and so rights. An `AuthMethod` gives no rights: it only names the
-    client of each request.
+    A login gives an ACL token, and so permissions. An `AuthMethod` gives no permissions: it only
+    names the client of each request.
 
     `value_names` receives the `Config` of an auth method, and returns a list of the names that
     `LoginClaims.values` can have. It raises `ValueError` with one sentence if the `Config` is
@@ -638,11 +639,11 @@ class PanelRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     `subject` is the name of the node or service, or the key, whose page shows the panel; "" on the
     overview. `query` has the other query parameters of the panel's URL, with the first value of
-    each. `rights` are those of the client's token.
+    each. `permissions` are those of the client's token.
     """
 
     subject: str = ""
-    rights: Rights = ALL_RIGHTS
+    permissions: Permissions = ALL_PERMISSIONS
     query: Mapping[str, str] = {}
 
 
@@ -664,7 +665,7 @@ class UiPanel(msgspec.Struct, frozen=True, kw_only=True):
     render: Callable[[PanelRequest], Any]
     page: str = "overview"
     height_px: int = 320
-    needs: RequiredRight = MANAGEMENT_ONLY
+    needs: RequiredPermission = MANAGEMENT_ONLY
 
     def __post_init__(self) -> None:
         """Raise `ValueError` with one sentence if a field is invalid."""
@@ -768,7 +769,7 @@ class FrontEnd(msgspec.Struct, frozen=True, kw_only=True):
     is drained and stopped, in 5 seconds each, before `registry_stop` or when a reload removes the
     plugin's settings. `configure` is called when these change. If `create`, `start` or `run`
     raises, the server is stopped, and a new one is created like a supervised task. The agent checks
-    no rights of its clients: use `PluginContext.rights`.
+    no permissions of its clients: use `PluginContext.permissions`.
 
     A built-in feature's `create` receives the `AgentFacade`, and its failure ends the agent.
     """
@@ -817,7 +818,7 @@ class CallHandler(msgspec.Struct, frozen=True, kw_only=True):
     answer: Callable[..., Awaitable[Any]]
     response: Any = Any
     where: Literal["leader", "server"] = "leader"
-    needs: RequiredRight = MANAGEMENT_ONLY
+    needs: RequiredPermission = MANAGEMENT_ONLY
 
     def __post_init__(self) -> None:
         for field, kind in (("request", self.request), ("response", self.response)):
@@ -900,20 +901,20 @@ class PluginContext(Protocol):
 
     @property
     def api(self) -> Api:
-        """Keys, catalog, health, sessions and snapshots, with the rights that the plugin declares
-        in `registry_permissions`."""
+        """Keys, catalog, health, sessions and snapshots, with the permissions that the plugin
+        declares in `registry_permissions`."""
         ...
 
     @property
     def store(self) -> PluginStore:
-        """Replicated keys that only this plugin sees. It need not declare a right for them."""
+        """Replicated keys that only this plugin sees. It need not declare a permission for them."""
         ...
 
     async def call(self, handler: CallHandler, request: Any, *, token: str | None = None) -> Any:
         """Call one of this plugin's `registry_calls` on a server, and return its response.
 
-        Without `token`, the call has all rights on a server, and those of `acl.tokens.plugins` on a
-        client agent. So on behalf of a client, pass the client's token.
+        Without `token`, the call has all permissions on a server, and those of `acl.tokens.plugins`
+        on a client agent. So on behalf of a client, pass the client's token.
 
         The handler runs at most once. Raises, from `registry.errors`: `PermissionDenied`;
         `Rejected` if the handler does, or a message is invalid or too large; `NotFound` if the
@@ -950,11 +951,11 @@ def registry_settings() -> type[msgspec.Struct]:
 
 @hookspec
 def registry_permissions(settings: Any) -> Iterable[Rule]:
-    """Return the rights that the plugin needs for `context.api`, which denies all others.
+    """Return the permissions that the plugin needs for `context.api`, which denies all others.
 
     Called at start and at each reload, on every agent; must not block. `settings` is None for a
     plugin without any. `registry plugins info` shows the result. If this raises, the plugin has no
-    rights. Since 0.3.
+    permissions. Since 0.3.
     """
     raise NotImplementedError
 

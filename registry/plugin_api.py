@@ -10,8 +10,8 @@ Cancelling a call ends it; a cancelled write may still take effect.
 
 **Rights.** `context.api` allows what the plugin has declared in `registry_permissions`, also while
 access control is off. On a server that is enough. On a client agent, and in other datacenters, the
-servers also require the rights of the agent's token for plugins. `request.state.api` has the rights
-of the route's client instead. Lists leave out what may not be read.
+servers also require the permissions of the agent's token for plugins. `request.state.api` has the
+permissions of the route's client instead. Lists leave out what may not be read.
 
 **Errors** are those of `registry.errors`: `PermissionDenied`, `Rejected` for invalid arguments and
 refused writes, and `Unavailable` if a retry may succeed. After `OutcomeUnknown`, a write may have
@@ -32,7 +32,7 @@ from typing import Any, Generic, Literal, Protocol, TypeVar
 import msgspec
 
 from registry.acl.filtering import Filtered
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.acl.rules import NAMED, UNNAMED, AclRule
 from registry.errors import Unavailable
 from registry.values.catalog import Check, InstanceHealth, Node, Service
@@ -49,7 +49,7 @@ WAIT_S = 300.0
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """A right that a plugin declares, like a rule of a policy. The most specific rule decides.
+    """A permission that a plugin declares, like a rule of a policy. The most specific rule decides.
 
     `Rule("service", "write", name="web")` is for one name, `Rule("key", "read", prefix="app/")` for
     all names with a prefix, and `Rule("node", "read")` for all names. "write" includes "read". The
@@ -81,7 +81,7 @@ class Result(msgspec.Struct, Generic[T], frozen=True):
     index: int  # at least 1; any later change of the value has a higher one
     known_leader: bool = True
     last_contact_ms: int = 0
-    filtered: Filtered = Filtered.NO  # whether the rights of a token have removed anything
+    filtered: Filtered = Filtered.NO  # whether the permissions of a token have removed anything
 
 
 class Read(Generic[T]):
@@ -370,10 +370,10 @@ class Api(Protocol):
     ) -> Api:
         """Return a copy with other options. Change sinks and validators see the `reason` of writes.
 
-        With `token`, the copy has no more rights than that token.
+        With `token`, the copy has no more permissions than that token.
         """
         ...
 
-    async def rights(self) -> Rights:
-        """Return the rights in force in the agent's datacenter, to filter data of your own."""
+    async def permissions(self) -> Permissions:
+        """Return the permissions in force in the agent's datacenter, to filter data of your own."""
         ...

@@ -42,9 +42,9 @@ def configurations(client: Client, prefix: str) -> Iterator[dict[str, str]]:
             yield configuration
 
 
-def report_failure(problem: Exception, pause_s: float) -> None:
+def report_failure(error: Exception, pause_s: float) -> None:
     print(
-        f"keeping the current configuration; next try in {pause_s:.1f} s: {problem}",
+        f"keeping the current configuration; next try in {pause_s:.1f} s: {error}",
         file=sys.stderr,
     )
 

@@ -4,7 +4,8 @@
     registry agent -dev -plugin-dir examples/fastapi_app
     curl localhost:8500/v1/directory/services/consul
 
-It reads the catalog in process, with the rights of each client's token, and has no token itself.
+It reads the catalog in process, with the permissions of each client's token, and has no token
+itself.
 """
 
 from typing import Annotated

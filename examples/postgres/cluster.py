@@ -124,5 +124,5 @@ if __name__ == "__main__":
         main()
     except KeyboardInterrupt:
         pass
-    except (RegistryError, OSError) as problem:
-        sys.exit(str(problem))
+    except (RegistryError, OSError) as error:
+        sys.exit(str(error))

@@ -105,9 +105,9 @@ def prepare(name: str, server: subprocess.Popen[bytes]) -> None:
         try:
             client.get("/v1/acl/token/self", timeout=10)
             break
-        except RegistryError as problem:
+        except RegistryError as error:
             if server.poll() is not None or time.monotonic() > deadline:
-                raise SystemExit(f"{problem}; see {Path.cwd() / name}.log") from None
+                raise SystemExit(f"{error}; see {Path.cwd() / name}.log") from None
             time.sleep(0.1)
     if not Path(name, "acl-tokens.json").exists():
         identity = {"NodeIdentities": [{"NodeName": name, "Datacenter": "dc1"}]}

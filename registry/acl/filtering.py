@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.acl.rules import UNNAMED
 from registry.values.acl import ANONYMOUS_SECRET
 
@@ -23,32 +23,32 @@ def is_anonymous(token: str) -> bool:
     return token in ("", ANONYMOUS_SECRET)
 
 
-class FilteringRights(Rights):
-    """The rights of one read. `has_hidden` becomes true when they deny reading a name."""
+class FilteringPermissions(Permissions):
+    """The permissions of one read. `has_hidden` becomes true when they deny reading a name."""
 
-    __slots__ = ("_rights", "has_hidden")
+    __slots__ = ("_permissions", "has_hidden")
 
-    def __init__(self, rights: Rights) -> None:
-        for name in Rights.__slots__:  # shares the compiled rules
-            setattr(self, name, getattr(rights, name))
-        self._rights, self.has_hidden = rights, False
+    def __init__(self, permissions: Permissions) -> None:
+        for name in Permissions.__slots__:  # shares the compiled rules
+            setattr(self, name, getattr(permissions, name))
+        self._permissions, self.has_hidden = permissions, False
 
     @property
     def observes(self) -> bool:
-        return self._rights.observes
+        return self._permissions.observes
 
     @property
-    def enforced(self) -> Rights:
-        return self._rights.enforced
+    def enforced(self) -> Permissions:
+        return self._permissions.enforced
 
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
-        if self._rights.allows(resource, name, access):
+        if self._permissions.allows(resource, name, access):
             return True
         self.has_hidden |= access == "read" and resource not in UNNAMED
         return False
 
     def allows_all(self, resource: str, access: str) -> bool:
-        return self._rights.allows_all(resource, access)
+        return self._permissions.allows_all(resource, access)
 
     def reads_all(self, resource: str) -> bool:
-        return self._rights.reads_all(resource)
+        return self._permissions.reads_all(resource)

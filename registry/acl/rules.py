@@ -16,7 +16,7 @@ NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
 UNNAMED: Final = ("acl", "keyring", "operator", "mesh", "peering")
 #: Without a rule of their own, these follow the rule for `operator`.
 OPERATOR_PARTS: Final = ("mesh", "peering")
-#: Blocks that give no rights, as in Consul's community edition.
+#: Blocks that give no permissions, as in Consul's community edition.
 IGNORED_BLOCKS: Final = ("namespace", "partition", "identity")
 
 #: Resource -> a further attribute of its rules, and the resource that this attribute controls.
@@ -55,7 +55,7 @@ class AclRule(NamedTuple):
 def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[AclRule, ...]:
     """Return the rules of the policy named `policy`. Raises `InvalidRules`.
 
-    Unknown words give no rights and are ignored. In a `legacy` text each name is a prefix.
+    Unknown words give no permissions and are ignored. In a `legacy` text each name is a prefix.
     """
     rules = []
     for spelling, value in read_document(text).items():

@@ -1,6 +1,6 @@
 """The templated policies: built-in rule texts with at most one variable, a name.
 
-Service and node identities use two of them. The rights of each template are part of the API.
+Service and node identities use two of them. The permissions of each template are part of the API.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Records which rights each token uses, and lets observe mode pass what rules would deny.
+"""Records which permissions each token uses, and lets observe mode pass what rules would deny.
 
-A gate wraps its `Rights` in `RecordingRights` only if the agent records. Otherwise this module is
-not on the path of any request.
+A gate wraps its `Permissions` in `RecordingPermissions` only if the agent records. Otherwise this
+module is not on the path of any request.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from registry.acl.rights import ACCESSES, Decision, Need, Rights
+from registry.acl.permissions import ACCESSES, Decision, Permission, Permissions
 from registry.acl.rules import NAMED, UNNAMED
 from registry.values.acl import TokenUsage
 from registry.values.bounded_dict import BoundedDict
@@ -21,7 +21,7 @@ TOKEN_NEEDS_MAX: Final = 2000
 NEEDS_MAX: Final = 50_000
 NAME_BYTES_MAX: Final = 512
 
-#: The access that stands for `Rights.reads_all` in a record.
+#: The access that stands for `Permissions.reads_all` in a record.
 READ_ALL: Final = "read-all"
 
 
@@ -41,7 +41,7 @@ class UsageLog:
         self._tokens = BoundedDict[str, TokenUsage](NEEDS_MAX)
         self._since_ms = now_ms()  # nothing was forgotten after this time
 
-    def add(self, accessor: str, need: Need) -> None:
+    def add(self, accessor: str, need: Permission) -> None:
         with self._lock:
             usage = self._tokens.use(accessor) or TokenUsage(self._since_ms)
             if need in usage.needs:
@@ -67,7 +67,7 @@ def fits_in_a_rule(name: str) -> bool:
         return False
 
 
-class RecordingRights(Rights):
+class RecordingPermissions(Permissions):
     """Rights that pass each need which they allow to `on_use`.
 
     With `on_denial` they observe: they report a denial there, and allow the access.
@@ -77,11 +77,11 @@ class RecordingRights(Rights):
 
     def __init__(
         self,
-        plain: Rights,
-        on_use: Callable[[Need], None],
+        plain: Permissions,
+        on_use: Callable[[Permission], None],
         on_denial: Callable[[Decision], None] | None = None,
     ) -> None:
-        for name in Rights.__slots__:  # shares the compiled rules
+        for name in Permissions.__slots__:  # shares the compiled rules
             setattr(self, name, getattr(plain, name))
         self._plain, self._on_use, self._on_denial = plain, on_use, on_denial
 
@@ -90,13 +90,13 @@ class RecordingRights(Rights):
         return self._on_denial is not None
 
     @property
-    def enforced(self) -> Rights:
-        return RecordingRights(self._plain, self._on_use)
+    def enforced(self) -> Permissions:
+        return RecordingPermissions(self._plain, self._on_use)
 
-    def record(self, used: Iterable[Need]) -> None:
+    def record(self, used: Iterable[Permission]) -> None:
         # The other gate has already reported its denials.
         ignore = (lambda denial: None) if self.observes else None
-        quiet = RecordingRights(self._plain, self._on_use, ignore)
+        quiet = RecordingPermissions(self._plain, self._on_use, ignore)
         for need in used:
             if need.access in ACCESSES.get(need.resource, ()):
                 quiet.allows(*need)
@@ -105,7 +105,7 @@ class RecordingRights(Rights):
 
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
         text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
-        need = Need(resource, "" if resource in UNNAMED else text, access)
+        need = Permission(resource, "" if resource in UNNAMED else text, access)
         if not self._plain.allows(*need):
             if self._on_denial is None or is_always_enforced(*need):
                 return False
@@ -118,7 +118,7 @@ class RecordingRights(Rights):
         return resource in UNNAMED and self.allows(resource, "", access)
 
     def reads_all(self, resource: str) -> bool:
-        need = Need(resource, "", READ_ALL)
+        need = Permission(resource, "", READ_ALL)
         if not self._plain.reads_all(resource):
             if self._on_denial is None:
                 return False
@@ -126,5 +126,5 @@ class RecordingRights(Rights):
         self._on_use(need)
         return True
 
-    def explain(self, need: Need) -> Decision:
+    def explain(self, need: Permission) -> Decision:
         return self._plain.explain(need)

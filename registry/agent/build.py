@@ -27,7 +27,7 @@ from typing import NamedTuple
 from registry.agent.access.own_backend import OwnBackend
 from registry.agent.access.resolver import TokenResolver
 from registry.agent.access.tokens import AgentTokens
-from registry.agent.access.used_rights import UsedRights
+from registry.agent.access.used_permissions import UsedPermissions
 from registry.agent.api.api import api_of_plugin, store_of_plugin
 from registry.agent.clock import LoopClock
 from registry.agent.data_directory import prepare_data_directory
@@ -58,9 +58,9 @@ from registry.membership.serf.values import UserEvent
 from registry.plugins import Plugins
 from registry.plugins.lifecycle import Lifecycle
 from registry.raft.shell.disk import stored_identity
-from registry.server.access.observer import RightsObserver
+from registry.runtime.task_supervisor import TaskSupervisor
+from registry.server.access.observer import PermissionsObserver
 from registry.server.change_feed import RowView
-from registry.server.standing_tasks import StandingTasks
 from registry.storage.store import Store
 from registry.values.durations import SECOND
 
@@ -96,10 +96,13 @@ class Resources:
         self.tokens = AgentTokens(config.acl, self.data_dir)
         #: Set once the catalog has no healthy state that this agent lost at its start.
         self.has_caught_up = asyncio.Event()
-        #: Records the use of rights in the agent and its server, if the configuration asks for it.
-        self.observer: RightsObserver | None = None
+        #: Records the use of permissions in the agent and its server, if the configuration asks for
+        #: it.
+        self.observer: PermissionsObserver | None = None
         if config.acl.enabled and (config.acl.observes or config.acl.record_usage):
-            self.observer = RightsObserver(observes=config.acl.observes, count=self.metrics.count)
+            self.observer = PermissionsObserver(
+                observes=config.acl.observes, count=self.metrics.count
+            )
         self.store: Store | None = None
         if config.server:
             self.store = open_store(config, self.data_dir, self.plugins)
@@ -153,10 +156,14 @@ class AgentParts:
         config, tokens, metrics = resources.config, resources.tokens, resources.metrics
         node_id, data_dir, pools = resources.node_id, resources.data_dir, role.pools
         self._role, self._plugins = role, resources.plugins
-        used_rights = UsedRights(resources.observer, role.backend) if resources.observer else None
+        used_permissions = (
+            UsedPermissions(resources.observer, role.backend) if resources.observer else None
+        )
         resolver = None
         if config.acl.enabled:
-            resolver = TokenResolver(config, tokens, role.backend, metrics, used_rights=used_rights)
+            resolver = TokenResolver(
+                config, tokens, role.backend, metrics, used_permissions=used_permissions
+            )
         self.local = LocalState(
             config,
             self._plugins.check_type,
@@ -206,14 +213,14 @@ class AgentParts:
             datacenters=role.datacenters,
             tokens=tokens,
             resolver=resolver,
-            used_rights=used_rights,
-            answer_source=role.server.answer_source if isinstance(role, ServerRole) else None,
+            used_permissions=used_permissions,
+            cache_validator=role.server.cache_validator if isinstance(role, ServerRole) else None,
             server_token=_server_token(role),
         )
         self.watches = Watches(facade, front_ends.render_watch, data_dir)
         makers = (*front_ends.makers, *(each.create for each in self._plugins.front_ends()))
         self.front_ends = [make(facade) for make in makers]
-        self._metrics_feed = StandingTasks(partial(feed, metrics))
+        self._metrics_feed = TaskSupervisor(partial(feed, metrics))
         self._metrics_feed.replace(self._metrics_sinks())
         self.expiries = ExpiryWarnings(
             lambda: facade.config, pools.announce_expiries, metrics, LoopClock()
@@ -314,8 +321,8 @@ class AgentParts:
 
 
 def _server_token(role: AgentRole) -> str:
-    gate = role.server.gate if isinstance(role, ServerRole) else None
-    return gate.server_tokens.own if gate else ""
+    authorizer = role.server.authorizer if isinstance(role, ServerRole) else None
+    return authorizer.server_tokens.own if authorizer else ""
 
 
 def _wants_origin(config: AgentConfig, plugins: Plugins) -> bool:

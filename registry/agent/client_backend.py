@@ -33,9 +33,10 @@ from registry.errors import (
     Unreachable,
 )
 from registry.rpc.pool import Pool
+from registry.runtime.shares import CallBudget
 from registry.server.access.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
-from registry.server.rpc.calls import (
+from registry.server.peers.calls import (
     Call,
     CommandCall,
     DatacentersCall,
@@ -44,11 +45,10 @@ from registry.server.rpc.calls import (
     QueryCall,
     with_token,
 )
-from registry.server.rpc.connection_rules import KEYS_NEED_KEY
-from registry.server.rpc.fair_calls import FairTarget
-from registry.server.rpc.forwarding import Hold
-from registry.server.rpc.server_list import ServerList
-from registry.shares import CallBudget
+from registry.server.peers.connection_rules import KEYS_NEED_KEY
+from registry.server.peers.fair_calls import FairTarget
+from registry.server.peers.forwarding import Hold
+from registry.server.peers.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 
 logger = logging.getLogger("registry.agent.client")

@@ -10,7 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from registry.errors import OlderFormat, StorageError
-from registry.private_files import make_private_directory, open_private, sync_directory
+from registry.runtime.private_files import make_private_directory, open_private, sync_directory
 
 LAYOUT_FILE = "layout-1"
 

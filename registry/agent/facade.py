@@ -10,19 +10,19 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from registry.acl.rights import ALL_RIGHTS, NO_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
 from registry.agent.access.tokens import AgentTokens
-from registry.agent.access.used_rights import UsedRights
+from registry.agent.access.used_permissions import UsedPermissions
 from registry.agent.gossip.events import Events, EventsElsewhere, LocalEvents
 from registry.agent.local.state import LocalState
 from registry.agent.process.logs import LogTap
-from registry.agent.protocols import Backend, Datacenters, Membership, RightsSource
+from registry.agent.protocols import Backend, Datacenters, Membership, PermissionsSource
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.plugins import Plugins
-from registry.server.reading.answer_source import AnswerSource
-from registry.shares import CallBudget
+from registry.runtime.shares import CallBudget
+from registry.server.reading.cache_validator import CacheValidator
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.bounded_dict import BoundedDict
 
@@ -60,11 +60,11 @@ class AgentFacade:
     pending_restart: tuple[str, ...] = ()
     tokens: AgentTokens = field(default_factory=AgentTokens)
     #: None while access control is off.
-    resolver: RightsSource | None = None
-    #: None unless this agent records the use of rights.
-    used_rights: UsedRights | None = None
+    resolver: PermissionsSource | None = None
+    #: None unless this agent records the use of permissions.
+    used_permissions: UsedPermissions | None = None
     #: None on a client agent, which has no state to keep answers from.
-    answer_source: AnswerSource | None = None
+    cache_validator: CacheValidator | None = None
     #: The token of this server for its plugins; "" on a client agent, and without access control.
     server_token: str = field(default="", repr=False)
     #: Bounds the calls that plugins make through `registry.plugin_api`.
@@ -81,14 +81,14 @@ class AgentFacade:
     def __post_init__(self) -> None:
         self.read, self.write = self.backend.read, self.backend.write
 
-    async def rights(self) -> Rights:
-        """Return the rights of this facade's token in the agent's own datacenter.
+    async def permissions(self) -> Permissions:
+        """Return the permissions of this facade's token in the agent's own datacenter.
 
         Raises `TokenNotFound`.
         """
         if self.resolver is None:
-            return NO_RIGHTS if self.config.acl.enabled else ALL_RIGHTS
-        return await self.resolver.rights(self.token)
+            return NO_PERMISSIONS if self.config.acl.enabled else ALL_PERMISSIONS
+        return await self.resolver.permissions(self.token)
 
     def acting_as(self, token: str) -> AgentFacade:
         """Return a facade whose requests carry this token; this one if access control is off.

@@ -15,7 +15,7 @@ import msgspec
 from registry.agent.output import OutputTail
 from registry.config.tls import issued_file, load_authorities
 from registry.config.values import AgentConfig
-from registry.urls import INVALID_URL, with_shown_urls
+from registry.redaction import INVALID_URL, redact_urls
 
 if TYPE_CHECKING:
     import httpx
@@ -139,7 +139,7 @@ async def send(
     return answer
 
 
-def reason_of(problem: BaseException) -> str:
+def reason_of(error: BaseException) -> str:
     """Return the reason of a failed request, in the words of Consul.
 
     Connection errors hide the operating system's error, so this looks for it in the chain of
@@ -147,8 +147,8 @@ def reason_of(problem: BaseException) -> str:
     """
     import httpx
 
-    host, address = _target_of(problem)
-    cause: BaseException | None = problem
+    host, address = _target_of(error)
+    cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, BaseExceptionGroup):
             cause = cause.exceptions[0]
@@ -161,39 +161,39 @@ def reason_of(problem: BaseException) -> str:
             return f"dial tcp: lookup {host}: no such host"
         if isinstance(cause, OSError) and cause.errno:
             text = os_error_text(cause)
-            if isinstance(problem, httpx.ConnectError):
+            if isinstance(error, httpx.ConnectError):
                 return f"dial tcp {address}: connect: {text}"
             return f"{address}: {text}"
         cause = cause.__cause__ or cause.__context__
-    if isinstance(problem, httpx.TooManyRedirects):
+    if isinstance(error, httpx.TooManyRedirects):
         return f"stopped after {REDIRECTS_MAX} redirects"
-    if isinstance(problem, httpx.RemoteProtocolError) and "without sending" in str(problem):
+    if isinstance(error, httpx.RemoteProtocolError) and "without sending" in str(error):
         return "EOF"
-    if isinstance(problem, httpx.LocalProtocolError | UnicodeEncodeError):  # they quote the value
+    if isinstance(error, httpx.LocalProtocolError | UnicodeEncodeError):  # they quote the value
         return "net/http: invalid header field: look for a line end or a special character"
-    if isinstance(problem, httpx.InvalidURL) or "location header" in str(problem):
+    if isinstance(error, httpx.InvalidURL) or "location header" in str(error):
         return INVALID_URL
-    return with_shown_urls(str(problem)) or type(problem).__name__
+    return redact_urls(str(error)) or type(error).__name__
 
 
-def _target_of(problem: BaseException) -> tuple[str, str]:
+def _target_of(error: BaseException) -> tuple[str, str]:
     """Return host, and host with port, of the failed request; "" if there was no request."""
     import httpx
 
     try:
-        url = problem.request.url if isinstance(problem, httpx.RequestError) else httpx.URL()
+        url = error.request.url if isinstance(error, httpx.RequestError) else httpx.URL()
     except RuntimeError:  # it failed before there was a request
         return "", ""
     port = url.port or _PORTS.get(url.scheme, 0)
     return url.host, f"[{url.host}]:{port}" if ":" in url.host else f"{url.host}:{port}"
 
 
-def os_error_text(problem: OSError) -> str:
+def os_error_text(error: OSError) -> str:
     """Return the operating system's text for the error.
 
     If several connection attempts failed (IPv4 and IPv6), this is the error of the first.
     """
-    number = problem.errno
-    if number is None and (found := _ERRNO.search(str(problem))):
+    number = error.errno
+    if number is None and (found := _ERRNO.search(str(error))):
         number = int(found.group(1))
-    return os.strerror(number).lower() if number else str(problem)
+    return os.strerror(number).lower() if number else str(error)

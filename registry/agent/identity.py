@@ -11,7 +11,7 @@ import uuid
 from pathlib import Path
 
 from registry.errors import ConfigError, StorageError
-from registry.guarded_files import read_guarded, write_guarded
+from registry.runtime.checksummed_files import read_checksummed, write_checksummed
 
 FILE_NAME = "node-id"
 
@@ -69,14 +69,14 @@ def _read(path: Path) -> str | None:
         return text and _parse_id(text, str(path))
 
     try:
-        return read_guarded(path, parse, _REMEDY, reset="this agent gets a new id")
-    except OSError as problem:
-        raise StorageError(f"cannot read the node id from {path}: {problem}") from problem
+        return read_checksummed(path, parse, _REMEDY, reset="this agent gets a new id")
+    except OSError as error:
+        raise StorageError(f"cannot read the node id from {path}: {error}") from error
 
 
 def _write(path: Path, chosen: str) -> None:
     try:
         if not path.exists() or path.read_bytes().strip() != chosen.encode():
-            write_guarded(path, chosen.encode())
-    except OSError as problem:
-        raise StorageError(f"cannot write the node id to {path}: {problem}") from problem
+            write_checksummed(path, chosen.encode())
+    except OSError as error:
+        raise StorageError(f"cannot write the node id to {path}: {error}") from error

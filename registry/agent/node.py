@@ -30,8 +30,8 @@ from registry.agent.reloading import Reloader
 from registry.agent.server_or_client import AgentRole
 from registry.agent.telemetry.reporting import add_collectors
 from registry.errors import RegistryError
+from registry.runtime.tasks import is_set_within, task_group
 from registry.server.reading.reads import OWN_CHECKS_WAIT_S
-from registry.tasks import is_set_within, task_group
 from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.agent")
@@ -198,8 +198,8 @@ class AgentNode:
                     await role.pools.leave()
             if self._leaving:
                 await role.finish_leave()
-        except (RegistryError, TimeoutError) as problem:
-            why = str(problem) or "not done in time"
+        except (RegistryError, TimeoutError) as error:
+            why = str(error) or "not done in time"
             logger.warning("could not leave gracefully: error=%s", why)
 
     async def _join_at_start(self, membership: Membership) -> Sequence[JoinPlan]:

@@ -1,8 +1,8 @@
 """Carries the calls of plugins over RPC: from any agent to the leader, or to any server.
 
-A call names the right that its handler needs. The server checks the token for this right, as for
-every call, and then answers only if its own handler needs the same one. So a caller cannot choose
-a lesser right, and learns nothing about the handlers that it may not call.
+A call names the permission that its handler needs. The server checks the token for this right, as
+for every call, and then answers only if its own handler needs the same one. So a caller cannot
+choose a lesser right, and learns nothing about the handlers that it may not call.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from functools import partial
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.agent.facade import AgentFacade
 from registry.errors import NotFound
-from registry.hooks import CallHandler, RequiredRight
+from registry.hooks import CallHandler, RequiredPermission
 from registry.plugins import Plugins
 from registry.plugins.calls import ANSWER_LIMIT_S
 from registry.server.host import CallTable, ReplicatedState
-from registry.server.rpc.calls import Call, LeaderCall
+from registry.server.peers.calls import Call, LeaderCall
 from registry.state.base import ReadOptions
 from registry.storage.store import Reader
 
@@ -26,14 +26,16 @@ from registry.storage.store import Reader
 class PluginMessage(msgspec.Struct, frozen=True, array_like=True):
     plugin: str
     handler: str
-    needs: RequiredRight
+    needs: RequiredPermission
     node: str  # of the calling agent, as it says
     request: bytes
 
 
-def _authorize(call: PluginCall | PluginLeaderCall, rights: Rights, reader: Reader) -> None:
+def _authorize(
+    call: PluginCall | PluginLeaderCall, permissions: Permissions, reader: Reader
+) -> None:
     resource, name, access = call.message.needs
-    rights.validate(resource, call.message.node if name == "{node}" else name, access)
+    permissions.validate(resource, call.message.node if name == "{node}" else name, access)
 
 
 class PluginCall(Call[bytes], frozen=True, array_like=True):

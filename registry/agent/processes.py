@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Protocol
 
 from registry.programs.program import Program, start_error
-from registry.tasks import is_set_within
+from registry.runtime.tasks import is_set_within
 
 #: The time that a cancelled handler has between SIGTERM and SIGKILL. The agent's exit waits for it.
 HANDLER_GRACE_SECONDS = 2.0

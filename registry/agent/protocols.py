@@ -1,4 +1,4 @@
-"""The interfaces through which the parts of an agent reach servers, members and rights."""
+"""The interfaces through which the parts of an agent reach servers, members and permissions."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any, Protocol, TypeVar
 
-from registry.acl.rights import Rights
-from registry.server.rpc.calls import Call, DatacenterServers
+from registry.acl.permissions import Permissions
+from registry.server.peers.calls import Call, DatacenterServers
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
@@ -101,11 +101,11 @@ class Datacenters(Protocol):
         ...
 
 
-class RightsSource(Protocol):
-    """The rights of tokens: `registry.agent.access.resolver.TokenResolver`."""
+class PermissionsSource(Protocol):
+    """The permissions of tokens: `registry.agent.access.resolver.TokenResolver`."""
 
     async def run(self) -> None: ...
-    async def rights(self, token: str) -> Rights: ...
+    async def permissions(self, token: str) -> Permissions: ...
     def following(
-        self, token: str, rights: Rights, changed: Callable[[], None]
+        self, token: str, permissions: Permissions, changed: Callable[[], None]
     ) -> AbstractContextManager[None]: ...

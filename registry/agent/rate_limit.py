@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, TypeVar
 from registry.agent.protocols import Backend
 from registry.config.values import RequestLimitsConfig
 from registry.errors import LeaderRateLimited, Overloaded, RateLimited
-from registry.server.rpc.calls import Call
+from registry.server.peers.calls import Call
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.recorder import Recorder
 

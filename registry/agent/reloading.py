@@ -33,7 +33,7 @@ from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport, plan_reload, reloaded_config
 from registry.errors import ConfigError, RegistryError
 from registry.plugins.lifecycle import Lifecycle
-from registry.server.standing_tasks import StandingTasks
+from registry.runtime.task_supervisor import TaskSupervisor
 from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
@@ -67,7 +67,7 @@ class Reloader:
         self._on_config, self._on_plugins = on_config, on_plugins
         self._plugin_generation = self._plugins.generation
         self._reloading = asyncio.Lock()
-        self._watching = StandingTasks(self._follow_edits)
+        self._watching = TaskSupervisor(self._follow_edits)
         self._edited = asyncio.Event()
         #: Hooks that wait for a restart, by plugin, as last reported.
         self._reported: dict[str, list[str]] = {}
@@ -108,8 +108,8 @@ class Reloader:
     async def _try_reload(self, *, only_if_changed: bool) -> None:
         try:
             await self.reload(only_if_changed=only_if_changed)
-        except RegistryError as problem:
-            logger.error("reload failed, nothing was changed: error=%s", problem)
+        except RegistryError as error:
+            logger.error("reload failed, nothing was changed: error=%s", error)
 
     async def reload(self, *, only_if_changed: bool = False) -> ReloadReport:
         """Read the configuration again and apply the changes that need no restart.

@@ -34,7 +34,6 @@ from registry.hooks import ExternalLog
 from registry.membership.shell.pool import GossipPool
 from registry.plugins import Plugins
 from registry.plugins.log_engines import log_mismatch, log_opener
-from registry.private_files import remove_tree
 from registry.raft.membership import new_cluster_id
 from registry.raft.messages import Configuration, Segment
 from registry.raft.messages import Peer as RaftServer
@@ -44,16 +43,18 @@ from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServerSettings
 from registry.rpc.stream import ConnectionLimits, Hello
-from registry.server.access.observer import RightsObserver
+from registry.runtime.private_files import remove_tree
+from registry.runtime.tasks import task_group
+from registry.server.access.observer import PermissionsObserver
 from registry.server.acl.settings import AclSettings
 from registry.server.build import build_server
 from registry.server.change_feed import RowView
 from registry.server.host import Host, ServerPlugins
 from registry.server.members import server_of, servers_of
+from registry.server.peers.calls import WITH_TOKEN, CertificateCall
+from registry.server.peers.network import NetworkSettings
 from registry.server.reconcile import LocalServerFacts
 from registry.server.recovery import recover_from_file
-from registry.server.rpc.calls import WITH_TOKEN, CertificateCall
-from registry.server.rpc.network import NetworkSettings
 from registry.server.secrets.keeper import SecretSettings
 from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure, read_skipped
@@ -63,7 +64,6 @@ from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 from registry.storage.birth import born_at
 from registry.storage.store import CachingStore, Store
-from registry.tasks import task_group
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import Member, MemberStatus
 from registry.values.retries import OUTAGE_S_MAX
@@ -112,8 +112,8 @@ class AgentRole:
         """Apply reloaded settings, and read the certificate files again."""
         try:
             self.security.rules = security_rules(agent.config)
-        except ConfigError as problem:  # the files were valid when the reload began
-            logger.error("the certificate for RPC is not renewed: error=%s", problem)
+        except ConfigError as error:  # the files were valid when the reload began
+            logger.error("the certificate for RPC is not renewed: error=%s", error)
 
     async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
         """Fetch and renew the certificate of `auto_encrypt.tls` until cancelled."""
@@ -223,9 +223,9 @@ class ClientRole(AgentRole):
         self.backend.limit.configure(limits.rpc_rate, limits.rpc_max_burst)
 
     async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
-        from registry.agent.encryption.applicant import CertificateApplicant  # loads cryptography
+        from registry.agent.encryption.auto_encrypt import AutoEncryptClient  # loads cryptography
 
-        await CertificateApplicant(agent, self.backend, self.security, on_renewed).run()
+        await AutoEncryptClient(agent, self.backend, self.security, on_renewed).run()
 
 
 class ServerRole(AgentRole):
@@ -244,7 +244,7 @@ class ServerRole(AgentRole):
         on_failure: Callable[[Exception], None],
         has_own_checks: asyncio.Event,
         replication_token: Callable[[], str],
-        observer: RightsObserver | None,
+        observer: PermissionsObserver | None,
     ) -> None:
         """Take ownership of `store` and bind the RPC port. Raises `ConfigError`, `StorageError`.
 
@@ -350,8 +350,8 @@ class ServerRole(AgentRole):
         if self._issuer is not None:
             self._issuer.configure(agent.config)
         self.server.driver.reopen_log()
-        if (gate := self.server.gate) is not None:
-            gate.secrets.configure(_secret_settings(agent.config, self._plugins))
+        if (authorizer := self.server.authorizer) is not None:
+            authorizer.secrets.configure(_secret_settings(agent.config, self._plugins))
 
     async def stop(self, *, leave: bool) -> None:
         """Transfer leadership, then close client connections so that clients use other servers.
@@ -367,8 +367,8 @@ class ServerRole(AgentRole):
                 async with asyncio.timeout(HAND_OVER_S if leave else STOP_HAND_OVER_S):
                     await driver.transfer()
                     leader = await driver.wait_for_leader()
-            except (RegistryError, TimeoutError) as problem:
-                why = str(problem) or "no answer"
+            except (RegistryError, TimeoutError) as error:
+                why = str(error) or "no answer"
                 logger.warning("leadership was not taken over: error=%s", why)
             else:
                 took_ms = int((time.monotonic() - began) * 1000)

@@ -21,9 +21,9 @@ from typing import IO, Any
 
 import msgspec
 
-from registry.background import Pace
 from registry.errors import Corrupt
 from registry.plugin_api import SnapshotInfo
+from registry.runtime.background import Throttle
 from registry.state.backup.dump import StateDump, read_dump
 from registry.state.backup.rows import RowReader
 from registry.state.machine import SCHEMA
@@ -47,12 +47,12 @@ def spool() -> IO[bytes]:
     return tempfile.SpooledTemporaryFile(_SPOOL_BYTES_MAX)
 
 
-def write_archive(dump: StateDump, servers: list[dict[str, Any]], pace: Pace) -> IO[bytes]:
+def write_archive(dump: StateDump, servers: list[dict[str, Any]], throttle: Throttle) -> IO[bytes]:
     """Return the complete, rewound snapshot file. Close the dump."""
     archive = spool()
     try:
         with dump, spool() as state:
-            size, state_sum = _copy(dump.chunks, state, pace)
+            size, state_sum = _copy(dump.chunks, state, throttle)
             meta = _meta(dump, servers, size)
             sums = f"{hashlib.sha256(meta).hexdigest()}  {_META}\n{state_sum}  {_STATE}\n"
             state.seek(0)
@@ -71,10 +71,10 @@ def write_archive(dump: StateDump, servers: list[dict[str, Any]], pace: Pace) ->
     return archive
 
 
-def _copy(chunks: Iterable[bytes], file: IO[bytes], pace: Pace) -> tuple[int, str]:
+def _copy(chunks: Iterable[bytes], file: IO[bytes], throttle: Throttle) -> tuple[int, str]:
     """Write the chunks to the file. Return their total size and SHA-256."""
     size, whole = 0, hashlib.sha256()
-    for chunk in pace.through(chunks, items_per_look=1):
+    for chunk in throttle.through(chunks, items_per_look=1):
         size += file.write(chunk)
         whole.update(chunk)
     return size, whole.hexdigest()
@@ -107,7 +107,7 @@ def _add(tar: tarfile.TarFile, name: str, content: IO[bytes], size: int) -> None
     tar.addfile(entry, content)
 
 
-def read_archive(archive: IO[bytes], pace: Pace) -> IO[bytes]:
+def read_archive(archive: IO[bytes], throttle: Throttle) -> IO[bytes]:
     """Return the verified and rewound `state.bin` of a snapshot file.
 
     Every row can be restored. Raise `Corrupt` if the file is damaged or not a snapshot, and
@@ -115,7 +115,7 @@ def read_archive(archive: IO[bytes], pace: Pace) -> IO[bytes]:
     """
     state = spool()
     try:
-        _unpack(archive, state, pace)
+        _unpack(archive, state, throttle)
     except BaseException:
         state.close()
         raise
@@ -123,10 +123,10 @@ def read_archive(archive: IO[bytes], pace: Pace) -> IO[bytes]:
     return state
 
 
-def inspect_archive(path: Path, pace: Pace) -> SnapshotInfo:
+def inspect_archive(path: Path, throttle: Throttle) -> SnapshotInfo:
     """Verify a snapshot file like `read_archive`, and return what it says about itself."""
     with path.open("rb") as archive, spool() as state:
-        meta = _unpack(archive, state, pace)
+        meta = _unpack(archive, state, throttle)
         size = state.seek(0, io.SEEK_END)
     index, term = meta.get("Index"), meta.get("Term")
     if not (isinstance(index, int) and isinstance(term, int)):
@@ -134,11 +134,11 @@ def inspect_archive(path: Path, pace: Pace) -> SnapshotInfo:
     return SnapshotInfo(index=index, term=term, state_bytes=size)
 
 
-def _unpack(archive: IO[bytes], state: IO[bytes], pace: Pace) -> dict[str, Any]:
+def _unpack(archive: IO[bytes], state: IO[bytes], throttle: Throttle) -> dict[str, Any]:
     """Write the verified `state.bin` to `state`, and return the content of `meta.json`."""
-    meta = _verified_meta(*_members(archive, state, pace))
+    meta = _verified_meta(*_members(archive, state, throttle))
     state.seek(0)
-    for _ in RowReader(SCHEMA.modules).validate_rows(pace.through(read_dump(_pieces(state)))):
+    for _ in RowReader(SCHEMA.modules).validate_rows(throttle.through(read_dump(_pieces(state)))):
         """Iterating validates each row."""
     return meta
 
@@ -149,7 +149,7 @@ def _pieces(file: IO[bytes]) -> Iterator[bytes]:
 
 
 def _members(
-    archive: IO[bytes], state: IO[bytes], pace: Pace
+    archive: IO[bytes], state: IO[bytes], throttle: Throttle
 ) -> tuple[dict[str, bytes], dict[str, str]]:
     """Return the small members, and the SHA-256 of each member. Write `state.bin` to `state`."""
     texts: dict[str, bytes] = {}
@@ -167,11 +167,11 @@ def _members(
                 content = tar.extractfile(entry)
                 assert content is not None, "a regular file has content"
                 target = state if is_state else io.BytesIO()
-                _, sums[entry.name] = _copy(_pieces(content), target, pace)
+                _, sums[entry.name] = _copy(_pieces(content), target, throttle)
                 if isinstance(target, io.BytesIO):
                     texts[entry.name] = target.getvalue()
-    except (tarfile.TarError, OSError, EOFError, zlib.error) as problem:
-        raise Corrupt(f"failed to decompress snapshot: {problem}") from problem
+    except (tarfile.TarError, OSError, EOFError, zlib.error) as error:
+        raise Corrupt(f"failed to decompress snapshot: {error}") from error
     return texts, sums
 
 
@@ -188,8 +188,8 @@ def _verified_meta(texts: dict[str, bytes], sums: dict[str, str]) -> dict[str, A
             raise Corrupt(f'hash check failed for "{name}"')
     try:
         meta = json.loads(texts[_META])
-    except ValueError as problem:
-        raise Corrupt(f"failed to decode meta.json: {problem}") from problem
+    except ValueError as error:
+        raise Corrupt(f"failed to decode meta.json: {error}") from error
     if not isinstance(meta, dict) or meta.get("Version") != 1:
         raise Corrupt("unsupported snapshot version")
     return meta

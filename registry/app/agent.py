@@ -25,7 +25,7 @@ from registry.config.files import wait_for_watching_threads
 def run(arguments: Sequence[str]) -> int:
     """Run an agent with the arguments after `registry agent`, and return its exit status.
 
-    Raises `RegistryError`, or `registry.goflags.HelpWanted`.
+    Raises `RegistryError`, or `registry.values.goflags.HelpWanted`.
     """
     status_of_run: list[int] = []
     with EarlySignals() as signals:

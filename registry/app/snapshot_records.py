@@ -13,7 +13,7 @@ import msgspec
 
 from registry.builtins import register_state
 from registry.errors import Corrupt
-from registry.http.shapes.catalog_views import show_record
+from registry.http.schemas.catalog_views import show_record
 from registry.state import kv
 from registry.state.backup.dump import read_dump
 from registry.state.machine import SCHEMA

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from registry import builtins
 from registry.agent.local.preparing import service_checks
 from registry.agent.process.startup import load_plugins, start_errors
+from registry.config.error_collector import ErrorCollector, HostProblem
 from registry.config.files import ConfigSource, read_paths
 from registry.config.findings import Finding, Verdict
 from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
-from registry.config.mistakes import HostProblem, Mistakes
 from registry.errors import ConfigError
-from registry.http.shapes.watch_data import filter_error
+from registry.http.schemas.watch_data import filter_error
 from registry.plugins import Plugins
 
 #: A file with one of these keys describes an agent, so it must be complete.
@@ -31,7 +31,7 @@ class Validation(NamedTuple):
     """All findings, and the errors among them that make the configuration invalid on every host."""
 
     findings: list[Finding]
-    mistakes: Mistakes
+    mistakes: ErrorCollector
 
 
 def validate_paths(
@@ -58,20 +58,22 @@ def validate_paths(
     except ConfigError as error:  # mostly of a plugin that cannot be loaded
         if error.field == "config-format":
             raise
-        return Validation(list(map(_failure, error.problems)), Mistakes(list(error.problems)))
+        return Validation(list(map(_failure, error.problems)), ErrorCollector(list(error.problems)))
     loaded, sources, mistakes, _ = examination
     findings = [*map(_failure, mistakes.found), *loaded.findings, *_keys(sources)]
     findings += _invalid_filters(loaded)
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     return Validation(
         [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
-        Mistakes([each for each in mistakes.found if not isinstance(each, HostProblem)]),
+        ErrorCollector([each for each in mistakes.found if not isinstance(each, HostProblem)]),
     )
 
 
 def _is_only_a_part(flags: AgentFlags, plugins: Plugins) -> bool:
     """Return whether the paths add definitions or some keys to an agent that others configure."""
-    read = list(read_paths(flags.paths, flags.config_format, file_formats(plugins), Mistakes()))
+    read = list(
+        read_paths(flags.paths, flags.config_format, file_formats(plugins), ErrorCollector())
+    )
     keys = {path for source in read for path in source.written()}
     if keys:
         are_files = [source.name for source in read] == [str(Path(path)) for path in flags.paths]
@@ -87,16 +89,14 @@ def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
     for service in loaded.services:
         place = places[f"service {service.id or service.name}"]
         places |= {f"check {check.id}": place for check in service_checks(service)}
-    more = Mistakes()
+    more = ErrorCollector()
     with more.collect():
         start_errors(loaded, plugins).raise_any()
-    for problem in more.found:
-        if problem.field in places:
-            mistakes.add(
-                ConfigError(problem.reason, file=places[problem.field], field=problem.field)
-            )
+    for error in more.found:
+        if error.field in places:
+            mistakes.add(ConfigError(error.reason, file=places[error.field], field=error.field))
         else:
-            mistakes.add(located(sources, problem))
+            mistakes.add(located(sources, error))
 
 
 def _invalid_filters(loaded: LoadedConfig) -> Iterator[Finding]:
@@ -107,10 +107,10 @@ def _invalid_filters(loaded: LoadedConfig) -> Iterator[Finding]:
             yield finding._replace(verdict=Verdict.NO_EFFECT, reason=reason)
 
 
-def _failure(problem: ConfigError) -> Finding:
-    verdict = Verdict.FAILS_HERE if isinstance(problem, HostProblem) else Verdict.FAILS
-    reason = str(problem).removeprefix(f"{problem.file}: ")
-    return Finding(verdict, problem.field or "", reason, problem.file or "")
+def _failure(error: ConfigError) -> Finding:
+    verdict = Verdict.FAILS_HERE if isinstance(error, HostProblem) else Verdict.FAILS
+    reason = str(error).removeprefix(f"{error.file}: ")
+    return Finding(verdict, error.field or "", reason, error.file or "")
 
 
 def _place(sources: Sequence[ConfigSource], finding: Finding) -> str:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from registry.cli.output import warn
 from registry.errors import RegistryError
-from registry.goflags import Flag, ParsedFlags, help_text, switch
+from registry.values.goflags import Flag, ParsedFlags, help_text, switch
 
 if TYPE_CHECKING:
     from registry.client import Client
@@ -107,8 +107,8 @@ def fails_as(failure: str) -> Iterator[None]:
     """End the command with the message `failure: reason` if the block raises a `RegistryError`."""
     try:
         yield
-    except RegistryError as problem:
-        raise CommandError(f"{failure}: {problem}") from problem
+    except RegistryError as error:
+        raise CommandError(f"{failure}: {error}") from error
 
 
 @contextmanager
@@ -116,8 +116,8 @@ def file_fails_as(failure: str, path: str) -> Iterator[None]:
     """Like `fails_as`, for an `OSError` of the file at `path`."""
     try:
         yield
-    except OSError as problem:
-        raise CommandError(f"{failure}: {file_error(path, problem)}") from problem
+    except OSError as error:
+        raise CommandError(f"{failure}: {file_error(path, error)}") from error
 
 
 #: Runs a command and returns its exit status; None means 0.
@@ -244,17 +244,17 @@ def read_data(argument: str, failure: str = "Error!") -> bytes:
     return argument.encode("utf-8", "surrogateescape")
 
 
-def file_error(path: str, problem: OSError) -> str:
+def file_error(path: str, error: OSError) -> str:
     """Why a file cannot be read, in the wording that existing scripts expect."""
-    verb = "read" if isinstance(problem, IsADirectoryError) else "open"
-    return f"{verb} {path}: {(problem.strerror or str(problem)).lower()}"
+    verb = "read" if isinstance(error, IsADirectoryError) else "open"
+    return f"{verb} {path}: {(error.strerror or str(error)).lower()}"
 
 
 def validate_pattern(pattern: str, what: str) -> None:
     """Raise `CommandError` if the pattern is not a valid regular expression."""
     try:
         re.compile(pattern)
-    except re.error as problem:
+    except re.error as error:
         raise CommandError(
-            f"Failed to compile {what} regexp: error parsing regexp: {problem}"
-        ) from problem
+            f"Failed to compile {what} regexp: error parsing regexp: {error}"
+        ) from error

@@ -33,7 +33,7 @@ from pathlib import Path
 
 from registry.cli.command import PROGRAM
 from registry.cli.table import COMMANDS
-from registry.private_files import open_private
+from registry.runtime.private_files import open_private
 
 DATA_DIR, CONFIG_DIR = Path("/consul/data"), Path("/consul/config")
 
@@ -118,8 +118,8 @@ def change_owner(directory: Path, account: Account) -> None:
         for path in (*(Path(parent, name) for name in files), Path(parent)):
             try:
                 os.chown(path, account.uid, account.gid, follow_symlinks=False)
-            except OSError as problem:
-                kept.append(problem)
+            except OSError as error:
+                kept.append(error)
     if kept:
         print(f"==> {len(kept)} files keep their owner: {kept[0]}", file=sys.stderr)
 
@@ -161,8 +161,8 @@ def _exec_command(
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, signals)
         os.execvp(command[0], list(command))
-    except BaseException as problem:
-        print(f"==> cannot run {command[0]}: {problem}", file=sys.stderr, flush=True)
+    except BaseException as error:
+        print(f"==> cannot run {command[0]}: {error}", file=sys.stderr, flush=True)
         os._exit(127)
 
 
@@ -208,14 +208,14 @@ def main(words: Sequence[str] | None = None) -> int:
     command = command_line(sys.argv[1:] if words is None else words, environment)
     try:
         account = account_of(environment) if command[0] in PROGRAMS else None
-    except ValueError as problem:
-        print(f"==> {problem}", file=sys.stderr)
+    except ValueError as error:
+        print(f"==> {error}", file=sys.stderr)
         return 1
     try:
         if text := environment.get("CONSUL_LOCAL_CONFIG"):
             write_local_config(text, account)
-    except OSError as problem:
-        print(f"==> CONSUL_LOCAL_CONFIG cannot be used: {problem}", file=sys.stderr)
+    except OSError as error:
+        print(f"==> CONSUL_LOCAL_CONFIG cannot be used: {error}", file=sys.stderr)
         return 1
     if account is not None:
         for directory in {DATA_DIR, CONFIG_DIR, *data_dirs(command)}:

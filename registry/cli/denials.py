@@ -13,18 +13,18 @@ from registry.client import ApiError
 from registry.values.quote import quote
 
 
-def warn_of_denial(problem: BaseException | None) -> None:
+def warn_of_denial(error: BaseException | None) -> None:
     """Print why the request behind an error was denied, if it was.
 
     Scripts compare the error output, so this needs a terminal or REGISTRY_EXPLAIN=1.
     """
     if os.environ.get("REGISTRY_EXPLAIN", "1" if sys.stderr.isatty() else "0") != "1":
         return
-    while problem is not None and not isinstance(problem, ApiError):
-        problem = problem.__cause__ or problem.__context__
-    if problem is not None and problem.denial:
+    while error is not None and not isinstance(error, ApiError):
+        error = error.__cause__ or error.__context__
+    if error is not None and error.denial:
         with suppress(ValueError, LookupError, TypeError):  # the header is not from our agent
-            denial = json.loads(problem.denial)
+            denial = json.loads(error.denial)
             token = f"The token {denial['AccessorID']}".rstrip()
             warn(f"{token} lacks {need_text(denial)}: {rule_text(denial)}")
 

@@ -201,11 +201,11 @@ class LockHolder(Holder):
         while True:
             try:
                 entry, index = self._entry(index, deadline.left())
-            except ApiError as problem:
-                if problem.is_transient:
+            except ApiError as error:
+                if error.is_transient:
                     raise
-                reason = f"Unexpected response code: {problem.status}"
-                raise Rejected(f"failed to read lock: {reason}") from problem
+                reason = f"Unexpected response code: {error.status}"
+                raise Rejected(f"failed to read lock: {reason}") from error
             if entry and entry["Flags"] != LOCK_FLAGS:
                 raise Rejected("Existing key does not match lock use")
             owner = entry.get("Session")
@@ -352,5 +352,5 @@ def _decode_holders(entry: dict[str, Any]) -> tuple[int, list[str]]:
         value = json.loads(raw) if raw else {}
         holders = value.get("Holders") or {}
         return int(value.get("Limit") or 0), sorted(holders)
-    except (ValueError, AttributeError, TypeError) as problem:
-        raise Rejected(f"cannot read the semaphore's holders: {problem}") from problem
+    except (ValueError, AttributeError, TypeError) as error:
+        raise Rejected(f"cannot read the semaphore's holders: {error}") from error

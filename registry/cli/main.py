@@ -13,7 +13,7 @@ from registry.cli.command import PROGRAM, CommandError, CommandSpec, Invocation,
 from registry.cli.output import drop_output, warn, write_utf8
 from registry.cli.table import COMMANDS, GROUPS, load, longest_name
 from registry.errors import RegistryError
-from registry.goflags import FlagError, HelpWanted, parse_flags
+from registry.values.goflags import FlagError, HelpWanted, parse_flags
 
 HELP_FLAGS = ("-h", "-help", "--help")
 HELP_WORDS = (*HELP_FLAGS, "help")
@@ -37,18 +37,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if words[:1] != ["agent"]:  # a lost log line is no failure of an agent
             sys.stdout.flush()  # flush here, where a closed pipe is handled
         return status
-    except (CommandError, RegistryError) as problem:
+    except (CommandError, RegistryError) as error:
         from registry.cli.denials import warn_of_denial
 
-        warn(str(problem) if isinstance(problem, CommandError) else f"Error: {problem}")
-        warn_of_denial(problem)
+        warn(str(error) if isinstance(error, CommandError) else f"Error: {error}")
+        warn_of_denial(error)
         return 1
     except BrokenPipeError:
         # The reader has closed the pipe (`registry kv export | head`), so print no message.
         drop_output()
         return 1
-    except OSError as problem:
-        warn(f"Error: {problem.strerror or problem}")
+    except OSError as error:
+        warn(f"Error: {error.strerror or error}")
         drop_output()
         return 1
     except KeyboardInterrupt:
@@ -126,11 +126,11 @@ def run(command: CommandSpec, words: Sequence[str]) -> int:
     except HelpWanted:
         print(command.help())
         return 0
-    except FlagError as problem:
-        warn(str(problem))
-    except UsageError as problem:
-        if str(problem):
-            warn(f"{problem}\n")
+    except FlagError as error:
+        warn(str(error))
+    except UsageError as error:
+        if str(error):
+            warn(f"{error}\n")
     print(command.help(), file=sys.stderr)
     return 1
 

@@ -8,7 +8,7 @@ import re
 import sys
 from collections.abc import Sequence
 
-from registry.urls import with_shown_urls
+from registry.redaction import redact_urls
 
 #: Control characters, except tabs, line ends and the sequences that only set a color.
 _CONTROL = re.compile(r"(?!\r\n|\x1b\[(?:[012]|3[1-7])m)[\x00-\x08\x0b-\x1f\x7f-\x9f]")
@@ -73,7 +73,7 @@ def drop_output() -> None:
 
 def warn(text: str) -> None:
     """Print a message on standard error; in red on a terminal, unless NO_COLOR is set."""
-    text = with_shown_urls(text)
+    text = redact_urls(text)
     if sys.stderr.isatty():
         text = _harmless(text) if "NO_COLOR" in os.environ else f"\033[31m{_harmless(text)}\033[0m"
     print(text, file=sys.stderr)

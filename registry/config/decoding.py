@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any, Literal, NamedTuple, TypeAlias
 
+from registry.config.error_collector import ErrorCollector, KeyProblem
 from registry.config.key_table import KEYS, ROOT, Key
-from registry.config.mistakes import KeyProblem, Mistakes
 from registry.errors import closest_name, did_you_mean
 from registry.values.absent_features import absence_reason, is_absent
 from registry.values.durations import parse_duration
@@ -160,7 +160,7 @@ class Decoded:
     definitions: dict[str, list[tuple[str, Mapping[str, Any]]]]
 
 
-def decode(mapping: Mapping[str, Any], mistakes: Mistakes) -> Decoded:
+def decode(mapping: Mapping[str, Any], mistakes: ErrorCollector) -> Decoded:
     """Return the valid keys of one file, in lower case, and add the others to `mistakes`."""
     decoded = Decoded({}, {}, {"services": [], "checks": [], "watches": []})
 
@@ -185,7 +185,9 @@ def decode(mapping: Mapping[str, Any], mistakes: Mistakes) -> Decoded:
     return decoded
 
 
-def _keys_below(key: Key, path: str, value: Any, found: Mistakes) -> Iterator[tuple[str, Key, Any]]:
+def _keys_below(
+    key: Key, path: str, value: Any, found: ErrorCollector
+) -> Iterator[tuple[str, Key, Any]]:
     """Yield (name, key, value) of each member that is set. An unknown member is a mistake."""
     for written, item in _object(path, value).items():
         name = written.casefold()
@@ -229,7 +231,7 @@ def _key_value(key: Key, path: str, value: Any) -> Any:
 
 def _entry(key: Key, path: str, value: Any) -> dict[str, Any]:
     """Return one object of a key that holds several."""
-    mistakes = Mistakes()
+    mistakes = ErrorCollector()
     given = _keys_below(key, path, value, mistakes)
     read = {name: _key_value(each, _below(path, name), item) for name, each, item in given}
     mistakes.raise_any()

@@ -16,7 +16,7 @@ from registry.config.definition_rules import validate_service
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import ConfigError
 from registry.hooks import CheckType
-from registry.plugins.guards import GuardedTransform
+from registry.plugins.isolation import IsolatedTransform
 from registry.values.api_names import spelled
 
 _DEFAULTS = CheckDefinition()
@@ -56,7 +56,7 @@ def check_body(check: CheckDefinition, check_types: Iterable[CheckType] = ()) ->
 
 
 def transformed_now(
-    transforms: Iterable[GuardedTransform],
+    transforms: Iterable[IsolatedTransform],
     service: ServiceDefinition,
     source: str,
     check_types: Sequence[CheckType],
@@ -69,7 +69,7 @@ def transformed_now(
 
 
 async def transformed(
-    transforms: Iterable[GuardedTransform],
+    transforms: Iterable[IsolatedTransform],
     service: ServiceDefinition,
     source: str,
     check_types: Sequence[CheckType],
@@ -82,7 +82,7 @@ async def transformed(
 
 
 def _read(
-    transform: GuardedTransform,
+    transform: IsolatedTransform,
     before: ServiceDefinition,
     changed: dict[str, Any],
     check_types: Sequence[CheckType],
@@ -92,7 +92,7 @@ def _read(
     try:
         service = read_service(changed, source="http", check_types=check_types)
         validate_service(service)
-    except ConfigError as problem:
-        transform.refuse(problem)
+    except ConfigError as error:
+        transform.refuse(error)
         return before
     return replace(service, token=before.token)

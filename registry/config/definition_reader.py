@@ -33,14 +33,14 @@ from registry.config.decoding import (
     read_value,
 )
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
+from registry.config.error_collector import KeyProblem
 from registry.config.key_table import kind_of
-from registry.config.mistakes import KeyProblem
 from registry.errors import closest_name, did_you_mean
 from registry.hooks import CheckField, CheckType
 from registry.values.api_names import spelled
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.values.proxy_settings import PROXY_SETTINGS
-from registry.watch_views import WATCH_TYPES
+from registry.values.watch_views import WATCH_TYPES
 
 #: Members that files also accept without underscores, and those that HTTP also accepts with them.
 _JOINED_IN_FILES = ("deregister_critical_service_after", "service_id")
@@ -264,8 +264,8 @@ def _watch_handler(where: str, given: dict[str, Any], handlers: Iterable[str]) -
     if kind and not any(name in wanted for name in found):
         raise KeyProblem(where, f"{where}: handler_type {kind} needs {' or '.join(wanted)}")
     if len(found) != 1:
-        problem = "has several handlers" if found else "has no handler"
-        raise KeyProblem(where, f"{where}: the watch {problem}; give args or http_handler_config")
+        error = "has several handlers" if found else "has no handler"
+        raise KeyProblem(where, f"{where}: the watch {error}; give args or http_handler_config")
     name = found[0]
     path, value = f"{where}.{name}", given.pop(name)
     if name in named:

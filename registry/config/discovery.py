@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from registry.config.mistakes import KeyProblem
+from registry.config.error_collector import KeyProblem
 from registry.config.values import AgentConfig
 from registry.errors import PluginError
 from registry.hooks import DiscoveryFailed

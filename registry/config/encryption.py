@@ -54,7 +54,7 @@ def encrypts_gossip(config: AgentConfig) -> bool:
 
 def has_server_name(config: AgentConfig) -> bool:
     """Return whether the agent's certificate has the name of this datacenter's servers."""
-    from registry.certificates import dns_names_of  # late: it loads slowly
+    from registry.runtime.certificates import dns_names_of  # late: it loads slowly
 
     try:
         names = dns_names_of(Path(config.tls.internal_rpc.cert_file).read_text(errors="replace"))

@@ -13,9 +13,9 @@ from typing import Any
 import msgspec
 
 from registry.config.decoding import Decoded, decode
+from registry.config.error_collector import ErrorCollector, KeyProblem
 from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
-from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.watched_paths import FileVersion, WatchedPaths, file_versions, watched_paths
 from registry.errors import ConfigError
 
@@ -45,12 +45,12 @@ class ConfigSource(msgspec.Struct, frozen=True):
         """Return the values of its keys by path, without definitions."""
         return dict(_by_path(self.decoded.values, ROOT)) | self.decoded.ignored
 
-    def located(self, problem: ConfigError) -> ConfigError:
-        """Return `problem` with the file and line of its key."""
-        if problem.file is not None or problem.field is None:
-            return problem
-        kind = type(problem) if isinstance(problem, KeyProblem) else KeyProblem
-        return kind(problem.field, problem.reason, file=self.locate(problem.field))
+    def located(self, error: ConfigError) -> ConfigError:
+        """Return `error` with the file and line of its key."""
+        if error.file is not None or error.field is None:
+            return error
+        kind = type(error) if isinstance(error, KeyProblem) else KeyProblem
+        return kind(error.field, error.reason, file=self.locate(error.field))
 
 
 def _by_path(values: Mapping[str, Any], section: Key) -> Iterator[tuple[str, Any]]:
@@ -63,23 +63,23 @@ class Unreadable(ConfigError):
     """A file cannot be read, so its keys are unknown."""
 
     @classmethod
-    def from_error(cls, problem: ConfigError) -> Unreadable:
-        return cls(problem.reason, file=problem.file, field=problem.field)
+    def from_error(cls, error: ConfigError) -> Unreadable:
+        return cls(error.reason, file=error.file, field=error.field)
 
 
 def read_source(
-    name: str, text: str, mapping: Mapping[str, Any], mistakes: Mistakes
+    name: str, text: str, mapping: Mapping[str, Any], mistakes: ErrorCollector
 ) -> ConfigSource:
     """Validate `mapping` against the table of keys. Errors, with file and line, go to
     `mistakes`."""
-    found = Mistakes()
+    found = ErrorCollector()
     source = ConfigSource(name, text, decode(mapping, found))
     mistakes.found += map(source.located, found.found)
     return source
 
 
 def read_paths(
-    paths: Sequence[str], config_format: str, formats: Mapping[str, Load], mistakes: Mistakes
+    paths: Sequence[str], config_format: str, formats: Mapping[str, Load], mistakes: ErrorCollector
 ) -> Iterator[ConfigSource]:
     """Read files and directories in the given order; the files of a directory by name.
 
@@ -235,8 +235,8 @@ class _Watch:
         except FileNotFoundError:  # removed a moment ago; `edits` then starts a new watch
             time.sleep(STEP_MS / 1000)
             self._report(set(self.watched.places))
-        except Exception as problem:
-            self._failure = problem
+        except Exception as error:
+            self._failure = error
             self._report(set())
 
     def is_set(self) -> bool:

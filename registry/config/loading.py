@@ -33,16 +33,16 @@ from registry.config.definition_rules import (
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.discovery import discovery_warnings
 from registry.config.encryption import override_warning
+from registry.config.error_collector import ErrorCollector, HostProblem, KeyProblem
 from registry.config.files import ConfigSource, Unreadable, read_paths, read_source
+from registry.config.finalize import HostFacts, settle
 from registry.config.findings import Finding, Verdict, of_warning, warning_lines
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.former_names import spellings, with_new_names
 from registry.config.key_table import OLD_NAMES
 from registry.config.merging import flattened, merged, overlaid
-from registry.config.mistakes import HostProblem, KeyProblem, Mistakes
 from registry.config.rules import validate_host
-from registry.config.settling import HostFacts, settle
 from registry.config.tls import certificate_paths
 from registry.config.unsupported import no_effect_reason, refused_keys
 from registry.config.values import DEV, AgentConfig
@@ -99,7 +99,7 @@ class Examination(NamedTuple):
 
     loaded: LoadedConfig
     sources: list[ConfigSource]
-    mistakes: Mistakes
+    mistakes: ErrorCollector
     is_settled: bool
 
 
@@ -109,7 +109,7 @@ def load_config(
     """Return the configuration for the arguments after `registry agent`.
 
     Only reads files. Raises `ConfigError` with one line that names file, line and key, or
-    `registry.goflags.HelpWanted`.
+    `registry.values.goflags.HelpWanted`.
     """
     return load_flags(parse_agent_flags(arguments), plugins, host=host)
 
@@ -130,7 +130,7 @@ def examine_flags(
     flags: AgentFlags, plugins: Plugins | None = None, *, host: HostFacts | None = None
 ) -> Examination:
     """Like `load_flags`, but returns the errors."""
-    mistakes = Mistakes()
+    mistakes = ErrorCollector()
     sources = list(_sources(flags, file_formats(plugins), mistakes))
     values: dict[str, Any] = {}
     for source in sources:
@@ -141,7 +141,7 @@ def examine_flags(
         config = replace(config, enable_script_checks=True)
     else:
         host = host or HostFacts(socket.gethostname(), HostInterfaces())
-        rules = Mistakes()
+        rules = ErrorCollector()
         with rules.collect():
             config, warnings = settle(values, host=host, dev=flags.dev)
             is_settled = True
@@ -184,7 +184,7 @@ def reload_definitions(
     Returns None if a certificate or any other key has changed or is wrong; that needs `load_flags`.
     Raises `ConfigError` for wrong definitions.
     """
-    mistakes = Mistakes()
+    mistakes = ErrorCollector()
     sources = list(_sources(flags, file_formats(plugins), mistakes))
     if mistakes.found or _keys_text(sources) != loaded.keys_text:
         return None
@@ -203,7 +203,7 @@ def read_service_bodies(
     Raises `ConfigError` that names file, line and key.
     """
     load = file_formats(plugins).get(path.suffix.lower(), load_json)
-    mistakes = Mistakes()
+    mistakes = ErrorCollector()
     source = read_source(str(path), text, load(path, text), mistakes)
     mistakes.raise_any()
     types = plugins.check_types() if plugins else []
@@ -212,8 +212,8 @@ def read_service_bodies(
             service_body(read_service(given, source="file", where=where, check_types=types), types)
             for where, given in source.decoded.definitions["services"]
         ]
-    except KeyProblem as problem:
-        raise source.located(problem) from None
+    except KeyProblem as error:
+        raise source.located(error) from None
 
 
 def file_formats(plugins: Plugins | None) -> dict[str, Load]:
@@ -232,13 +232,13 @@ def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -
     if flags.config_format and f".{flags.config_format}" not in formats:
         flags = replace(flags, paths=(), config_format="")
     section: dict[str, Any] = {}
-    for source in _sources(flags, formats, Mistakes()):
+    for source in _sources(flags, formats, ErrorCollector()):
         section = merged(section, source.decoded.values.get("plugins", {}))
     return overlaid(PluginSelection(), section)
 
 
 def _sources(
-    flags: AgentFlags, formats: Mapping[str, Load], mistakes: Mistakes
+    flags: AgentFlags, formats: Mapping[str, Load], mistakes: ErrorCollector
 ) -> Iterator[ConfigSource]:
     if flags.dev:
         yield _dev_source()
@@ -252,7 +252,7 @@ def _sources(
 @cache
 def _dev_source() -> ConfigSource:
     """The keys of `-dev`. They are constants, so they are valid and need to be read only once."""
-    return read_source(_DEV, "", DEV, Mistakes())
+    return read_source(_DEV, "", DEV, ErrorCollector())
 
 
 def _certificate_versions(config: AgentConfig) -> dict[str, frozenset[FileVersion]]:
@@ -271,10 +271,10 @@ def _ignored(sources: Sequence[ConfigSource]) -> dict[str, Any]:
 
 
 def _add_new(
-    mistakes: Mistakes, problems: Sequence[ConfigError], sources: Sequence[ConfigSource]
+    mistakes: ErrorCollector, problems: Sequence[ConfigError], sources: Sequence[ConfigSource]
 ) -> None:
     """Add the problems of keys that are not in `mistakes` yet."""
-    known = {problem.field for problem in mistakes.found}
+    known = {error.field for error in mistakes.found}
     new = (located(sources, each) for each in problems if each.field not in known)
     # Listeners that inherit one wrong value have the same error.
     mistakes.found += {str(each): each for each in new}.values()
@@ -299,23 +299,23 @@ def _key_findings(
             yield finding
 
 
-def located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigError:
-    """Return `problem` with the file and line of the last source that sets its key.
+def located(sources: Sequence[ConfigSource], error: ConfigError) -> ConfigError:
+    """Return `error` with the file and line of the last source that sets its key.
 
     A reason that begins with the key gets the name that this source uses.
     """
-    path = problem.field or ""
+    path = error.field or ""
     for names in spellings(path):
         for source, name in product(reversed(sources), names):
             leaves = (*flattened(source.decoded.values), *source.decoded.ignored)
             if not any(f"{leaf}.".startswith(f"{name}.") for leaf in leaves):
                 continue
             if name == path:
-                return source.located(problem)
-            reason = re.sub(rf"^{re.escape(path)}\b", name, problem.reason)
-            kind = HostProblem if isinstance(problem, HostProblem) else KeyProblem
+                return source.located(error)
+            reason = re.sub(rf"^{re.escape(path)}\b", name, error.reason)
+            kind = HostProblem if isinstance(error, HostProblem) else KeyProblem
             return source.located(kind(name, reason))
-    return problem
+    return error
 
 
 class _Definitions:
@@ -333,7 +333,7 @@ class _Definitions:
         self._watches: list[WatchDefinition] = []
         self._findings: list[Finding] = []
 
-    def read(self, sources: Sequence[ConfigSource], mistakes: Mistakes) -> LoadedConfig:
+    def read(self, sources: Sequence[ConfigSource], mistakes: ErrorCollector) -> LoadedConfig:
         """Return the configuration with the valid definitions. The others are `mistakes`."""
         for source in sources:
             self._add(source, mistakes)
@@ -347,7 +347,7 @@ class _Definitions:
             service_files=self._service_files,
         )
 
-    def _add(self, source: ConfigSource, mistakes: Mistakes) -> None:
+    def _add(self, source: ConfigSource, mistakes: ErrorCollector) -> None:
         add = {"services": self._service, "checks": self._check, "watches": self._watch}
         for kind, entries in source.decoded.definitions.items():
             for where, mapping in entries:

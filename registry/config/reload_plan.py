@@ -12,12 +12,12 @@ from typing import Any, Literal
 import msgspec
 
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
+from registry.config.finalize import OWN_ADDRESSES
 from registry.config.key_table import KEYS
 from registry.config.loading import LoadedConfig
 from registry.config.merging import flattened, key_name, with_field_of
-from registry.config.settling import OWN_ADDRESSES
 from registry.config.values import AgentConfig
-from registry.urls import with_shown_urls
+from registry.redaction import redact_urls
 from registry.values.durations import format_duration
 
 ItemKind = Literal["service", "check", "watch", "key", "file", "plugin"]
@@ -141,4 +141,4 @@ def _shown(leaves: Mapping[str, Any], path: str) -> str:
     value = leaves[path]
     if _path_in_file(path) != path and isinstance(value, int):
         return format_duration(value)
-    return with_shown_urls(msgspec.json.encode(value).decode())
+    return redact_urls(msgspec.json.encode(value).decode())

@@ -26,10 +26,10 @@ from registry.config.encryption import (
     encryption_warnings,
     tls_errors,
 )
+from registry.config.error_collector import ErrorCollector, HostProblem, KeyProblem
 from registry.config.findings import Finding, Verdict
 from registry.config.key_table import KEYS
 from registry.config.log_levels import level_of
-from registry.config.mistakes import HostProblem, KeyProblem, Mistakes
 from registry.config.telemetry import telemetry_warnings
 from registry.config.tls import LISTENERS, tls_warnings, validate_files, version_errors
 from registry.config.values import AgentConfig, SecretsConfig
@@ -75,7 +75,7 @@ def validate_host(config: AgentConfig) -> None:
     """Validate what the configuration refers to on this host: the data directory and TLS files."""
     mistakes = _broken(config, _foreign_data)
     if missing := list(_missing_files(config)):
-        raise Mistakes([*mistakes.found, *missing]).error
+        raise ErrorCollector([*mistakes.found, *missing]).error
     mistakes.found += _broken(config, _secrets_file).found
     with mistakes.collect():
         validate_files(config)
@@ -94,8 +94,10 @@ def _missing_files(config: AgentConfig) -> Iterator[HostProblem]:
             yield HostProblem(key, f"{key}: cannot read {name}: {reason.lower()}")
 
 
-def _broken(config: AgentConfig, *rules: _Rule) -> Mistakes:
-    return Mistakes([KeyProblem(*error) for rule in rules if (error := next(rule(config), None))])
+def _broken(config: AgentConfig, *rules: _Rule) -> ErrorCollector:
+    return ErrorCollector(
+        [KeyProblem(*error) for rule in rules if (error := next(rule(config), None))]
+    )
 
 
 def _values(config: AgentConfig, *keys: str) -> Iterator[tuple[str, Any]]:
@@ -172,8 +174,8 @@ def _secrets_file(config: AgentConfig) -> _Errors:
     if config.secrets.key_service == "file" and config.secrets.key_file:
         try:
             read_keys(config.secrets.key_file)
-        except SecretUnavailable as problem:
-            yield "secrets.key_file", str(problem)
+        except SecretUnavailable as error:
+            yield "secrets.key_file", str(error)
 
 
 def _bootstrap(config: AgentConfig) -> _Errors:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
-from registry.config.mistakes import KeyProblem
+from registry.config.error_collector import KeyProblem
 from registry.config.values import AgentConfig, ListenerTls, Tls
 
 Listener = Literal["https", "internal_rpc"]
@@ -202,6 +202,6 @@ def _validate_readable(key: str, name: str) -> None:
     try:
         if name:
             Path(name).open("rb").close()
-    except (OSError, ValueError) as problem:
-        reason = getattr(problem, "strerror", None) or str(problem)
-        raise _key_error(key, f"cannot read {name}: {reason.lower()}") from problem
+    except (OSError, ValueError) as error:
+        reason = getattr(error, "strerror", None) or str(error)
+        raise _key_error(key, f"cannot read {name}: {reason.lower()}") from error

@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping
 from operator import attrgetter
 from typing import Any
 
+from registry.config.error_collector import KeyProblem
 from registry.config.key_table import KEYS, OLD_NAMES
 from registry.config.key_verdicts import ROWS
 from registry.config.merging import flattened
-from registry.config.mistakes import KeyProblem
 from registry.config.values import AgentConfig
 from registry.values.durations import parse_duration
 

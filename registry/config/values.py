@@ -239,7 +239,7 @@ class LimitsConfig(Struct, frozen=True):
 class Performance(Struct, frozen=True):
     leave_drain_time_ns: Annotated[int, flat("LeaveDrainTime")] = 5 * SECOND
     #: Memory for answers that the HTTP API sends again, in MiB; 0: each request runs its query.
-    kept_answers_mb: Annotated[Unsigned, RELOADS] = 32
+    response_cache_mb: Annotated[Unsigned, RELOADS] = 32
     raft_multiplier: int = 5
     rpc_hold_timeout_ns: Annotated[int, flat("RPCHoldTimeout")] = 7 * SECOND
 

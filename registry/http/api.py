@@ -25,9 +25,9 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
-from registry.acl.filtering import Filtered, FilteringRights, is_anonymous
-from registry.acl.rights import Rights
-from registry.agent.access.revocation import while_rights_last
+from registry.acl.filtering import Filtered, FilteringPermissions, is_anonymous
+from registry.acl.permissions import Permissions
+from registry.agent.access.revocation import while_permissions_last
 from registry.agent.facade import AgentFacade
 from registry.hooks import Identity
 from registry.http.operations import (
@@ -35,17 +35,17 @@ from registry.http.operations import (
     MAYBE_FILTERED_HEADER,
     Answer,
     Body,
-    Guard,
+    ErrorResponse,
     Operation,
     Parameter,
-    Refusal,
+    Requires,
     indexed,
 )
 from registry.http.operations import HttpError as HttpError
 from registry.http.query_string import Parameters
 from registry.http.subjects import Subject, Subjects
 from registry.plugin_api import Result
-from registry.single_flight import SingleFlight
+from registry.runtime.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult
 
 T = TypeVar("T")
@@ -129,11 +129,11 @@ class ApiRequest(msgspec.Struct, frozen=True):
         """The token that the client sent, else the agent's default token, else ""."""
         return self.agent.token
 
-    async def authorize(self, guard: Guard) -> Rights:
-        """Return the rights of the token. Raises `PermissionDenied` or the guard's refusal."""
-        rights = await self.agent.rights()
-        guard.validate(rights, node=self.agent.node_name, argument=self.argument)
-        return rights
+    async def authorize(self, guard: Requires) -> Permissions:
+        """Return the permissions of the token. Raises `PermissionDenied` or the guard's refusal."""
+        permissions = await self.agent.permissions()
+        guard.validate(permissions, node=self.agent.node_name, argument=self.argument)
+        return permissions
 
     def answer(
         self, query: Query, render: Render, *, takes_pages: bool = False
@@ -225,21 +225,21 @@ def index_headers(meta: ReadResult | Result[Any]) -> list[tuple[str, str]]:
 
 
 def filter_headers(
-    request: ApiRequest, rights: FilteringRights, *resources: str
+    request: ApiRequest, permissions: FilteringPermissions, *resources: str
 ) -> tuple[tuple[str, str], ...]:
     """Return the headers of a list that the agent has filtered by the rules of these resources."""
     if is_anonymous(request.token):
-        return FILTER_HEADERS[Filtered.MAYBE] if any(map(rights.hides_some, resources)) else ()
-    return FILTER_HEADERS[Filtered.YES] if rights.has_hidden else ()
+        return FILTER_HEADERS[Filtered.MAYBE] if any(map(permissions.hides_some, resources)) else ()
+    return FILTER_HEADERS[Filtered.YES] if permissions.has_hidden else ()
 
 
 Handler = Callable[[ApiRequest], Awaitable[ApiResponse]]
 #: A handler, or a function that returns the value of a JSON response (None: no body).
 Function = TypeVar("Function", bound=Callable[[ApiRequest], Awaitable[Any]])
-Part = Operation | Parameter | str | Body | Answer | Refusal | Guard
+Part = Operation | Parameter | str | Body | Answer | ErrorResponse | Requires
 Parts = tuple[Part, ...]
 
-#: No server sees the requests to these paths, so each of their operations must have a `Guard`.
+#: No server sees the requests to these paths, so each of their operations must have a `Requires`.
 AGENT_PATHS = ("/v1/agent/", "/v1/event/", "/v1/operator/keyring", "/debug/")
 
 
@@ -320,8 +320,8 @@ def _operation(doc: str, returned: Any, parts: Parts, more: dict[str, Any]) -> O
         parameters=tuple(part for part in _only(Parameter, parts) if part.place != "path"),
         body=next(iter(_only(Body, parts)), None),
         answers=_only(Answer, parts) or _answers(returned),
-        refusals=_only(Refusal, parts),
-        guard=next(iter(_only(Guard, parts)), None),
+        refusals=_only(ErrorResponse, parts),
+        guard=next(iter(_only(Requires, parts)), None),
     )
     return msgspec.structs.replace(operation, **more)
 
@@ -346,7 +346,7 @@ def _handler(function: Callable[[ApiRequest], Awaitable[Any]], returned: Any) ->
     return handle
 
 
-def guarded(handler: Handler, guard: Guard, path: tuple[Parameter, ...] = ()) -> Handler:
+def guarded(handler: Handler, guard: Requires, path: tuple[Parameter, ...] = ()) -> Handler:
     """Return a handler that enforces the guard. A missing argument in `path` is reported first."""
 
     @wraps(handler)
@@ -355,12 +355,12 @@ def guarded(handler: Handler, guard: Guard, path: tuple[Parameter, ...] = ()) ->
             return await handler(request)
         for parameter in path:
             parameter.of(request)
-        rights = await request.authorize(guard)
+        permissions = await request.authorize(guard)
         response = await handler(request)
         if response.stream is not None:
             is_feed = response.is_feed or response.is_endless
-            response.stream = while_rights_last(
-                request.agent, rights, response.stream, is_feed=is_feed
+            response.stream = while_permissions_last(
+                request.agent, permissions, response.stream, is_feed=is_feed
             )
         return response
 

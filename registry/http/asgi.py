@@ -17,13 +17,13 @@ import httptools
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from registry.agent.access.revocation import RightsChanged
+from registry.agent.access.revocation import PermissionsChanged
 from registry.http.api import ApiResponse, HttpError, decode_path
 from registry.http.host_header import host_of
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.http.routing import Match
-from registry.shares import caller_at, current_caller
-from registry.tasks import task_group
+from registry.runtime.shares import caller_at, current_caller
+from registry.runtime.tasks import task_group
 from registry.values import limits
 
 #: The ASGI extension of `ApiProtocol`: a message of this type has a whole `ApiResponse`.
@@ -169,7 +169,7 @@ async def respond(
         await send({"type": FINISHED_RESPONSE, "response": response})
         return
     await send(_start_of(response))
-    with suppress(RightsChanged):  # without the last message, the server closes the connection
+    with suppress(PermissionsChanged):  # without the last message, the server closes the connection
         with pipeline.sending(response):
             async for part in _parts_of(response):
                 await send({"type": "http.response.body", "body": part, "more_body": True})

@@ -10,12 +10,12 @@ from typing import Any, Final
 import msgspec
 
 from registry.http.api import ApiRequest
-from registry.http.operations import Body, Refusal
-from registry.throttle import take_turn
+from registry.http.operations import Body, ErrorResponse
+from registry.runtime.throttle import take_turn
 from registry.values import limits
 
-UNDECODABLE: Final = Refusal(400, "Request decode failed: …")
-BODY_TOO_LARGE: Final = Refusal(413, "Request body(… bytes) too large…")
+UNDECODABLE: Final = ErrorResponse(400, "Request decode failed: …")
+BODY_TOO_LARGE: Final = ErrorResponse(413, "Request body(… bytes) too large…")
 
 #: A body up to this size, and with this many values at most, is handled in about a millisecond.
 _SMALL_BYTES, _SMALL_VALUES = 16 << 10, 128
@@ -29,10 +29,12 @@ _SURROGATES = re.compile("[\ud800-\udfff]")
 
 def json_body(shape: Any, *, required: bool = True) -> Body:
     """Describe a JSON body."""
-    return Body(shape, required=required, refusals=(UNDECODABLE, Refusal(413, "… too large…")))
+    return Body(
+        shape, required=required, refusals=(UNDECODABLE, ErrorResponse(413, "… too large…"))
+    )
 
 
-async def read_json(request: ApiRequest, invalid: Refusal = UNDECODABLE) -> Any:
+async def read_json(request: ApiRequest, invalid: ErrorResponse = UNDECODABLE) -> Any:
     """Return the decoded body, or {} if it is null. Raises like `decode_json`."""
     value = decode_json(await json_bytes(request), invalid)
     return {} if value is None else value
@@ -55,7 +57,7 @@ def _count_values(text: bytes) -> int:
     return 1 + text.count(b",") + text.count(b"[") + text.count(b"{")
 
 
-def validate_shape(body: bytes, invalid: Refusal = UNDECODABLE) -> int:
+def validate_shape(body: bytes, invalid: ErrorResponse = UNDECODABLE) -> int:
     """Return the number of values or more, without decoding any.
 
     Raise `invalid` for too deep nesting, and `TooLarge` for too many values.
@@ -74,7 +76,7 @@ def validate_shape(body: bytes, invalid: Refusal = UNDECODABLE) -> int:
     return count
 
 
-def decode_json(body: bytes, invalid: Refusal = UNDECODABLE) -> Any:
+def decode_json(body: bytes, invalid: ErrorResponse = UNDECODABLE) -> Any:
     """Decode the JSON value at the start of `body`. Raise `invalid` if there is none.
 
     Raises `TooLarge` for too many values, or too long a list.
@@ -91,7 +93,7 @@ def decode_json(body: bytes, invalid: Refusal = UNDECODABLE) -> Any:
     return value
 
 
-def _decode_leniently(body: bytes, invalid: Refusal) -> Any:
+def _decode_leniently(body: bytes, invalid: ErrorResponse) -> Any:
     """Decode JSON that the strict decoder rejects but Consul accepts.
 
     That is text after the value, and invalid UTF-8 and unpaired surrogates, which become U+FFFD.
@@ -99,9 +101,9 @@ def _decode_leniently(body: bytes, invalid: Refusal) -> Any:
     try:
         text = body.decode("utf-8", "replace").lstrip(" \t\r\n")
         value, _ = _LENIENT.raw_decode(text)
-    except ValueError as problem:
-        is_cut = isinstance(problem, json.JSONDecodeError) and problem.pos == len(text)
-        raise invalid.error("unexpected EOF" if is_cut else problem) from None
+    except ValueError as error:
+        is_cut = isinstance(error, json.JSONDecodeError) and error.pos == len(text)
+        raise invalid.error("unexpected EOF" if is_cut else error) from None
     return _without_surrogates(value) if b"\\u" in body else value
 
 

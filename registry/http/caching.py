@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from registry.agent.protocols import Backend
 from registry.http.api import ApiRequest, ApiResponse, Handler, read_and_render
 from registry.http.params import CACHE_CONTROL, FILTER, INVALID_CACHE_CONTROL
-from registry.server.rpc.calls import Call
+from registry.server.peers.calls import Call
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.bounded_dict import BoundedDict
 

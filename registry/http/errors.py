@@ -58,24 +58,24 @@ def accepted(result: Any) -> Any:
     return result
 
 
-def to_response(problem: Exception) -> ApiResponse:
+def to_response(error: Exception) -> ApiResponse:
     """Return the response for an exception. Log unexpected exceptions with traceback."""
-    response = _unexplained_response(problem)
-    response.headers += denial_headers(problem) or denial_headers(problem.__cause__)
+    response = _unexplained_response(error)
+    response.headers += denial_headers(error) or denial_headers(error.__cause__)
     return response
 
 
-def denial_headers(problem: BaseException | None) -> list[tuple[str, str]]:
+def denial_headers(error: BaseException | None) -> list[tuple[str, str]]:
     """Return the header that explains an error, if a missing right has caused it."""
-    if not isinstance(problem, errors.PermissionDenied) or problem.decision is None:
+    if not isinstance(error, errors.PermissionDenied) or error.decision is None:
         return []
     fields = {
-        "Resource": problem.resource,
-        "Name": _shortened(problem.name),
-        "Access": problem.access,
-        "AccessorID": problem.accessor,
-        "Rule": _shortened(_shown_rule(problem)),
-        "Policy": problem.policy,
+        "Resource": error.resource,
+        "Name": _shortened(error.name),
+        "Access": error.access,
+        "AccessorID": error.accessor,
+        "Rule": _shortened(_shown_rule(error)),
+        "Policy": error.policy,
     }
     return [(DENIED_HEADER, json.dumps(fields, separators=(",", ":")))]
 
@@ -100,25 +100,25 @@ def _error_text(text: str, status: int) -> ApiResponse:
     return text_response(printable(text, MESSAGE, keep="\n\t"), status)
 
 
-def _unexplained_response(problem: Exception) -> ApiResponse:
-    if isinstance(problem, HttpError):
-        response = _error_text(problem.text, problem.status)
-        if not problem.text:
+def _unexplained_response(error: Exception) -> ApiResponse:
+    if isinstance(error, HttpError):
+        response = _error_text(error.text, error.status)
+        if not error.text:
             response.content_type = ""
-        response.headers.extend(problem.headers)
+        response.headers.extend(error.headers)
         return response
-    if isinstance(problem, errors.NotLeader):
+    if isinstance(error, errors.NotLeader):
         return text_response(NO_LEADER, 500)
-    if isinstance(problem, DefinitionRefused):
-        return _error_text(problem.reason, problem.status)
-    if isinstance(problem, errors.CommandRefused):
-        return _error_text(str(problem), REFUSED_STATUS.get(problem.kind, 500))
-    if isinstance(problem, errors.PluginError):  # the reason may contain secrets
-        text = f"plugin {problem.plugin} failed in {problem.hook}; the agent's log has more"
+    if isinstance(error, DefinitionRefused):
+        return _error_text(error.reason, error.status)
+    if isinstance(error, errors.CommandRefused):
+        return _error_text(str(error), REFUSED_STATUS.get(error.kind, 500))
+    if isinstance(error, errors.PluginError):  # the reason may contain secrets
+        text = f"plugin {error.plugin} failed in {error.hook}; the agent's log has more"
         return _error_text(text, 500)
-    if isinstance(problem, errors.RegistryError):
-        status = next((code for kind, code in ERROR_STATUS if isinstance(problem, kind)), 500)
-        headers = (("Retry-After", "1"),) if isinstance(problem, errors.Overloaded) else ()
-        return to_response(HttpError(status, str(problem), headers))
-    logger.error("Request handler failed: error=%s", type(problem).__name__, exc_info=problem)
-    return text_response(f"internal error: {type(problem).__name__}; the agent's log has more", 500)
+    if isinstance(error, errors.RegistryError):
+        status = next((code for kind, code in ERROR_STATUS if isinstance(error, kind)), 500)
+        headers = (("Retry-After", "1"),) if isinstance(error, errors.Overloaded) else ()
+        return to_response(HttpError(status, str(error), headers))
+    logger.error("Request handler failed: error=%s", type(error).__name__, exc_info=error)
+    return text_response(f"internal error: {type(error).__name__}; the agent's log has more", 500)

@@ -20,7 +20,7 @@ def filter_errors() -> Iterator[None]:
     """
     try:
         yield
-    except FilterTooLarge as problem:
-        raise HttpError(400, f"{TOO_LARGE}: {problem}") from None
-    except InvalidFilter as problem:
-        raise HttpError(500, f"Failed to create boolean expression evaluator: {problem}") from None
+    except FilterTooLarge as error:
+        raise HttpError(400, f"{TOO_LARGE}: {error}") from None
+    except InvalidFilter as error:
+        raise HttpError(500, f"Failed to create boolean expression evaluator: {error}") from None

@@ -13,8 +13,8 @@ from itertools import starmap
 
 import msgspec
 
-from registry.background import Pace, in_background
 from registry.http.api import ApiResponse
+from registry.runtime.background import Throttle, in_background
 
 #: Longer bodies are compressed in a thread: they take more than a millisecond.
 LONG_BODY_BYTES = 32 * 1024
@@ -69,7 +69,7 @@ async def format_body(response: ApiResponse, pretty: bool, accept_encoding: str 
     if response.pieces is not None:
         text = _one_array(response.pieces, pretty)
         response.pieces = await in_background(
-            lambda pace: deque(_compressed(pace, text) if gzip else pace.through(text))
+            lambda throttle: deque(_compressed(throttle, text) if gzip else throttle.through(text))
         )
         if sum(map(len, response.pieces)) <= _JOINED_BYTES_MAX:
             response.body, response.pieces = b"".join(response.pieces), None
@@ -138,12 +138,12 @@ def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[bytes]:
     yield closing
 
 
-def _compressed(pace: Pace, text: Iterator[bytes]) -> Iterator[bytes]:
+def _compressed(throttle: Throttle, text: Iterator[bytes]) -> Iterator[bytes]:
     compressor = zlib.compressobj(LEVEL, wbits=_GZIP_FORMAT)
     for piece in text:
-        pace.step()
+        throttle.step()
         packed = compressor.compress(piece)
-        pace.begin()  # zlib releases the GIL, so its time does not count for this slice
+        throttle.begin()  # zlib releases the GIL, so its time does not count for this slice
         if packed:
             yield packed
     yield compressor.flush(zlib.Z_FINISH)

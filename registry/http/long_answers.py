@@ -1,6 +1,6 @@
 """Encodes the rows of a read as a JSON array without blocking the event loop.
 
-A row that the server keeps (`registry.server.reading.kept_lists`) is encoded only once.
+A row that the server keeps (`registry.server.reading.list_cache`) is encoded only once.
 
 `Pages` are encoded in parts and in the background. Each part is a JSON array of its own.
 `registry.http.formatting` joins them when it formats and compresses the response.
@@ -14,9 +14,9 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import Any, Final, TypeVar
 
-from registry.background import in_background
 from registry.http.api import ApiResponse, encode_json
-from registry.server.reading.kept_lists import KeptRow, SharedRows
+from registry.runtime.background import in_background
+from registry.server.reading.list_cache import CachedRow, SharedRows
 from registry.state.pages import Pages
 
 T = TypeVar("T")
@@ -48,7 +48,7 @@ async def set_list(
     if isinstance(rows, Pages):
         response.body = b""
         response.pieces = await in_background(
-            lambda pace: deque(_arrays(map(encode_json, views(pace.through(rows.rows())))))
+            lambda throttle: deque(_arrays(map(encode_json, views(throttle.through(rows.rows())))))
         )
     elif isinstance(rows, SharedRows) and fits is None:
         response.body = b"[%b]" % b",".join(await _kept_json(rows.kept, show))
@@ -57,7 +57,7 @@ async def set_list(
         response.body = b"[%b]" % b",".join(filter(None, parts))
 
 
-async def _kept_json(kept: list[KeptRow], show: Callable[[Any], object]) -> list[bytes]:
+async def _kept_json(kept: list[CachedRow], show: Callable[[Any], object]) -> list[bytes]:
     async for some in _in_turns([each for each in kept if each.shown_by is not show]):
         for each in some:
             each.json, each.shown_by = encode_json(show(each.row)), show

@@ -1,7 +1,7 @@
 """Limits the memory that all connections hold together: large requests, and slowly read answers.
 
 Each connection has limits of its own, but a client can open many. Beyond the totals, the address
-that holds the most loses its largest request or answer (`registry.shares.Budget`).
+that holds the most loses its largest request or answer (`registry.runtime.shares.Budget`).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from registry.http.api import ApiResponse
-from registry.shares import Budget, CallerPath, Claim
+from registry.runtime.shares import Budget, CallerPath, Claim
 
 #: Requests, from their first byte until they are answered.
 REQUEST_BYTES_MAX: Final = 128 << 20

@@ -28,9 +28,9 @@ from registry.http.operations import (
     NOTHING,
     TEXT_MEDIA,
     Answer,
+    ErrorResponse,
     Operation,
     Parameter,
-    Refusal,
     argument,
 )
 from registry.http.params import ABSENT, DATACENTER, PRETTY
@@ -69,15 +69,15 @@ _HEADERS: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
 
 #: Errors that `pipeline` may return for any request, and for one with an argument in its path.
 _BY_PIPELINE: Final = (
-    Refusal(400, "…"),
-    Refusal(403, BLOCKED),
-    Refusal(403, RESTRICTED),
-    Refusal(413, "Too large: …"),
-    Refusal(414, "Too large: …"),
-    Refusal(429, "Too many connections from this address: …"),
-    Refusal(431, "…"),
+    ErrorResponse(400, "…"),
+    ErrorResponse(403, BLOCKED),
+    ErrorResponse(403, RESTRICTED),
+    ErrorResponse(413, "Too large: …"),
+    ErrorResponse(414, "Too large: …"),
+    ErrorResponse(429, "Too many connections from this address: …"),
+    ErrorResponse(431, "…"),
 )
-_BY_ROUTER: Final = (Refusal(301), Refusal(400))
+_BY_ROUTER: Final = (ErrorResponse(301), ErrorResponse(400))
 
 _STATUS_NAMES: Final = {
     301: "Redirect to the normalized path",
@@ -272,7 +272,7 @@ def _responses(form: Operation, shared: _Components) -> dict[str, Any]:
     return dict(sorted(found.items()))
 
 
-def _add_refusals(shown: dict[str, Any], status: int, refusals: list[Refusal]) -> None:
+def _add_refusals(shown: dict[str, Any], status: int, refusals: list[ErrorResponse]) -> None:
     """Add the error texts, from status 500 up also as schema: there the list is complete."""
     texts = [refusal.text for refusal in refusals if refusal.text not in ("", "…")]
     listed = "".join(f"\n- `{text}`" for text in texts)

@@ -4,10 +4,10 @@ Each route has an `Operation` for each form of its path. A handler reads a param
 error through the same object that describes it in `/v1/openapi.json`: `FLAGS.of(request)`,
 `raise UNKNOWN.error(name)`. `registry.http.params` has the parameters that operations share.
 
-In the text of a `Refusal`, "…" matches any text: `unknown service ID: …`. From status 500 up, the
-listed texts are complete: no other text occurs. Consul's servers return 500 for many client errors,
-and clients look for these texts, so they are kept. All other errors of clients have a status below
-500.
+In the text of a `ErrorResponse`, "…" matches any text: `unknown service ID: …`. From status 500 up,
+the listed texts are complete: no other text occurs. Consul's servers return 500 for many client
+errors, and clients look for these texts, so they are kept. All other errors of clients have a
+status below 500.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied, RegistryError
 from registry.http.query_string import Parameters
 from registry.values.quote import quote
@@ -74,7 +74,7 @@ class HttpError(RegistryError):
         super().__init__(text)
 
 
-class Refusal(msgspec.Struct, frozen=True):
+class ErrorResponse(msgspec.Struct, frozen=True):
     """An error response: status and text. Without text it has no body."""
 
     status: int
@@ -91,13 +91,13 @@ class Refusal(msgspec.Struct, frozen=True):
         return r"[\s\S]*".join(_SYNTAX.sub(r"\\\g<0>", part) for part in self.text.split("…"))
 
 
-ACL_DISABLED: Final = Refusal(401, "ACL support disabled")
-_UNCLEAR_FLAG: Final = Refusal(400, "Invalid value for ?…: it has to be either true or false")
+ACL_DISABLED: Final = ErrorResponse(401, "ACL support disabled")
+_UNCLEAR_FLAG: Final = ErrorResponse(400, "Invalid value for ?…: it has to be either true or false")
 
 
-def rejections(*texts: str) -> tuple[Refusal, ...]:
+def rejections(*texts: str) -> tuple[ErrorResponse, ...]:
     """Describe errors with status 500 whose texts a lower layer makes."""
-    return tuple(Refusal(500, text) for text in texts)
+    return tuple(ErrorResponse(500, text) for text in texts)
 
 
 class RequestValues(Protocol):
@@ -120,9 +120,9 @@ class Parameter(msgspec.Struct, frozen=True, eq=False):
     place: str = "query"
     repeated: bool = False
     required: bool = False
-    refusals: tuple[Refusal, ...] = ()
+    refusals: tuple[ErrorResponse, ...] = ()
     #: The error if the request has no value. It makes the parameter required.
-    missing: Refusal | None = None
+    missing: ErrorResponse | None = None
 
     def of(self, request: RequestValues) -> Any:
         """Return the first value or "", or the list of all values if it may be repeated."""
@@ -148,7 +148,7 @@ class Parameter(msgspec.Struct, frozen=True, eq=False):
             return request.argument.encode("utf-8", "surrogateescape")
         return request.query.get_bytes(self.name)
 
-    def all_refusals(self) -> tuple[Refusal, ...]:
+    def all_refusals(self) -> tuple[ErrorResponse, ...]:
         return (self.missing, *self.refusals) if self.missing else self.refusals
 
 
@@ -179,7 +179,7 @@ class QueryFlag(Parameter, frozen=True):
             return True
         return value
 
-    def all_refusals(self) -> tuple[Refusal, ...]:
+    def all_refusals(self) -> tuple[ErrorResponse, ...]:
         return (*self.refusals, _UNCLEAR_FLAG) if self.is_strict else self.refusals
 
 
@@ -188,7 +188,7 @@ class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
 
     parse: Callable[[str], T]
     #: The error if `parse` raises `ValueError`. A "…" in quotes is the value, another the reason.
-    invalid: Refusal
+    invalid: ErrorResponse
     #: Whether an empty value is parsed, too. Otherwise it counts as missing.
     parses_empty: bool = False
 
@@ -198,20 +198,20 @@ class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
         if self.name in query.names and ((text := query.get(self.name)) or self.parses_empty):
             try:
                 return self.parse(text)
-            except ValueError as problem:
-                details = (text, problem) if '"…"' in self.invalid.text else (problem,)
+            except ValueError as error:
+                details = (text, error) if '"…"' in self.invalid.text else (error,)
                 raise self.invalid.error(*details) from None
         if self.missing:
             raise self.missing.error()
         return None
 
-    def all_refusals(self) -> tuple[Refusal, ...]:
+    def all_refusals(self) -> tuple[ErrorResponse, ...]:
         return (*super().all_refusals(), self.invalid)
 
 
 def argument(name: str, about: str, missing: str = "", schema: Schema = TEXT) -> Parameter:
     """Return a parameter in the path. `missing` is the error text if it is empty."""
-    refusal = Refusal(400, missing) if missing else None
+    refusal = ErrorResponse(400, missing) if missing else None
     return Parameter(name, about, schema, "path", required=True, missing=refusal)
 
 
@@ -229,7 +229,7 @@ class Body(msgspec.Struct, frozen=True):
     about: str = ""
     media: str = JSON_MEDIA
     required: bool = True
-    refusals: tuple[Refusal, ...] = ()
+    refusals: tuple[ErrorResponse, ...] = ()
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -250,37 +250,37 @@ def indexed(shape: Any, about: str = "OK", media: str = JSON_MEDIA) -> Answer:
     return Answer(shape, about, media=(media,), headers=INDEX_HEADERS)
 
 
-#: Names in a `Guard`: the agent's node; the argument in the path; each object that the request
+#: Names in a `Requires`: the agent's node; the argument in the path; each object that the request
 #: reads or changes. Only the handler knows those objects, so it validates or filters them.
 OWN_NODE, ARGUMENT, EACH = "{node}", "{argument}", "{each}"
 
 
-class Guard(msgspec.Struct, frozen=True):
-    """The right that an operation needs on what the agent holds itself.
+class Requires(msgspec.Struct, frozen=True):
+    """The permission that an operation needs on what the agent holds itself.
 
-    It is validated before the handler runs. A streamed response ends when the rights change.
+    It is validated before the handler runs. A streamed response ends when the permissions change.
     """
 
     resource: str
     name: str
     access: str
     #: The error in place of "Permission denied".
-    refusal: Refusal | None = None
+    refusal: ErrorResponse | None = None
 
-    def validate(self, rights: Rights, *, node: str, argument: str) -> None:
-        """Raise `PermissionDenied` or the refusal, unless the rights include this one."""
+    def validate(self, permissions: Permissions, *, node: str, argument: str) -> None:
+        """Raise `PermissionDenied` or the refusal, unless the permissions include this one."""
         if self.name != EACH:
             names = {OWN_NODE: node, ARGUMENT: argument}
             try:
-                rights.validate(self.resource, names.get(self.name, self.name), self.access)
+                permissions.validate(self.resource, names.get(self.name, self.name), self.access)
             except PermissionDenied as denied:
                 if self.refusal is None:
                     raise
                 raise self.refusal.error() from denied
 
 
-#: For an operation that needs no right.
-OPEN: Final = Guard("", EACH, "")
+#: For an operation that needs no permission.
+OPEN: Final = Requires("", EACH, "")
 
 
 class Operation(msgspec.Struct, frozen=True, kw_only=True):
@@ -294,11 +294,11 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     parameters: tuple[Parameter, ...] = ()
     body: Body | None = None
     answers: tuple[Answer, ...] = (Answer(about="Done"),)
-    refusals: tuple[Refusal, ...] = ()
+    refusals: tuple[ErrorResponse, ...] = ()
     about: str = ""
     #: Parameters that only some bodies use. The pipeline leaves them to the handler.
     conditional: tuple[Parameter, ...] = ()
-    guard: Guard | None = None
+    guard: Requires | None = None
     #: Whether its data has namespaces, partitions or peers in Consul. Such a scope is rejected.
     is_namespaced: bool = False
     #: Whether an id in the path may be a credential, which logs must not show in full.
@@ -312,7 +312,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
         in_path = [part for part in self.path if isinstance(part, Parameter)]
         return [*in_path, *self.parameters, *self.conditional]
 
-    def all_refusals(self) -> list[Refusal]:
+    def all_refusals(self) -> list[ErrorResponse]:
         """Return the distinct errors of the operation, its parameters and its body."""
         found = list(self.refusals)
         for parameter in self.all_parameters():
@@ -324,7 +324,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
         return list(dict.fromkeys(found))
 
 
-def matches(refusals: Iterable[Refusal], status: int, text: str) -> bool:
+def matches(refusals: Iterable[ErrorResponse], status: int, text: str) -> bool:
     """Whether a response has the status and text of one of the errors."""
     return any(
         refusal.status == status and re.fullmatch(refusal.pattern(), text) for refusal in refusals

@@ -15,10 +15,10 @@ from registry.http.operations import (
     BOOLEAN,
     UINT64,
     Answer,
+    ErrorResponse,
     Parameter,
     Parsed,
     QueryFlag,
-    Refusal,
     one_of,
     parse_bool,
 )
@@ -49,14 +49,14 @@ def _parse_reason(text: str) -> str:
     return text
 
 
-def uint_parameter(name: str, about: str, invalid: Refusal | None = None) -> Parsed[int]:
+def uint_parameter(name: str, about: str, invalid: ErrorResponse | None = None) -> Parsed[int]:
     """Return a parameter with an unsigned number. An empty value is invalid."""
-    invalid = invalid or Refusal(500, NO_UINT)
+    invalid = invalid or ErrorResponse(500, NO_UINT)
     return Parsed(name, about, UINT64, parse=parse_uint, invalid=invalid, parses_empty=True)
 
 
 def _absent(name: str, reason: str, *accepted: str) -> Parameter:
-    refusal = Refusal(400, f'Bad request: Invalid query parameter: "{name}" - {reason}')
+    refusal = ErrorResponse(400, f'Bad request: Invalid query parameter: "{name}" - {reason}')
     about = "Not supported: other values are rejected."
     return Parameter(name, about, one_of("", *accepted), refusals=(refusal,))
 
@@ -79,17 +79,17 @@ ABSENT: Final = (
 
 # The target. `registry.http.targets` reads these for the operations that declare them.
 
-NO_PATH: Final = Refusal(500, "No path to datacenter")
-CONFLICTING_MODES: Final = Refusal(
+NO_PATH: Final = ErrorResponse(500, "No path to datacenter")
+CONFLICTING_MODES: Final = ErrorResponse(
     400, "Cannot specify ?… with ?consistent, conflicting semantics."
 )
-INVALID_CACHE_CONTROL: Final = Refusal(400, "Invalid Cache-Control header.")
+INVALID_CACHE_CONTROL: Final = ErrorResponse(400, "Invalid Cache-Control header.")
 
 DATACENTER: Final = Parameter(
     "dc",
     "The datacenter to query, by default the agent's own. Its other name is `datacenter`.",
     {"type": "string", "examples": ["dc1"]},
-    refusals=(NO_PATH, Refusal(500, NO_LEADER)),
+    refusals=(NO_PATH, ErrorResponse(500, NO_LEADER)),
 )
 #: The same, but an unknown datacenter means the agent's own. Consul forwards writes of
 #: configuration entries to the primary datacenter, so they succeed there.
@@ -100,14 +100,14 @@ INDEX: Final = Parsed(
     "Block until `X-Consul-Index` is higher than this; 0 does not block.",
     UINT64,
     parse=parse_uint,
-    invalid=Refusal(400, "Invalid index"),
+    invalid=ErrorResponse(400, "Invalid index"),
 )
 WAIT: Final = Parsed(
     "wait",
     "Longest time to block, such as `10s` or `5m`.",
     DURATION,
     parse=parse_duration,
-    invalid=Refusal(400, "Invalid wait time"),
+    invalid=ErrorResponse(400, "Invalid wait time"),
 )
 STALE: Final = QueryFlag("stale", "Any server may respond, maybe with old data.")
 CONSISTENT: Final = QueryFlag(
@@ -121,7 +121,7 @@ MAX_STALE: Final = Parsed(
     "Like `stale`, but the data must not be older than this.",
     DURATION,
     parse=parse_duration,
-    invalid=Refusal(400, 'Invalid max_stale value "…"'),
+    invalid=ErrorResponse(400, 'Invalid max_stale value "…"'),
 )
 CACHED: Final = QueryFlag("cached", "Use the agent's cache; `X-Cache` is HIT or MISS.")
 CACHE_CONTROL: Final = Parameter(
@@ -143,8 +143,8 @@ FILTER: Final = Parameter(
     "filter",
     'Return only the items that match this expression: `ServicePort == 80 and "v1" in Tags`.',
     refusals=(
-        Refusal(400, f"{TOO_LARGE}: …"),
-        Refusal(500, "Failed to create boolean expression evaluator: …"),
+        ErrorResponse(400, f"{TOO_LARGE}: …"),
+        ErrorResponse(500, "Failed to create boolean expression evaluator: …"),
     ),
 )
 NEAR: Final = Parameter(
@@ -167,8 +167,8 @@ ENABLE: Final = Parsed(
     BOOLEAN,
     parse=parse_bool,
     parses_empty=True,
-    missing=Refusal(400, "Missing value for enable"),
-    invalid=Refusal(400, 'Invalid value for enable: "…"'),
+    missing=ErrorResponse(400, "Missing value for enable"),
+    invalid=ErrorResponse(400, 'Invalid value for enable: "…"'),
 )
 DRY_RUN: Final = QueryFlag(
     "dry-run", "Write nothing. Answer 204 if the write would succeed, else with its error."
@@ -179,5 +179,5 @@ REASON: Final = Parsed(
     "The reason for the change, passed to plugins that follow changes.",
     {"type": "string", "maxLength": REASON_CHARACTERS_MAX},
     parse=_parse_reason,
-    invalid=Refusal(400, f"reason is longer than {REASON_CHARACTERS_MAX} characters"),
+    invalid=ErrorResponse(400, f"reason is longer than {REASON_CHARACTERS_MAX} characters"),
 )

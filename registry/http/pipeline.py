@@ -34,10 +34,10 @@ from registry.http.api import (
     read_and_render,
     text_response,
 )
+from registry.http.cache.responses import Repetition, ResponseCache
 from registry.http.caching import AnswerCache
 from registry.http.errors import to_response
 from registry.http.formatting import encode_head, format_body
-from registry.http.kept.answers import KeptAnswers, Repetition
 from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
@@ -46,10 +46,10 @@ from registry.http.request_metrics import RequestMetrics
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location, redirection
 from registry.http.subjects import Subject, Subjects
 from registry.http.targets import resolve
-from registry.log_limiter import LogLimiter
 from registry.membership.addresses import format_address
-from registry.single_flight import SingleFlight
-from registry.urls import shown_url
+from registry.redaction import redact_url
+from registry.runtime.log_limiter import LogLimiter
+from registry.runtime.single_flight import SingleFlight
 from registry.values import limits
 from registry.values.durations import format_duration
 
@@ -166,7 +166,7 @@ class RequestPipeline:
     ) -> None:
         self.agent = agent
         self._interceptors = interceptors
-        self._kept: KeptAnswers | None = None
+        self._kept: ResponseCache | None = None
         self.cache = AnswerCache()
         self._shared = SingleFlight()
         self._log_limiter = LogLimiter(ERROR_LINES_MAX, report=_log_left_out)
@@ -207,15 +207,16 @@ class RequestPipeline:
         self._renew_kept()
 
     def _renew_kept(self) -> None:
-        """Drop the kept answers: they depend on the settings, the plugins and the default token."""
+        """Drop the cached responses: they depend on the settings, the plugins and the default
+        token."""
         if self._kept is not None:
             self._kept.close()
         config, self._kept = self.agent.config, None
         # A rate limit counts each read at the backend.
         limits_reads = config.server and config.limits.request_limits.limits_reads
-        if config.performance.kept_answers_mb and config.limits.rpc_rate < 0 and not limits_reads:
+        if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
             finish = self._finish if self._middleware is None else None
-            self._kept = KeptAnswers(self.agent, finish, self._timer)
+            self._kept = ResponseCache(self.agent, finish, self._timer)
 
     def _set_gauges(self, metrics: Metrics) -> None:
         if self._kept is not None:
@@ -232,7 +233,7 @@ class RequestPipeline:
             await interceptor.close()
 
     def repeat(self, packet: bytes, round_began_s: float = 0.0) -> Repetition:
-        """Like `KeptAnswers.repeat`. None means that the request needs `answer`."""
+        """Like `ResponseCache.repeat`. None means that the request needs `answer`."""
         if self._kept is None or logger.isEnabledFor(logging.DEBUG):
             return None
         return self._kept.repeat(packet, round_began_s)
@@ -376,8 +377,8 @@ class RequestPipeline:
     ) -> ApiResponse:
         try:
             return await self._handle(request, endpoint)
-        except Exception as problem:  # as in `_serve`
-            return self._error_response(request, incoming.raw_path, incoming.query, problem)
+        except Exception as error:  # as in `_serve`
+            return self._error_response(request, incoming.raw_path, incoming.query, error)
 
     async def _handle(self, request: ApiRequest, endpoint: RoutedPattern) -> ApiResponse:
         method = request.method
@@ -409,13 +410,13 @@ class RequestPipeline:
             raise HttpError(403, RESTRICTED)
 
     def _error_response(
-        self, request: ApiRequest, path: bytes, query: bytes, problem: Exception
+        self, request: ApiRequest, path: bytes, query: bytes, error: Exception
     ) -> ApiResponse:
         if self._log_limiter.admits():
-            text = _quoted(limits.shortened(str(problem)))
+            text = _quoted(limits.shortened(str(error)))
             logger.error("Request error: %s error=%s", _described(request, path, query), text)
-        response = to_response(problem)
-        is_denied_read = isinstance(problem, PermissionDenied) and request.method == "GET"
+        response = to_response(error)
+        is_denied_read = isinstance(error, PermissionDenied) and request.method == "GET"
         if is_denied_read and request.pattern.startswith(_INDEXED_DENIALS):
             response.headers.extend(NOTHING_READ)
         return response
@@ -447,7 +448,7 @@ def _described(request: ApiRequest, path: bytes, query: bytes) -> str:
     if query:
         url += "?" + query.decode("latin-1").replace(";", "&")
     most = limits.QUOTED.maximum
-    shown = shown_url(url[:most], "<hidden>", ("text",))  # `text` is a searched value
+    shown = redact_url(url[:most], "<hidden>", ("text",))  # `text` is a searched value
     if len(url) > most:
         shown += f"…({len(url)} characters)"
     return f"method={request.method} url={shown} from={format_address(request.client)}"

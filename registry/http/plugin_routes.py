@@ -1,4 +1,4 @@
-"""Serves the Starlette routes and mounts of plugins, with the rights of the client.
+"""Serves the Starlette routes and mounts of plugins, with the permissions of the client.
 
 A route runs on the event loop of its plugin. But the body of a request and the agent's reads and
 writes belong to the agent's loop. So the scope has a copy of the request that runs these operations
@@ -18,7 +18,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Mount
 
-from registry.acl.rights import ALL_RIGHTS
+from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor, Subject
 from registry.agent.api.api import AgentApi
 from registry.agent.facade import AgentFacade
@@ -34,15 +34,15 @@ from registry.http.api import (
 )
 from registry.http.asgi import encode_headers
 from registry.http.mounts import ApiRoute, AsgiCall, takes_names
-from registry.http.operations import Guard
+from registry.http.operations import Requires
 from registry.http.pipeline import RequestPipeline
 from registry.http.public_paths import reference
 from registry.http.routing import clean_path
 from registry.http.targets import origin_of, validate_datacenter
 from registry.plugin_api import Api
-from registry.plugins.applications import GuardedRoute
-from registry.shares import current_caller
-from registry.tasks import run_on
+from registry.plugins.applications import IsolatedRoute
+from registry.runtime.shares import current_caller
+from registry.runtime.tasks import run_on
 
 T = TypeVar("T")
 
@@ -54,9 +54,9 @@ AMBIGUOUS_PATH = (
 _AMBIGUOUS_CHARACTER = re.compile(r"[\\\x00-\x1f]")
 
 
-def plugin_route(pipeline: RequestPipeline, given: GuardedRoute) -> ApiRoute:
+def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
     """Return the route under the rules of the API. A mount is not part of the API document."""
-    route, guard = given.route, Guard(*given.needs)
+    route, guard = given.route, Requires(*given.needs)
 
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
         return await guarded(partial(_handle, given, guard, call), guard)(request)
@@ -70,7 +70,7 @@ def plugin_route(pipeline: RequestPipeline, given: GuardedRoute) -> ApiRoute:
 
 
 async def _handle(
-    given: GuardedRoute, guard: Guard, call: AsgiCall, request: ApiRequest
+    given: IsolatedRoute, guard: Requires, call: AsgiCall, request: ApiRequest
 ) -> ApiResponse:
     if not takes_names(given.route):
         await _validate_path(guard, request)
@@ -86,7 +86,7 @@ async def _handle(
         request,
         given.body_bytes_max,
         user=request.identity,
-        auth=await request.agent.rights(),
+        auth=await request.agent.permissions(),
         state={**state, "api": caller_api(copy), "api_request": copy, "settings": settings},
     )
     response.headers = [
@@ -101,8 +101,9 @@ async def _handle(
     return response
 
 
-async def _validate_path(guard: Guard, request: ApiRequest) -> None:
-    """Raise unless the rights and `block_endpoints` see the path that an application will use."""
+async def _validate_path(guard: Requires, request: ApiRequest) -> None:
+    """Raise unless the permissions and `block_endpoints` see the path that an application will
+    use."""
     if clean_path(request.path) != request.path or _AMBIGUOUS_CHARACTER.search(request.path):
         raise HttpError(400, AMBIGUOUS_PATH)
     if request.argument.endswith("/"):  # `StaticFiles` answers `a/` with the file `a`
@@ -136,7 +137,8 @@ def api_endpoint(handler: Handler) -> Callable[[Request], Awaitable[Response]]:
 
 
 def caller_api(request: ApiRequest) -> Api:
-    """Return the API with the rights of a request's client: the `request.state.api` of a route."""
+    """Return the API with the permissions of a request's client: the `request.state.api` of a
+    route."""
     agent: object = request.agent
     return agent.api if isinstance(agent, PluginAgent) else _api_of_client(request)
 
@@ -163,7 +165,7 @@ def _api_of_client(request: ApiRequest) -> Api:
         budget=None,
         caller=current_caller.get(),
         token=request.token,
-        declared=lambda: ALL_RIGHTS,
+        declared=lambda: ALL_PERMISSIONS,
         reaches=reaches,
         origin=origin_of(request, ""),
         options=replace(request.options, datacenter=request.agent.datacenter),
@@ -180,7 +182,7 @@ class PluginAgent:
         self.config, self.token = agent.config, agent.token
         self.node_name, self.node_id = agent.node_name, agent.node_id
         self.datacenter, self.wants_origin = agent.datacenter, agent.wants_origin
-        self.rights = self.api.rights
+        self.permissions = self.api.permissions
 
 
 def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) -> ApiRequest:

@@ -5,7 +5,7 @@
 httptools parses requests as they arrive, and each one joins the queue with its head. The first in
 the queue runs in a task. The others wait, so responses leave in the order of their requests. A
 request to an endpoint of the core goes straight to the pipeline, any other to the Starlette
-application. A packet with a kept answer skips all that (`registry.http.kept`).
+application. A packet with a cached response skips all that (`registry.http.cache`).
 
 uvicorn's own protocol class serves the same application (`http_config.protocol`), but it is slower,
 and limits neither the number of a client's connections nor their time and memory.
@@ -27,7 +27,7 @@ import msgspec
 import uvicorn
 from starlette.types import ASGIApp, Message, Scope
 
-from registry.agent.access.revocation import RightsChanged
+from registry.agent.access.revocation import PermissionsChanged
 from registry.agent.process.collector import REQUESTS_PER_COLLECTION, collect_after_requests
 from registry.http.api import TEXT_TYPE, ApiResponse, decode_path
 from registry.http.asgi import FINISHED_RESPONSE, encode_headers, http_date, split_target
@@ -37,9 +37,9 @@ from registry.http.host_header import host_of
 from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.http.routing import Match
-from registry.listener import Accepted
-from registry.shares import current_caller
-from registry.throttle import call_in_turn, take_turn
+from registry.runtime.listener import Accepted
+from registry.runtime.shares import current_caller
+from registry.runtime.throttle import call_in_turn, take_turn
 from registry.values import limits
 
 logger = logging.getLogger("registry.http")
@@ -56,7 +56,7 @@ STARTS_PER_TURN = 64
 _BACKLOG_MAX = 256
 
 #: A packet with more lines (headers, chunks or requests) takes over a millisecond to parse, and a
-#: longer URL to decode. They wait for their turn (`registry.throttle`).
+#: longer URL to decode. They wait for their turn (`registry.runtime.throttle`).
 _LINES_MAX, _SHORT_URL_BYTES = 1024, 4096
 
 #: An address may have this many connections more than its limit without a request, or waiting for
@@ -66,7 +66,8 @@ REFUSED_AT_ONCE_MAX = 64
 #: How long to discard further input of a rejected client, in seconds.
 LINGER_S = 1.0
 
-#: Longer packets are not looked up in the kept answers. A browser's request has about 700 bytes.
+#: Longer packets are not looked up in the cached responses. A browser's request has about 700
+#: bytes.
 _PACKET_BYTES_MAX = 2048
 
 #: A longer body is written beside its head instead of being copied behind it.
@@ -600,7 +601,7 @@ class ApiProtocol(asyncio.Protocol):
         if response.stream is not None:
             try:
                 await self._send_stream(exchange, response, response.stream)
-            except RightsChanged:
+            except PermissionsChanged:
                 return  # the connection closes without the last chunk
         elif not exchange.has_started:
             self._memory.begin_answer(response)

@@ -22,7 +22,7 @@ from registry.http.operations import INDEX_HEADERS
 from registry.http.params import CONSISTENCY, DATACENTER, FILTER, NODE_META, READ, TAG
 from registry.http.plugin_routes import on_agent_loop
 from registry.http.reads import apply_filter, filter_of, node_meta
-from registry.http.shapes.catalog_views import InstanceView, instance_view
+from registry.http.schemas.catalog_views import InstanceView, instance_view
 from registry.http.targets import parse_options
 from registry.plugin_api import Api
 from registry.server.reading.filters import Predicate

@@ -51,17 +51,17 @@ async def ask(
         options = msgspec.structs.replace(options, min_index=0, wait_ms=0)
     try:
         return await request.agent.read(query, options)
-    except NoPath as problem:
-        raise refused_read(NO_PATH.error()) from problem
+    except NoPath as error:
+        raise refused_read(NO_PATH.error()) from error
 
 
-def refused_read(problem: HttpError) -> HttpError:
+def refused_read(error: HttpError) -> HttpError:
     """Return the error with the index headers of an empty result.
 
     In Consul, a server rejects unknown datacenters and invalid filters, and adds these headers.
     Some clients read the headers first.
     """
-    return HttpError(problem.status, problem.text, NOTHING_READ)
+    return HttpError(error.status, error.text, NOTHING_READ)
 
 
 def read_response(query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:
@@ -94,8 +94,8 @@ async def shared_answer(
     """Like `ApiRequest.answer`, with the errors of `ask`."""
     try:
         return cast("ReadResponse[T]", await request.answer(query, render, takes_pages=takes_pages))
-    except NoPath as problem:
-        raise refused_read(NO_PATH.error()) from problem
+    except NoPath as error:
+        raise refused_read(NO_PATH.error()) from error
 
 
 async def _listed(
@@ -128,8 +128,8 @@ async def ask_filtered(
 async def _valid_filter(request: ApiRequest, kind: type | None) -> Predicate | None:
     try:
         return await filter_of(request, kind) if kind else None
-    except HttpError as problem:
-        raise refused_read(problem) from None
+    except HttpError as error:
+        raise refused_read(error) from None
 
 
 async def filter_of(request: ApiRequest, kind: type) -> Predicate | None:

@@ -33,9 +33,9 @@ from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import ApiProtocol, ConnectionLimit, TurnQueue
 from registry.http.tls import HttpsContext
-from registry.listener import Accepted, Listener, Port
 from registry.membership.addresses import format_address
-from registry.open_files import BACKLOG
+from registry.runtime.listener import Accepted, Listener, Port
+from registry.runtime.open_files import BACKLOG
 from registry.values import limits
 from registry.values.durations import SECOND
 
@@ -143,8 +143,8 @@ class HttpServer:
         """Read the certificate files again: a renewed certificate usually has the same path."""
         try:
             tls.current = server_context(self.agent.config)
-        except ConfigError as problem:  # the files were valid when the reload began
-            logger.error("the HTTPS certificate is not renewed: error=%s", problem)
+        except ConfigError as error:  # the files were valid when the reload began
+            logger.error("the HTTPS certificate is not renewed: error=%s", error)
 
     async def start(self) -> None:
         try:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from registry.http.operations import ARGUMENT, EACH, Guard, HttpError
+from registry.http.operations import ARGUMENT, EACH, HttpError, Requires
 
 BLOCKED: Final = "Endpoint is blocked by agent configuration"
 
@@ -50,8 +50,8 @@ def of_paths(*paths: str) -> list[Subject]:
     return list(map(Subject, paths))
 
 
-def of_right(guard: Guard, argument: str) -> list[Subject]:
-    """Return the subjects that follow from the right that a plugin's route or panel needs."""
+def of_right(guard: Requires, argument: str) -> list[Subject]:
+    """Return the subjects that follow from the permission that a plugin's route or panel needs."""
     return of_object(guard.resource, {ARGUMENT: argument, EACH: ""}.get(guard.name, guard.name))
 
 

@@ -234,7 +234,7 @@ async def denial_first(
     try:
         yield
     except HttpError:
-        (await request.agent.rights()).validate(resource, name, access)
+        (await request.agent.permissions()).validate(resource, name, access)
         raise
 
 

@@ -26,8 +26,8 @@ def unpack_ip(raw: bytes) -> str:
     """Return the address as text, IPv4-mapped IPv6 as IPv4. Raises `RemoteProtocolError`."""
     try:
         address = ipaddress.ip_address(raw)
-    except ValueError as problem:
-        raise RemoteProtocolError(f"not an IP address: {raw.hex() or 'empty'}") from problem
+    except ValueError as error:
+        raise RemoteProtocolError(f"not an IP address: {raw.hex() or 'empty'}") from error
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
         return str(address.ipv4_mapped)
     return str(address)

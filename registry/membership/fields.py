@@ -78,8 +78,8 @@ class ValueReader:
         """Add more data. Raises `RemoteProtocolError` if it exceeds the limit."""
         try:
             self._unpacker.feed(data)
-        except msgpack.BufferFull as problem:
-            raise RemoteProtocolError("the message is too long") from problem
+        except msgpack.BufferFull as error:
+            raise RemoteProtocolError("the message is too long") from error
 
     def next(self) -> Any:
         """Return the next value. Raises `Incomplete`, or `RemoteProtocolError` if it is invalid."""
@@ -99,10 +99,10 @@ class ValueReader:
                         raise
                     self.feed(self._rest[:_PIECE_BYTES])
                     self._rest = self._rest[_PIECE_BYTES:]
-        except msgpack.OutOfData as problem:
-            raise Incomplete("not readable as msgpack: the value is incomplete") from problem
-        except (msgpack.UnpackException, ValueError, TypeError) as problem:
-            raise RemoteProtocolError(f"not readable as msgpack: {problem}") from problem
+        except msgpack.OutOfData as error:
+            raise Incomplete("not readable as msgpack: the value is incomplete") from error
+        except (msgpack.UnpackException, ValueError, TypeError) as error:
+            raise RemoteProtocolError(f"not readable as msgpack: {error}") from error
 
 
 def unpack_prefix(data: bytes) -> tuple[Any, int]:
@@ -203,8 +203,8 @@ def read_bytes(name: str, value: Any) -> bytes:
 def read_text(name: str, value: Any) -> str:
     try:
         return read_bytes(name, value).decode()
-    except UnicodeDecodeError as problem:
-        raise RemoteProtocolError(f"{name} is not text: {problem}") from problem
+    except UnicodeDecodeError as error:
+        raise RemoteProtocolError(f"{name} is not text: {error}") from error
 
 
 def read_number(name: str, value: Any) -> float:

@@ -12,7 +12,7 @@ functions in a few worker threads. So a plugin that raises, hangs, blocks or ret
 loses its own contribution: the call ends at its time limit, and the failure is logged with its
 traceback, kept for the report and counted (`record`). A hook that keeps failing is paused for a
 while. Functions that a plugin provides for later calls (the runner of its check type, its HTTP
-handler) are wrapped in the same way (`guards`).
+handler) are wrapped in the same way (`isolation`).
 
 Start with `Plugins.load`.
 """

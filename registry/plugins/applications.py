@@ -13,7 +13,7 @@ from msgspec.structs import asdict
 from registry.errors import RegistryError
 from registry.hooks import HttpRoute
 from registry.plugins.record import PluginRecord, timeout_text
-from registry.tasks import run_on
+from registry.runtime.tasks import run_on
 
 if TYPE_CHECKING:  # the command line uses plugins without loading Starlette
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -72,7 +72,7 @@ class Lifespan:
             replies.put_nowait({})
 
 
-class GuardedRoute(HttpRoute, frozen=True, kw_only=True, eq=False):
+class IsolatedRoute(HttpRoute, frozen=True, kw_only=True, eq=False):
     """A plugin's route. Call `serve` instead of the route itself."""
 
     record: PluginRecord
@@ -126,11 +126,11 @@ class GuardedRoute(HttpRoute, frozen=True, kw_only=True, eq=False):
             return
 
 
-def guard_route(given: HttpRoute, record: PluginRecord, hook: str) -> GuardedRoute:
+def isolate_route(given: HttpRoute, record: PluginRecord, hook: str) -> IsolatedRoute:
     from starlette.routing import Mount  # late: see the imports
 
     lifespan = Lifespan(given.route.app) if isinstance(given.route, Mount) else None
-    return GuardedRoute(**asdict(given), record=record, hook=hook, lifespan=lifespan)
+    return IsolatedRoute(**asdict(given), record=record, hook=hook, lifespan=lifespan)
 
 
 async def _run_validated(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:

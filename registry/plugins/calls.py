@@ -1,6 +1,6 @@
 """The plugin's side of its calls between agents: encodes the messages, and runs the handler.
 
-`registry.agent.plugin_calls` sends them, and checks the caller's rights.
+`registry.agent.plugin_calls` sends them, and checks the caller's permissions.
 """
 
 from __future__ import annotations
@@ -70,5 +70,5 @@ class GuardedCallHandler(CallHandler, frozen=True, kw_only=True):
             raise ValueError(str(error)) from error
 
 
-def guard_call_handler(given: CallHandler, record: PluginRecord, hook: str) -> GuardedCallHandler:
+def isolate_call_handler(given: CallHandler, record: PluginRecord, hook: str) -> GuardedCallHandler:
     return GuardedCallHandler(**asdict(given), record=record, hook=hook)

@@ -14,19 +14,19 @@ import msgspec
 import pluggy
 
 from registry import hooks
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.errors import ConfigError, PluginError, RegistryError
 from registry.plugin_api import Rule
-from registry.plugins import feature_hooks, guards
-from registry.plugins.applications import GuardedRoute
+from registry.plugins import feature_hooks, isolation
+from registry.plugins.applications import IsolatedRoute
 from registry.plugins.calls import GuardedCallHandler
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
 from registry.plugins.fields import answer_error
 from registry.plugins.front_ends import GuardedFrontEnd
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
-from registry.plugins.service_sources import GuardedSource
+from registry.plugins.redacted_settings import redacted_settings
+from registry.plugins.service_sources import IsolatedSource
 from registry.plugins.settings import SETTINGS_KEY, PluginSelection, read_settings
-from registry.plugins.shown_settings import shown_settings
 from registry.plugins.threads import CLOSE_LIMIT_S
 from registry.values.publisher import Publisher
 
@@ -60,7 +60,7 @@ class Plugins:
         #: The types that were ever collected. `configure` collects them again.
         self._used_kinds: list[type] = []
         #: The guarded contributions of a plugin to a hook; by hook and plugin.
-        self._guarded_items: dict[tuple[str, str], list[Any]] = {}
+        self._isolated_items: dict[tuple[str, str], list[Any]] = {}
         #: Increases when contributions change because settings were added or removed.
         self.generation = 0
         #: The names of plugins that the agent must not start without.
@@ -202,11 +202,13 @@ class Plugins:
                 rules = self._contribution(
                     hook, Rule, record, settings=self.settings_of(record.name)
                 )
-            record.rights = Rights(rule.as_acl_rule(f"plugin {record.name}") for rule in rules)
+            record.permissions = Permissions(
+                rule.as_acl_rule(f"plugin {record.name}") for rule in rules
+            )
 
-    def declared_rights(self, name: str) -> Rights:
-        """The rights that a plugin declares with its current settings."""
-        return self._records[name].rights
+    def declared_permissions(self, name: str) -> Permissions:
+        """The permissions that a plugin declares with its current settings."""
+        return self._records[name].permissions
 
     def _validate_required(self) -> None:
         self.collect_all()
@@ -238,9 +240,9 @@ class Plugins:
                     logger.warning(text, record.name, ",".join(record.needs_restart))
             elif record.name not in after:
                 record.needs_restart = []
-        for hook, name in list(self._guarded_items):
+        for hook, name in list(self._isolated_items):
             if name not in after:
-                del self._guarded_items[hook, name]
+                del self._isolated_items[hook, name]
         self._contributions = {kind: self._gather(kind) for kind in self._used_kinds}
         self.generation += 1
 
@@ -261,14 +263,14 @@ class Plugins:
         """The plugin's settings in use, or None."""
         return (self._settings or {}).get(name)
 
-    def shown_settings(self) -> dict[str, dict[str, Any]]:
+    def redacted_settings(self) -> dict[str, dict[str, Any]]:
         """All settings in use by plugin, as JSON data without secrets."""
         shown = {}
         for name, settings in (self._settings or {}).items():
             try:
-                shown[name] = shown_settings(settings)
-            except Exception as problem:  # the report must not fail because of one plugin
-                logger.warning("settings cannot be shown plugin=%s error=%s", name, problem)
+                shown[name] = redacted_settings(settings)
+            except Exception as error:  # the report must not fail because of one plugin
+                logger.warning("settings cannot be shown plugin=%s error=%s", name, error)
         return shown
 
     def is_configured(self, record: PluginRecord) -> bool:
@@ -314,7 +316,7 @@ class Plugins:
 
     def contributions_of(self, hook: str, record: PluginRecord) -> list[Any]:
         """The contributions of this plugin to a hook that was collected."""
-        return list(self._guarded_items.get((hook, record.name), ()))
+        return list(self._isolated_items.get((hook, record.name), ()))
 
     def refuse(self, hook: str, contribution: object, reason: str) -> None:
         """Record that a contribution to a hook cannot be used."""
@@ -326,7 +328,7 @@ class Plugins:
 
     def collect_all(self) -> None:
         """Collect the contributions to every hook. Errors are recorded."""
-        for kind in guards.RULES:
+        for kind in isolation.RULES:
             self._collect(kind)
 
     def storage_engine(self, name: str) -> hooks.StorageEngine:
@@ -355,11 +357,11 @@ class Plugins:
     def definition_sources(self) -> list[hooks.DefinitionSource]:
         return self._collect(hooks.DefinitionSource)
 
-    def service_transforms(self) -> list[guards.GuardedTransform]:
-        return cast("list[guards.GuardedTransform]", self._collect(hooks.ServiceTransform))
+    def service_transforms(self) -> list[isolation.IsolatedTransform]:
+        return cast("list[isolation.IsolatedTransform]", self._collect(hooks.ServiceTransform))
 
-    def service_sources(self) -> list[GuardedSource]:
-        return cast("list[GuardedSource]", self._collect(hooks.ServiceSource))
+    def service_sources(self) -> list[IsolatedSource]:
+        return cast("list[IsolatedSource]", self._collect(hooks.ServiceSource))
 
     def metrics_sinks(self) -> list[hooks.MetricsSink]:
         return self._collect(hooks.MetricsSink)
@@ -380,8 +382,8 @@ class Plugins:
     def key_services(self) -> list[hooks.KeyService]:
         return self._collect(hooks.KeyService)
 
-    def http_routes(self) -> list[GuardedRoute]:
-        return cast("list[GuardedRoute]", self._collect(hooks.HttpRoute))
+    def http_routes(self) -> list[IsolatedRoute]:
+        return cast("list[IsolatedRoute]", self._collect(hooks.HttpRoute))
 
     def http_middleware(self) -> list[hooks.HttpMiddleware]:
         return self._collect(hooks.HttpMiddleware)
@@ -395,9 +397,9 @@ class Plugins:
     def discovery_providers(self) -> list[hooks.DiscoveryProvider]:
         return self._collect(hooks.DiscoveryProvider)
 
-    def ui_panels(self) -> list[guards.GuardedPanel]:
+    def ui_panels(self) -> list[isolation.IsolatedPanel]:
         """The UI panels of all plugins. Slugs must be unique only within one plugin."""
-        return cast("list[guards.GuardedPanel]", self._collect(hooks.UiPanel))
+        return cast("list[isolation.IsolatedPanel]", self._collect(hooks.UiPanel))
 
     def dns_filters(self) -> list[hooks.DnsFilter]:
         return self._collect(hooks.DnsFilter)
@@ -438,7 +440,7 @@ class Plugins:
         `Settings` is null if a plugin has no settings, or if it lacks settings that it needs. In
         the second case `Configured` is false.
         """
-        shown = self.shown_settings()
+        shown = self.redacted_settings()
         return [
             {
                 **record.report(),
@@ -460,15 +462,15 @@ class Plugins:
 
     def _gather(self, kind: type[T]) -> list[T]:
         """Join the guarded contributions. A plugin is asked again only when it is reconfigured."""
-        hook, guard, name_format = guards.RULES[kind]
+        hook, guard, name_format = isolation.RULES[kind]
         owners: dict[str, str] = {}
         collected: list[T] = []
         for record in filter(self.is_configured, self.records(hook)):
-            if (hook, record.name) not in self._guarded_items:
+            if (hook, record.name) not in self._isolated_items:
                 given = self._contribution(hook, kind, record)
                 if record.source != BUILTIN:
                     given = [guard(each, record, hook) for each in given]
-                self._guarded_items[hook, record.name] = given
+                self._isolated_items[hook, record.name] = given
             for item in self.contributions_of(hook, record):
                 name = name_format.format(item=item, plugin=record.name)
                 if name in owners:
@@ -495,8 +497,8 @@ class Plugins:
         except RegistryError:
             return []
         for item in given:
-            if problem := answer_error(item, kind):
-                record.failed(hook, problem)
+            if error := answer_error(item, kind):
+                record.failed(hook, error)
                 return []
         return list(given)
 

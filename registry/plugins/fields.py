@@ -26,8 +26,8 @@ def answer_error(answer: object, kind: type[msgspec.Struct]) -> str | None:
 def field_error(item: msgspec.Struct) -> str | None:
     """The error text for the first field with a wrong type, or None if all are correct."""
     for name, kind in _fields(type(item)):
-        if problem := _value_error(getattr(item, name), kind):
-            return f"{type(item).__name__}.{name}: {problem}"
+        if error := _value_error(getattr(item, name), kind):
+            return f"{type(item).__name__}.{name}: {error}"
     return None
 
 
@@ -44,6 +44,6 @@ def _value_error(value: object, kind: typing.Any) -> str | None:
         return None if is_right else f"Expected a function, got `{type(value).__name__}`"
     try:
         msgspec.convert(value, kind, builtin_types=(bytes,))  # or text would be read as base64
-    except msgspec.ValidationError as problem:
-        return str(problem)
+    except msgspec.ValidationError as error:
+        return str(error)
     return None

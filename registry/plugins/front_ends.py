@@ -84,7 +84,7 @@ class GuardedFrontEnd(FrontEnd, frozen=True, kw_only=True, eq=False):
             await self.record.call(self.hook, function, *arguments, limit_s=limit_s)
 
 
-def guard_front_end(given: FrontEnd, record: PluginRecord, hook: str) -> GuardedFrontEnd:
+def isolate_front_end(given: FrontEnd, record: PluginRecord, hook: str) -> GuardedFrontEnd:
     return GuardedFrontEnd(
         name=given.name, create=given.create, record=record, hook=hook, serving=_Serving(given)
     )

@@ -36,7 +36,9 @@ def provider_named(name: str, providers: Iterable[DiscoveryProvider]) -> Discove
     )
 
 
-def guard_provider(given: DiscoveryProvider, record: PluginRecord, hook: str) -> DiscoveryProvider:
+def isolate_provider(
+    given: DiscoveryProvider, record: PluginRecord, hook: str
+) -> DiscoveryProvider:
     """Makes `discover` async. Both functions return lists of texts, or raise `DiscoveryFailed`
     or a `RegistryError`. No error contains the credentials among the arguments."""
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from registry.hooks import LeaderTask, PluginContext
 from registry.plugins.record import PluginRecord
 from registry.plugins.supervisor import wait_or_cancel
-from registry.tasks import run_on
+from registry.runtime.tasks import run_on
 
 
 class _Leadership(Protocol):
@@ -19,7 +19,7 @@ class _Leadership(Protocol):
     def term(self) -> int: ...
 
 
-def guard_leader_task(task: LeaderTask, record: PluginRecord, hook: str) -> LeaderTask:
+def isolate_leader_task(task: LeaderTask, record: PluginRecord, hook: str) -> LeaderTask:
     """The new `run` raises nothing, and its cancellation does not wait for the plugin: neither
     may disturb the leader's other work."""
     previous_term_ended = asyncio.Lock()

@@ -15,7 +15,7 @@ import msgspec
 from registry.errors import RegistryError
 from registry.hooks import CallHandler
 from registry.plugin_api import Api, PluginStore
-from registry.plugins.applications import GuardedRoute
+from registry.plugins.applications import IsolatedRoute
 from registry.plugins.calls import decode_message, encode_message
 from registry.plugins.collection import Plugins
 from registry.plugins.front_ends import GuardedFrontEnd
@@ -23,8 +23,8 @@ from registry.plugins.metrics import BufferedMetrics
 from registry.plugins.record import PluginRecord
 from registry.plugins.service_sources import ServiceLists, SourceRunner
 from registry.plugins.supervisor import Supervisor
-from registry.private_files import make_private_directory, remove_tree
-from registry.tasks import run_on
+from registry.runtime.private_files import make_private_directory, remove_tree
+from registry.runtime.tasks import run_on
 from registry.values.recorder import Recorder
 
 logger = logging.getLogger("registry.plugins")
@@ -115,7 +115,7 @@ class Lifecycle:
         self._sources = SourceRunner(services)
         self._facts = facts
         self._started: dict[PluginRecord, _Context] = {}
-        self._serving: set[GuardedRoute | GuardedFrontEnd] = set()
+        self._serving: set[IsolatedRoute | GuardedFrontEnd] = set()
 
     async def start(self) -> None:
         """Start all configured plugins. Raises nothing; failures are recorded."""
@@ -150,7 +150,7 @@ class Lifecycle:
                 group.create_task(self._stop(record, context))
         self._started.clear()
 
-    async def _serve(self, wanted: set[GuardedRoute | GuardedFrontEnd]) -> None:
+    async def _serve(self, wanted: set[IsolatedRoute | GuardedFrontEnd]) -> None:
         """Start these front ends and mounted applications, after all others have stopped."""
         before, self._serving = self._serving, wanted
         async with asyncio.TaskGroup() as group:

@@ -14,12 +14,12 @@ from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, NamedTuple
 
-from registry.acl.rights import NO_RIGHTS, Rights
+from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.errors import Overloaded, PluginError, RegistryError
 from registry.hooks import PluginContext
 from registry.plugins.threads import OUTSTANDING_MAX, PluginThreads
-from registry.shares import BLOCKING_MAX, Budget, current_caller
-from registry.urls import with_shown_urls
+from registry.redaction import redact_urls
+from registry.runtime.shares import BLOCKING_MAX, Budget, current_caller
 
 logger = logging.getLogger("registry.plugins")
 
@@ -121,7 +121,7 @@ class PluginRecord:
     #: The supervised tasks that have not ended. The plugin's thread changes the list.
     tasks: list[TaskStatus] = field(default_factory=list)
     #: What the plugin declares in `registry_permissions`.
-    rights: Rights = NO_RIGHTS
+    permissions: Permissions = NO_PERMISSIONS
     on_event: Callable[[HookEvent], None] = field(kw_only=True)
     threads: PluginThreads = field(init=False)
     #: None unless the plugin is started. Change it with `set_context`.
@@ -159,7 +159,7 @@ class PluginRecord:
             reason = " ".join(f"{type(error).__name__}: {error}".split())
             traceback = _own_traceback(error)
         self.errors_total += 1
-        reason = with_shown_urls(reason)
+        reason = redact_urls(reason)
         kept = f"{hook}: {reason}"
         if kept in self.errors:
             traceback = None  # already in the log
@@ -261,7 +261,7 @@ class PluginRecord:
             raise Overloaded(f"plugin {self.name} is busy; retry later")
         return await self._requests.run(current_caller.get(), 1, call)
 
-    async def call_guarded(
+    async def call_isolated(
         self,
         hook: str,
         function: Callable[..., Any],
@@ -289,10 +289,10 @@ class PluginRecord:
             except allowed_errors:
                 breaker.succeeded()
                 raise
-            except RegistryError as problem:
-                if isinstance(problem, Overloaded):
-                    self.failed(hook, str(problem))
-                hung = isinstance(problem.__cause__, TimeoutError)
+            except RegistryError as error:
+                if isinstance(error, Overloaded):
+                    self.failed(hook, str(error))
+                hung = isinstance(error.__cause__, TimeoutError)
                 self._count_failure(hook, weight=HANG_WEIGHT if hung else 1)
                 raise
             if reason := result_error(result):
@@ -320,7 +320,7 @@ class PluginRecord:
             "Version": self.version,
             "Source": self.source,
             "Hooks": list(self.hooks),
-            "Permissions": [rule.text for rule in self.rights.rules],
+            "Permissions": [rule.text for rule in self.permissions.rules],
             "NeedsRestart": list(self.needs_restart),
             "Errors": list(self.errors),
             "ErrorCount": self.errors_total,

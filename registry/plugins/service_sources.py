@@ -41,14 +41,16 @@ class ServiceLists(Protocol):
         ...
 
 
-class GuardedSource(ServiceSource, frozen=True, kw_only=True):
+class IsolatedSource(ServiceSource, frozen=True, kw_only=True):
     """A plugin's source. Its `name` is "PLUGIN/NAME"."""
 
     record: PluginRecord
 
 
-def guard_service_source(source: ServiceSource, record: PluginRecord, hook: str) -> GuardedSource:
-    return GuardedSource(name=f"{record.name}/{source.name}", watch=source.watch, record=record)
+def isolate_service_source(
+    source: ServiceSource, record: PluginRecord, hook: str
+) -> IsolatedSource:
+    return IsolatedSource(name=f"{record.name}/{source.name}", watch=source.watch, record=record)
 
 
 class SourceRunner:
@@ -60,7 +62,7 @@ class SourceRunner:
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     async def update(
-        self, sources: Sequence[GuardedSource], contexts: Mapping[PluginRecord, PluginContext]
+        self, sources: Sequence[IsolatedSource], contexts: Mapping[PluginRecord, PluginContext]
     ) -> None:
         """Run these sources, if their plugins have started. Remove the services of all others."""
         names = {source.name for source in sources}
@@ -75,7 +77,7 @@ class SourceRunner:
             if source.name not in self._tasks and source.record in contexts:
                 await self._start(source, contexts[source.record])
 
-    async def _start(self, source: GuardedSource, context: PluginContext) -> None:
+    async def _start(self, source: IsolatedSource, context: PluginContext) -> None:
         async def start() -> None:
             follow = partial(self._follow, source, context)
             self._tasks[source.name] = context.tasks.supervise(follow, name=source.name)
@@ -85,13 +87,13 @@ class SourceRunner:
         except RegistryError:
             logger.warning("service source did not start source=%s", source.name)
 
-    async def _follow(self, source: GuardedSource, context: PluginContext) -> None:
+    async def _follow(self, source: IsolatedSource, context: PluginContext) -> None:
         """Runs on the plugin's event loop."""
         current = await self._on_agent_loop(self._lists.listed(source.name))
         async for services in source.watch(context, current):
             await self._on_agent_loop(self._replace(source, _validated(services)))
 
-    async def _replace(self, source: GuardedSource, services: Sequence[SourcedService]) -> None:
+    async def _replace(self, source: IsolatedSource, services: Sequence[SourcedService]) -> None:
         if errors := await self._lists.replace(source.name, services):
             source.record.failed(HOOK, f"{len(errors)} skipped, such as {errors[0]}")
 

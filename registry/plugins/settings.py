@@ -52,7 +52,7 @@ def read_settings(plugin: str, kind: type[msgspec.Struct], given: object) -> msg
         raise ConfigError(f"unknown key {unknown[0]!r}; {hint}", field=field)
     try:
         return msgspec.convert(given, kind, strict=True)
-    except (msgspec.ValidationError, ValueError, TypeError) as problem:
-        reason, _, place = str(problem).partition(" - at `$.")
+    except (msgspec.ValidationError, ValueError, TypeError) as error:
+        reason, _, place = str(error).partition(" - at `$.")
         where = f"{field}.{place.rstrip('`')}" if place else field
-        raise ConfigError(reason, field=where) from problem
+        raise ConfigError(reason, field=where) from error

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
-from registry.backoff import Backoff
 from registry.plugins.record import PluginRecord, TaskStatus
+from registry.runtime.backoff import Backoff
 
 #: The pause before a restart doubles with each failure in a row.
 PAUSE_S_FIRST = 1.0

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any
 
 from registry.errors import Overloaded
-from registry.shares import BLOCKING_MAX
+from registry.runtime.shares import BLOCKING_MAX
 
 #: Worker threads per plugin. Several, so that one hanging call does not delay the others.
 WORKERS_MAX = 4
@@ -152,8 +152,8 @@ class PluginThreads:
             return  # the caller has cancelled
         if task.cancelled():
             future.set_exception(RuntimeError("the call was cancelled by the plugin itself"))
-        elif (problem := task.exception()) is not None:
-            future.set_exception(problem)
+        elif (error := task.exception()) is not None:
+            future.set_exception(error)
         else:
             future.set_result(task.result())
 
@@ -187,8 +187,8 @@ def _run(future: Future[Any], function: Callable[..., Any], arguments: tuple[Any
         return
     try:
         result = function(*arguments)
-    except BaseException as problem:
-        future.set_exception(problem)
+    except BaseException as error:
+        future.set_exception(error)
     else:
         future.set_result(result)
 

@@ -29,9 +29,9 @@ def try_out(plugins: Plugins) -> None:
             for contribution in plugins.contributions_of(hook, record):
                 try:
                     try_one(contribution, record)
-                except RegistryError as problem:
-                    if not isinstance(problem, PluginError):  # a PluginError is already recorded
-                        record.failed(hook, problem)
+                except RegistryError as error:
+                    if not isinstance(error, PluginError):  # a PluginError is already recorded
+                        record.failed(hook, error)
 
 
 def _open(engine: Any, record: PluginRecord) -> None:

@@ -14,9 +14,9 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 
-from registry import open_files
 from registry.programs import guardian
 from registry.programs.guardian import GIVE_UP_S, now, send
+from registry.runtime import open_files
 
 #: The default time between SIGTERM and SIGKILL.
 GRACE_S = 5.0

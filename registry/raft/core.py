@@ -91,7 +91,7 @@ class RaftCore:
         `restarted`: this server ran before and may have heard from a leader just before the
         restart, so it gives no vote until stickiness has passed (R-37). `silent`: this server may
         have forgotten votes or acknowledgements (R-10). It ignores all messages and never campaigns
-        until `take_part` is called. `vote_floor` is the `position` of that call in an earlier run.
+        until `resume` is called. `vote_floor` is the `position` of that call in an earlier run.
         """
         self.config = config
         self._log = RaftLog(log, applied_index)
@@ -220,7 +220,7 @@ class RaftCore:
 
     @property
     def is_silent(self) -> bool:
-        """Whether this server ignores all messages until `take_part` is called."""
+        """Whether this server ignores all messages until `resume` is called."""
         return self._is_silent
 
     @property
@@ -268,7 +268,7 @@ class RaftCore:
             return
         handler(message)
 
-    def take_part(self, term: int, position: LogPosition) -> None:
+    def resume(self, term: int, position: LogPosition) -> None:
         """End the silence of a server that may have forgotten votes and acknowledgements.
 
         The caller guarantees two bounds: this server voted in no term after `term`, and every
@@ -433,7 +433,7 @@ class RaftCore:
         if self._leader is not None:
             self._leader.clock_jumped()
         elif self._role is RaftRole.CANDIDATE and self._replica.voters != (self.id,):
-            # `take_part` relies on the end of each campaign after 2 T.
+            # `resume` relies on the end of each campaign after 2 T.
             self._become_follower(self.term, "", "clock-jumped")
 
     # -- output ------------------------------------------------------------------------------
@@ -566,7 +566,7 @@ class RaftCore:
         if self._is_silent or self._may_have_forgotten(self._log.position):
             return False
         if not self.config.segment.has_term(self.term):
-            return False  # `take_part` has shown that the cluster is in a later segment
+            return False  # `resume` has shown that the cluster is in a later segment
         return (replica.is_voter or replica.is_being_removed) and not replica.disk_is_stuck
 
     def _may_have_forgotten(self, position: LogPosition) -> bool:

@@ -182,26 +182,26 @@ class Connection(asyncio.Protocol):
         self._pinged_at = None
         try:
             frames = self._stream.receive(self._channel.receive(data) if self._channel else data)
-        except RemoteProtocolError as problem:
+        except RemoteProtocolError as error:
             if self.is_encrypted and not self.opened.done():
-                self._reason = str(problem)
+                self._reason = str(error)
                 self._fail_opening(HandshakeFailed)
             else:
-                logger.warning("peer broke the protocol: peer=%s error=%s", self.address, problem)
-            self._end(str(problem))
+                logger.warning("peer broke the protocol: peer=%s error=%s", self.address, error)
+            self._end(str(error))
             return
         for frame in frames:
             self._handle_frame(frame)
         self._flush()
 
-    def connection_lost(self, problem: Exception | None) -> None:
+    def connection_lost(self, error: Exception | None) -> None:
         if not self.has_ended:
             # Any other error is a TCP timeout: the peer is silent, and it is not known why.
-            self.ended_by_peer = problem is None or isinstance(problem, ConnectionError)
+            self.ended_by_peer = error is None or isinstance(error, ConnectionError)
         if self.ended_by_peer and not self.opened.done():
             self._reason = HandshakeFailed.CLOSED if self.is_encrypted else NoGreeting.REASON
             self._fail_opening(HandshakeFailed if self.is_encrypted else NoGreeting)
-        self._end(str(problem) if problem else "the peer closed it")
+        self._end(str(error) if error else "the peer closed it")
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -294,10 +294,10 @@ async def dial(
         for channel in dialling_channels(security, hello.datacenter):
             try:
                 return await _open(Connection(address, hello, limits, channel), bind_ip, timeout_s)
-            except (HandshakeFailed, NoGreeting) as problem:
-                failure = failure or problem
-    except RemoteProtocolError as problem:  # our own TLS settings allow no handshake
-        failure = HandshakeFailed(address, str(problem))
+            except (HandshakeFailed, NoGreeting) as error:
+                failure = failure or error
+    except RemoteProtocolError as error:  # our own TLS settings allow no handshake
+        failure = HandshakeFailed(address, str(error))
     security.rejected.set()
     raise failure or HandshakeFailed(address, "this agent lacks ca_file or the gossip key")
 
@@ -313,12 +313,12 @@ async def _open(connection: Connection, bind_ip: str, timeout_s: float) -> Conne
             await loop.create_connection(lambda: connection, host, int(port), local_addr=source)
             await connection.opened
             return connection
-    except TimeoutError as problem:
-        raise Unreachable(address, f"no answer within {timeout_s:g} s") from problem
-    except (OSError, ValueError, OverflowError) as problem:
-        reason = problem.strerror if isinstance(problem, OSError) else None
-        refused = isinstance(problem, ConnectionRefusedError)
-        raise Unreachable(address, reason or str(problem), refused=refused) from problem
+    except TimeoutError as error:
+        raise Unreachable(address, f"no answer within {timeout_s:g} s") from error
+    except (OSError, ValueError, OverflowError) as error:
+        reason = error.strerror if isinstance(error, OSError) else None
+        refused = isinstance(error, ConnectionRefusedError)
+        raise Unreachable(address, reason or str(error), refused=refused) from error
     finally:
         if not connection.is_open:
             connection.close()

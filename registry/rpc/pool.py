@@ -17,12 +17,12 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from registry.backoff import MAX_S, Backoff
 from registry.errors import NoLeader, RegistryError, Unreachable
 from registry.rpc.connection import Connection, Declined, HandshakeFailed, NoGreeting, dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello
-from registry.tasks import shielded
+from registry.runtime.backoff import MAX_S, Backoff
+from registry.runtime.tasks import shielded
 from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.rpc")
@@ -207,8 +207,8 @@ class Pool:
             logger.warning("handshake with a server failed: error=%s", error)
         peer.handshake_error = error
 
-    def _count_missing_hellos(self, peer: _Peer, problem: RegistryError) -> None:
-        if not isinstance(problem, NoGreeting):
+    def _count_missing_hellos(self, peer: _Peer, error: RegistryError) -> None:
+        if not isinstance(error, NoGreeting):
             peer.missing_hellos = 0
             return
         peer.missing_hellos += 1
@@ -216,7 +216,7 @@ class Pool:
             logger.warning(
                 "server speaks another protocol; a Consul server can be in the gossip pool, but not"
                 " in the cluster; or it requires TLS or a gossip key: peer=%s",
-                problem.address,
+                error.address,
             )
 
     def _drop_ended(self, peer: _Peer, ended: Connection) -> None:
@@ -241,16 +241,14 @@ class Pool:
         assert waiting is not None, "`connect` creates it"
         try:
             peer.connection = await self._dial_peer(address)
-        except RegistryError as problem:
-            self._count_missing_hellos(peer, problem)
-            self._report_handshake(peer, problem)
-            if isinstance(problem, Declined) and _OTHER_CLUSTER in str(problem):
+        except RegistryError as error:
+            self._count_missing_hellos(peer, error)
+            self._report_handshake(peer, error)
+            if isinstance(error, Declined) and _OTHER_CLUSTER in str(error):
                 self.foreign_servers.publish(address)
             pause = peer.backoff.failed(self._clock())
-            logger.debug(
-                "peer is not reached: peer=%s error=%s pause=%.3f", address, problem, pause
-            )
-            waiting.set_exception(problem)
+            logger.debug("peer is not reached: peer=%s error=%s pause=%.3f", address, error, pause)
+            waiting.set_exception(error)
         else:
             peer.missing_hellos, peer.handshake_error = 0, ""
             self._connections.add(peer.connection)

@@ -6,9 +6,9 @@ the request or disconnects. If a peer does not read its answers, the server stop
 requests, so that neither side buffers without limit.
 
 Without `RpcSecurity`, any host may connect. So callers get fair shares of connections, calls and
-memory (`registry.shares`). A connection that was proved to come from a server of the cluster
-(`Identify`) has no limit. The other connections of that server, which carry forwarded requests,
-have a budget of their own.
+memory (`registry.runtime.shares`). A connection that was proved to come from a server of the
+cluster (`Identify`) has no limit. The other connections of that server, which carry forwarded
+requests, have a budget of their own.
 """
 
 from __future__ import annotations
@@ -32,9 +32,6 @@ from registry.errors import (
     Rejected,
     RemoteProtocolError,
 )
-from registry.listener import Accepted, Listener
-from registry.log_limiter import LogLimiter
-from registry.open_files import BACKLOG
 from registry.rpc import stream
 from registry.rpc.caller import NOT_A_SERVER
 from registry.rpc.caller import Caller as Caller
@@ -42,7 +39,10 @@ from registry.rpc.connection import GATHERED_BYTES_MAX, SEND_BUFFER_BYTES
 from registry.rpc.faults import fault_of
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello, Side, Stream, StreamPhase
-from registry.shares import Budget, CallBudget, Claim, current_caller
+from registry.runtime.listener import Accepted, Listener
+from registry.runtime.log_limiter import LogLimiter
+from registry.runtime.open_files import BACKLOG
+from registry.runtime.shares import Budget, CallBudget, Claim, current_caller
 from registry.values.limits import CALL
 from registry.values.recorder import Recorder
 from registry.values.value_room import LARGEST
@@ -162,11 +162,11 @@ class RpcServer:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
             self._socket = socket.create_server((host, port), family=family, backlog=BACKLOG)
-        except (OSError, OverflowError) as problem:
-            reason = problem.strerror if isinstance(problem, OSError) else str(problem)
+        except (OSError, OverflowError) as error:
+            reason = error.strerror if isinstance(error, OSError) else str(error)
             raise ConfigError(
                 f"listen tcp {host}:{port}: bind: {(reason or '').lower()}"
-            ) from problem
+            ) from error
         taken: int = self._socket.getsockname()[1]
         return taken
 
@@ -323,8 +323,8 @@ class _Session(asyncio.Protocol):
         self._heard_at = self._loop.time()
         try:
             data = self._channel.receive(data) if self._channel else data
-        except RemoteProtocolError as problem:
-            self._server.log_refusal(self.host, f"caller is not authenticated: {problem}")
+        except RemoteProtocolError as error:
+            self._server.log_refusal(self.host, f"caller is not authenticated: {error}")
             self._flush()  # the alert of TLS tells the caller what is wrong
             self.end()
         else:
@@ -340,9 +340,9 @@ class _Session(asyncio.Protocol):
                 " not served",
             )
             self.end()
-        except RemoteProtocolError as problem:
+        except RemoteProtocolError as error:
             if self._server.log_limiter.admits():
-                logger.warning("peer broke the protocol: peer=%s error=%s", self.host, problem)
+                logger.warning("peer broke the protocol: peer=%s error=%s", self.host, error)
             self.end()
         else:
             for frame in frames:
@@ -407,7 +407,7 @@ class _Session(asyncio.Protocol):
             self._transport.abort()
             self.connection_lost(None)
 
-    def connection_lost(self, problem: Exception | None) -> None:
+    def connection_lost(self, error: Exception | None) -> None:
         """Cancel the handlers, and call the caller's `on_end` callbacks."""
         self._stream.close()
         self._accepted.release()
@@ -531,14 +531,14 @@ class _Session(asyncio.Protocol):
                 partial(handler, self._caller, request.body),
                 blocks=self._server.is_blocking(request.method, request.body),
             )
-        except RegistryError as problem:
+        except RegistryError as error:
             self._server.count("rpc.request_error")
-            self._stream.fail(request.id, fault_of(problem))
-        except Exception as problem:
+            self._stream.fail(request.id, fault_of(error))
+        except Exception as error:
             # The edge of a request: a bug is logged, and ends only this request.
             logger.exception("request failed: peer=%s method=%s", self.host, request.method)
             self._server.count("rpc.request_error")
-            node, kind = self._server.hello.node, type(problem).__name__
+            node, kind = self._server.hello.node, type(error).__name__
             bug = RegistryError(f"internal error: {kind}; the log of {node} has more")
             self._stream.fail(request.id, fault_of(bug))
         else:

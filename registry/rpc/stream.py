@@ -164,7 +164,7 @@ class ConnectionLimits(msgspec.Struct, frozen=True):
     #: The largest Hello, and so all that an acceptor buffers for a host before it is accepted.
     hello_bytes_max: int = 4096
     #: Open requests: more than the blocking reads and the other calls that an agent allows its
-    #: clients (`registry.shares`), so that its own calls always fit.
+    #: clients (`registry.runtime.shares`), so that its own calls always fit.
     requests_max: int = 32_768
 
 
@@ -252,8 +252,8 @@ class Stream:
         if self._close_request(answer.id):
             try:
                 self._send(answer)
-            except TooLarge as problem:
-                self._send(RpcFailure(answer.id, fault_of(problem)))
+            except TooLarge as error:
+                self._send(RpcFailure(answer.id, fault_of(error)))
 
     def ping(self, token: int) -> None:
         if self.phase in (StreamPhase.OPEN, StreamPhase.LEAVING):
@@ -342,8 +342,8 @@ class Stream:
         try:
             with memoryview(self._received) as view:
                 return _decoder.decode(view[start:end])
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
-            raise RemoteProtocolError(f"invalid frame: {problem}") from problem
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise RemoteProtocolError(f"invalid frame: {error}") from error
 
     def _handle(self, frame: AnyFrame, opening: bool) -> bool:
         """Update the state. Returns whether the caller must handle the frame."""

@@ -8,8 +8,8 @@ voters remain (`min_quorum`). So by default it keeps its vote until it returns o
     settings ──────┘                                ├─> promotions ─────> Promote
                                                     └─> next_removal ───> force-leave, Remove
 
-The rules are pure functions of an `Outlook`. `Autopilot` performs one step at a time and evaluates
-the rules again before the next step. Source: consensus.md, section 12 (R-61 to R-64).
+The rules are pure functions of an `AutopilotInput`. `Autopilot` performs one step at a time and
+evaluates the rules again before the next step. Source: consensus.md, section 12 (R-61 to R-64).
 
 One difference to Consul: a leader here sends a heartbeat every tenth of an election timeout, not
 every 50 ms. So the last-contact threshold is compared with how long a heartbeat answer is *overdue*
@@ -32,11 +32,11 @@ from registry.raft.membership import Promote, Remove, voter_ids
 from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.quorum import majority
 from registry.raft.shell.reports import FollowerView, LogStatus
+from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.members import MemberPool, ServerMember, servers_of
-from registry.server.rpc.confirmation import CONTACT_MAX_MS, is_responding
+from registry.server.peers.peer_verifier import CONTACT_MAX_MS, is_responding
 from registry.state.operator import AutopilotSettings
-from registry.tasks import is_set_within
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import MemberStatus
 
@@ -79,7 +79,7 @@ class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
 class Readiness(msgspec.Struct, frozen=True):
     """Whether the cluster could rely on a server just now. See `registry.server.readiness`."""
 
-    problem: str = ""  # completes a sentence that starts with the server's name
+    error: str = ""  # completes a sentence that starts with the server's name
     #: The ids of the voters that it cannot reach.
     unreached: tuple[str, ...] = ()
 
@@ -106,7 +106,7 @@ class HealthChange(msgspec.Struct, frozen=True):
     at_ms: int
 
 
-class Outlook(msgspec.Struct, frozen=True, kw_only=True):
+class AutopilotInput(msgspec.Struct, frozen=True, kw_only=True):
     """The input of the rules, all taken at the same moment."""
 
     settings: AutopilotSettings
@@ -128,7 +128,7 @@ class Outlook(msgspec.Struct, frozen=True, kw_only=True):
 # Rules
 
 
-def is_healthy(outlook: Outlook, server_id: str) -> bool:
+def is_healthy(outlook: AutopilotInput, server_id: str) -> bool:
     """Return whether a server is alive, in contact with the leader and up to date (R-61)."""
     member, settings = outlook.member(server_id), outlook.settings
     if member is None or member.status is not MemberStatus.ALIVE:
@@ -165,7 +165,7 @@ def min_quorum(chosen: int, configuration: Configuration, members: Iterable[Serv
     return max(expected, 3) if voters >= 3 else expected
 
 
-def lacks_voter(outlook: Outlook) -> bool:
+def lacks_voter(outlook: AutopilotInput) -> bool:
     """Return whether a server has left, and the cluster survives one failure less until it is back.
 
     If a second one leaves, or `min_quorum` is lowered, the cluster counts as shrunk on purpose.
@@ -182,7 +182,7 @@ def failure_tolerance(servers: Iterable[ServerHealth], engine: str) -> int:
     return max(0, healthy - (1 if engine else majority(len(voters))))
 
 
-def promotions(outlook: Outlook, since: Mapping[str, HealthChange]) -> dict[str, float]:
+def promotions(outlook: AutopilotInput, since: Mapping[str, HealthChange]) -> dict[str, float]:
     """When each healthy learner may become a voter if it stays healthy (R-62).
 
     Returns monotonic times in seconds, by server id. A missing voter is replaced without a wait:
@@ -209,7 +209,7 @@ class Removal(msgspec.Struct, frozen=True):
     member_name: str = ""
 
 
-def next_removal(outlook: Outlook) -> Removal | None:
+def next_removal(outlook: AutopilotInput) -> Removal | None:
     """The next dead server to remove (R-63), or None if there is none or removing it is a risk.
 
     Learners that failed in gossip are removed at once. A failed voter, or a server that gossip does
@@ -236,18 +236,18 @@ def next_removal(outlook: Outlook) -> Removal | None:
     return min(unwanted, key=lambda removal: bool(removal.member_name), default=None)
 
 
-def _is_replaced(outlook: Outlook, removal: Removal) -> bool:
+def _is_replaced(outlook: AutopilotInput, removal: Removal) -> bool:
     """Return whether gossip does not list this server, but a live server has its address."""
     return not removal.member_name and any(_live_at(outlook, removal.server.address))
 
 
-def _live_at(outlook: Outlook, address: str) -> list[str]:
+def _live_at(outlook: AutopilotInput, address: str) -> list[str]:
     """The ids of the live servers at an address."""
     alive = [member for member in outlook.members if member.status is MemberStatus.ALIVE]
     return [member.id for member in alive if member.rpc_address == address]
 
 
-def _may_come_back(outlook: Outlook, server: Peer) -> bool:
+def _may_come_back(outlook: AutopilotInput, server: Peer) -> bool:
     """Return whether a server that gossip does not list may only be late.
 
     It is not late if a new server has taken its address. A server there that is already a voter has
@@ -257,7 +257,7 @@ def _may_come_back(outlook: Outlook, server: Peer) -> bool:
     return server.id in outlook.recent and voters.issuperset(_live_at(outlook, server.address))
 
 
-def _dead(outlook: Outlook, server: Peer) -> Removal | None:
+def _dead(outlook: AutopilotInput, server: Peer) -> Removal | None:
     if server.id == outlook.leader_id or is_responding(outlook.followers.get(server.id)):
         return None  # it answers heartbeats, whatever gossip says
     member = outlook.member(server.id)
@@ -316,9 +316,9 @@ class Autopilot:
             pause_s = min([HEALTH_INTERVAL_S, *(at - now for at in due if at > now)])
             await is_set_within(self._wake, pause_s)
 
-    def outlook(self) -> Outlook:
+    def outlook(self) -> AutopilotInput:
         consensus = self.consensus
-        return Outlook(
+        return AutopilotInput(
             settings=self.settings(),
             leader_id=consensus.server_id,
             last_index=consensus.last_index,
@@ -342,7 +342,7 @@ class Autopilot:
         tolerance = failure_tolerance(servers, outlook.configuration.segment.engine)
         return AutopilotReport(is_healthy_all and not lacks_voter(outlook), tolerance, servers)
 
-    def _update_health(self, outlook: Outlook) -> None:
+    def _update_health(self, outlook: AutopilotInput) -> None:
         now = self.monotonic(), self.wall_ms()
         before, self._since = self._since, {}
         self._absent_at_s = {
@@ -359,7 +359,7 @@ class Autopilot:
                 word = "healthy again" if healthy else "unhealthy"
                 logger.info("server is %s: server=%s", word, server.id)
 
-    def _shown(self, outlook: Outlook, server: Peer) -> ServerHealth:
+    def _shown(self, outlook: AutopilotInput, server: Peer) -> ServerHealth:
         member, since = outlook.member(server.id), self._since[server.id]
         is_leader = server.id == outlook.leader_id
         follower = outlook.followers.get(server.id, FollowerView(0, 0, -1, False))
@@ -397,8 +397,8 @@ class Autopilot:
                 await self._remove(removal)
         except (NotLeader, StorageError):
             raise
-        except RegistryError as problem:
-            logger.warning("autopilot step failed: error=%s", problem)
+        except RegistryError as error:
+            logger.warning("autopilot step failed: error=%s", error)
 
     async def _remove(self, removal: Removal) -> None:
         server = removal.server

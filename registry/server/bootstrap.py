@@ -33,9 +33,9 @@ import msgspec
 
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.raft.messages import Configuration, LogPosition, Peer, Segment, VotingRole
+from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.members import ServerMember
-from registry.tasks import is_set_within
 from registry.values.members import MemberStatus
 
 logger = logging.getLogger("registry.server.bootstrap")
@@ -260,8 +260,8 @@ class Inquiry(ABC):
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
                 return await self.ask(address)
-        except (RegistryError, TimeoutError) as problem:
-            logger.debug("no answer about peers: address=%s error=%s", address, problem)
+        except (RegistryError, TimeoutError) as error:
+            logger.debug("no answer about peers: address=%s error=%s", address, error)
             return None
 
 
@@ -320,8 +320,8 @@ class Bootstrap(Inquiry):
             return True
         try:
             await self.replace_former(answers.values())
-        except (Rejected, Unavailable, TimeoutError) as problem:
-            reason = f"its former entry cannot be removed now: {problem or 'no answer'}"
+        except (Rejected, Unavailable, TimeoutError) as error:
+            reason = f"its former entry cannot be removed now: {error or 'no answer'}"
             self._log_reason(Wait(reason))
             return False
         return True

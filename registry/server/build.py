@@ -22,9 +22,9 @@ from typing import Any
 from registry.membership.addresses import format_address
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
+from registry.server.access.authorizer import Authorizer, GrantSource
 from registry.server.access.calls import CheckedCalls
-from registry.server.access.gate import Gate, GrantSource
-from registry.server.access.mixed import OtherGates
+from registry.server.access.mixed import AclModeCheck
 from registry.server.access.server_tokens import ServerTokens
 from registry.server.access.unchecked import UncheckedCalls, UncheckedWrites
 from registry.server.access.writes import CheckedWrites
@@ -43,13 +43,27 @@ from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks,
 from registry.server.levels import FeatureLevels
 from registry.server.members import Members
 from registry.server.migration import Migrations
+from registry.server.peers.calls import (
+    CallHandlers,
+    LeavingCall,
+    MigrateCall,
+    MovedCall,
+    PeersCall,
+    SealCall,
+    ServerTokenCall,
+)
+from registry.server.peers.endpoint import ServerCalls
+from registry.server.peers.forwarding import Forwarding
+from registry.server.peers.network import ServerNetwork
+from registry.server.peers.peer_verifier import PeerVerifier
+from registry.server.peers.peers import Peers
 from registry.server.proposals import Preparations, Proposer, WritePreparation
 from registry.server.readiness import ReadinessProbe
-from registry.server.reading.answer_source import AnswerSource
+from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.query_cache import QueryCache
 from registry.server.reading.reads import Reads
-from registry.server.readmission import Readmission
 from registry.server.reconcile import Reconciler
+from registry.server.rejoin import Rejoin
 from registry.server.restores import drop_abandoned, prepare_restore
 from registry.server.routing import (
     CallRouter,
@@ -59,20 +73,6 @@ from registry.server.routing import (
     ReadRouter,
     WriteRouter,
 )
-from registry.server.rpc.calls import (
-    CallHandlers,
-    LeavingCall,
-    MigrateCall,
-    MovedCall,
-    PeersCall,
-    SealCall,
-    ServerTokenCall,
-)
-from registry.server.rpc.confirmation import Confirmation
-from registry.server.rpc.endpoint import ServerCalls
-from registry.server.rpc.forwarding import Forwarding
-from registry.server.rpc.network import ServerNetwork
-from registry.server.rpc.peers import Peers
 from registry.server.rpc_handlers import (
     DISABLED,
     ClusterHandlers,
@@ -173,9 +173,11 @@ def build_server(
         peers=core.peers,
         members=core.members,
         datacenters=core.datacenters,
-        gate=access.gate,
+        authorizer=access.authorizer,
         reads=reads,
-        answer_source=AnswerSource(machine, core.driver, reads, access.gate, core.count_query),
+        cache_validator=CacheValidator(
+            machine, core.driver, reads, access.authorizer, core.count_query
+        ),
         proposer=core.proposer,
         write_router=write_router,
         read_router=read_router,
@@ -192,7 +194,7 @@ def build_server(
             core.driver.run,
             leader.run,
             cluster.bootstrap.run,
-            cluster.readmission.run,
+            cluster.rejoin.run,
             core.feed.run,
             core.datacenters.run,
             *(cache.warm_up for cache in caches),
@@ -221,7 +223,7 @@ class _Core:
         self.peers = Peers(network.addresses, network.pool)
         self.members = Members(host.gossip, facts.datacenter, facts.node_id, facts.node_name)
         self.members.changes.subscribe(network.member_changed)
-        self.other_gates = OtherGates(facts.node_name, machine.reader)
+        self.acl_mode_check = AclModeCheck(facts.node_name, machine.reader)
         self.levels = FeatureLevels(driver, machine.reader, self.members)
         self.proposer = Proposer(driver, machine, self.levels, recorder)
         requests = [kind for kind in SCHEMA.commands if issubclass(kind, AgentRequest)]
@@ -296,7 +298,7 @@ def _consensus(
 class _Access:
     """The parts that differ with and without access control."""
 
-    gate: Gate | None
+    authorizer: Authorizer | None
     reads: Reads
     state: ReplicatedState
     #: Makes the check of writes, once the features have added their preparations.
@@ -310,11 +312,11 @@ class _Access:
 
 
 def _unchecked_access(core: _Core) -> _Access:
-    driver, others = core.driver, core.other_gates
+    driver, others = core.driver, core.acl_mode_check
     core.members.changes.subscribe(others.member_changed)
     reads, state = _reads(core, None)
     return _Access(
-        gate=None,
+        authorizer=None,
         reads=reads,
         state=state,
         local_writes=lambda preparation: UncheckedWrites(
@@ -340,7 +342,7 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
         grants = secondary = SecondaryAcl(acl, machine, propose, relay, host.replication_token)
         keep_current = secondary.replication.run
     server_tokens = ServerTokens(core.settings.facts.node_id, driver, core.peers)
-    gate = Gate(
+    authorizer = Authorizer(
         machine,
         grants,
         server_tokens,
@@ -350,26 +352,28 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
         default_policy=acl.default_policy,
         key_list_policy=acl.key_list_policy,
     )
-    reads, state = _reads(core, gate)
+    reads, state = _reads(core, authorizer)
     return _Access(
-        gate=gate,
+        authorizer=authorizer,
         reads=reads,
         state=state,
         local_writes=lambda preparation: CheckedWrites(
             consensus=driver,
             state=state,
-            gate=gate,
+            authorizer=authorizer,
             validators=core.validators,
             preparation=preparation,
             primary=secondary,
         ),
         local_reads=(
-            SecondaryReads(reads, gate, secondary.grants, secondary.primary) if secondary else reads
+            SecondaryReads(reads, authorizer, secondary.grants, secondary.primary)
+            if secondary
+            else reads
         ),
         local_calls=lambda handlers, read_router: CheckedCalls(
             consensus=driver,
             state=state,
-            gate=gate,
+            authorizer=authorizer,
             handlers=handlers,
             read=read_router.read,
             is_leaving=core.departure.is_confirmed,
@@ -381,13 +385,13 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
     )
 
 
-def _reads(core: _Core, gate: Gate | None) -> tuple[Reads, ReplicatedState]:
+def _reads(core: _Core, authorizer: Authorizer | None) -> tuple[Reads, ReplicatedState]:
     reads = Reads(
         core.machine,
         core.driver,
         hold_timeout_s=core.settings.hold_timeout_s,
-        access=gate,
-        other_gates=core.other_gates,
+        access=authorizer,
+        acl_mode_check=core.acl_mode_check,
         has_own_checks=core.host.has_own_checks,
         caches=core.caches,
     )
@@ -428,7 +432,7 @@ class _Cluster:
             return settings_in_force(settings.autopilot, record)
 
         self.autopilot = Autopilot(facts.datacenter, driver, members.pool, autopilot_settings)
-        self.confirmation = Confirmation(
+        self.confirmation = PeerVerifier(
             network.hello, driver, network.addresses.connected_address, network.rpc.security
         )
         self.reconciler = Reconciler(
@@ -441,7 +445,7 @@ class _Cluster:
             change_error=self.confirmation.change_error,
             recorder=core.host.recorder,
         )
-        self.readmission = Readmission(
+        self.rejoin = Rejoin(
             address=format_address((facts.address, facts.server_port)),
             consensus=driver,
             servers=members.servers,
@@ -454,12 +458,12 @@ class _Cluster:
             consensus=driver,
             servers=members.servers,
             ask=lambda address: core.peers.ask_at(address, PeersCall()),
-            replace_former=self.readmission.replace_former,
+            replace_former=self.rejoin.replace_former,
         )
         self.confirmation.confirmed.subscribe(lambda _: self.reconciler.request_pass())
         members.changes.subscribe(self.reconciler.member_changed)
         members.changes.subscribe(lambda _: self.bootstrap.members_changed())
-        members.changes.subscribe(lambda _: self.readmission.members_changed())
+        members.changes.subscribe(lambda _: self.rejoin.members_changed())
 
 
 def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandlers:
@@ -483,5 +487,5 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         **DatacenterHandlers(core.datacenters, core.host.gossip).handlers(),
         **dict.fromkeys((MigrateCall, SealCall, MovedCall), migrations.answer),
         LeavingCall: core.departure.answer,
-        **({ServerTokenCall: access.gate.server_tokens.answer} if access.gate else {}),
+        **({ServerTokenCall: access.authorizer.server_tokens.answer} if access.authorizer else {}),
     }

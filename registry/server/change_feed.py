@@ -23,9 +23,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from registry.errors import RegistryError
-from registry.hooks import Change, ChangeSink, PlaceLost
+from registry.hooks import Change, ChangeSink, CursorLost
+from registry.runtime.task_supervisor import TaskSupervisor
 from registry.server.restores import WriteCommand
-from registry.server.standing_tasks import StandingTasks
 from registry.server.validation import shown_origin
 from registry.state.catalog.records import CHECKS, NODES, SERVICES
 from registry.state.changes import FOLLOWED, LAST, ChangedRow, ChangeJournal, Cursor, RowPosition
@@ -72,8 +72,8 @@ class ChangeFeed:
         self._machine = machine
         self._propose = propose
         self._show = show
-        self._for_server = StandingTasks(self._serve)
-        self._for_leader = StandingTasks(self._serve)
+        self._for_server = TaskSupervisor(self._serve)
+        self._for_leader = TaskSupervisor(self._serve)
         self.replace(sinks)
 
     def replace(self, sinks: Sequence[ChangeSink]) -> None:
@@ -127,7 +127,7 @@ class ChangeFeed:
                     continue
                 try:
                     await self._deliver(sink, list(self._changes(places, sink.kinds)))
-                except PlaceLost:
+                except CursorLost:
                     logger.warning(
                         "sending the whole state to a change sink again sink=%s", sink.name
                     )
@@ -141,18 +141,18 @@ class ChangeFeed:
     ) -> None:
         """Deliver changes, retrying until it succeeds.
 
-        Raises the sink's `PlaceLost`, except with `sends_all`: then the whole state is being sent
+        Raises the sink's `CursorLost`, except with `sends_all`: then the whole state is being sent
         already.
         """
         pause = RETRY_S
         while changes:
             try:
                 await sink.deliver(changes)
-            except (RegistryError, PlaceLost) as problem:
-                if isinstance(problem, PlaceLost) and not sends_all:
+            except (RegistryError, CursorLost) as error:
+                if isinstance(error, CursorLost) and not sends_all:
                     raise
                 text = "changes could not be delivered sink=%s index=%d again_in_s=%.0f error=%s"
-                logger.warning(text, sink.name, changes[0].index, pause, problem)
+                logger.warning(text, sink.name, changes[0].index, pause, error)
                 await asyncio.sleep(pause)
                 pause = min(pause * 2, RETRY_S_MAX)
             else:

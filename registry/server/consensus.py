@@ -85,7 +85,7 @@ class ClusterConsensus(Consensus, Protocol):
     def is_silent(self) -> bool: ...
     async def bootstrap(self, configuration: Configuration) -> None: ...
     async def adopt_cluster(self, cluster_id: str) -> None: ...
-    async def take_part(self, term: int, position: LogPosition) -> None: ...
+    async def resume(self, term: int, position: LogPosition) -> None: ...
 
     # Leadership
 
@@ -126,9 +126,9 @@ class ClusterConsensus(Consensus, Protocol):
 def log_status(consensus: ClusterConsensus) -> LogStatus:
     """Where the log is, and whether this server can use it."""
     segment, health = consensus.configuration.segment, consensus.engine_health
-    problem = health.problem
-    if consensus.outage and not problem:
-        problem = "the new cluster has no log there yet; another server may know the reason"
+    error = health.error
+    if consensus.outage and not error:
+        error = "the new cluster has no log there yet; another server may know the reason"
     epoch = max(0, consensus.term - segment.first_term) if segment.name else 0
     engine = segment.engine or "raft"
-    return LogStatus(engine, not problem, segment.name, epoch, problem, health.failures)
+    return LogStatus(engine, not error, segment.name, epoch, error, health.failures)

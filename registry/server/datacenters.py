@@ -25,9 +25,10 @@ import msgspec
 from registry.errors import ConnectionLost, NoPath, OutcomeUnknown, Unavailable, Unreachable
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
+from registry.runtime.shares import CallBudget
 from registry.server.access.bound import BoundBackend
 from registry.server.members import ServerMember, server_of
-from registry.server.rpc.calls import (
+from registry.server.peers.calls import (
     Call,
     CommandCall,
     DatacenterServers,
@@ -35,9 +36,8 @@ from registry.server.rpc.calls import (
     RelayCall,
     with_token,
 )
-from registry.server.rpc.fair_calls import FairTarget
-from registry.server.rpc.server_list import ServerList
-from registry.shares import CallBudget
+from registry.server.peers.fair_calls import FairTarget
+from registry.server.peers.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.values.coordinates import Coordinate
@@ -136,12 +136,12 @@ class DatacenterClients:
                 async with asyncio.timeout(limit_s):
                     target = FairTarget(await path.connections.connect(address), path.calls)
                     return await target.call(call.relayed, call.content)
-            except Unreachable as problem:
-                reasons.append(str(problem))
-            except (ConnectionLost, TimeoutError) as problem:
-                reasons.append(str(problem) or f"no answer from {address} in {limit_s:g} s")
+            except Unreachable as error:
+                reasons.append(str(error))
+            except (ConnectionLost, TimeoutError) as error:
+                reasons.append(str(error) or f"no answer from {address} in {limit_s:g} s")
                 if not call.repeatable:
-                    raise OutcomeUnknown(f"outcome unknown: {reasons[-1]}") from problem
+                    raise OutcomeUnknown(f"outcome unknown: {reasons[-1]}") from error
             logger.debug("no answer from another datacenter: server=%s error=%s", address, reasons)
             path.servers.failed(address)
         raise Unavailable("; ".join(reasons))
@@ -189,7 +189,7 @@ def nearest_first(
 
 
 class _RelayTarget(msgspec.Struct, frozen=True):
-    """A `registry.server.rpc.calls.CallTarget` that sends the messages of one call to a relay."""
+    """A `registry.server.peers.calls.CallTarget` that sends the messages of one call to a relay."""
 
     datacenter: str
     relay: Callable[[RelayCall], Awaitable[bytes]]

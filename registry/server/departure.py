@@ -10,11 +10,11 @@ from contextlib import suppress
 from registry.errors import RegistryError
 from registry.server.bootstrap import ANSWER_TIMEOUT_S
 from registry.server.consensus import ClusterConsensus
-from registry.server.rpc.calls import (
+from registry.server.peers.calls import (
     LeavingCall,
     RemoveCall,
 )
-from registry.server.rpc.peers import Peers
+from registry.server.peers.peers import Peers
 
 logger = logging.getLogger("registry.server")
 

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from registry.errors import RegistryError
+from registry.runtime.tasks import is_set_within
 from registry.server.consensus import Consensus
 from registry.server.proposals import Proposer
 from registry.state.base import Command
@@ -33,7 +34,6 @@ from registry.state.sessions import (
     find_session,
 )
 from registry.state.topics import ALL
-from registry.tasks import is_set_within
 from registry.values.durations import SECOND
 from registry.values.recorder import Recorder, timed
 from registry.values.session import Session
@@ -121,18 +121,18 @@ class SessionTimers:
     async def _expire(self, session_ids: list[str]) -> None:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(self._end(session_id)) for session_id in session_ids]
-        if problems := [problem for task in tasks if (problem := task.result())]:
+        if problems := [error for task in tasks if (error := task.result())]:
             text = "could not expire sessions: count=%d error=%s"
             logger.warning(text, len(problems), problems[0])
 
     async def _end(self, session_id: str) -> RegistryError | None:
         try:
             await self.destroy(session_id)
-        except RegistryError as problem:
+        except RegistryError as error:
             # This server is losing leadership, or the queue is full. The session is ended by the
             # next leader's timer, or by the next try here.
             self.end_after(session_id, RETRY_SECONDS)
-            return problem
+            return error
         return None
 
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from registry.server.access.observer import RightsObserver
+from registry.server.access.observer import PermissionsObserver
 from registry.server.acl.secondary import SecondaryAcl
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState, ServerPlugins
 from registry.server.leader import Task
 from registry.server.members import Members
+from registry.server.peers.calls import CallHandlers
+from registry.server.peers.peers import Peers
 from registry.server.proposals import Preparations
-from registry.server.rpc.calls import CallHandlers
-from registry.server.rpc.peers import Peers
 from registry.server.settings import ServerSettings
 
 
@@ -28,8 +28,8 @@ class ServerParts:
     peers: Peers
     #: Returns what plugins contribute now. A reload may change it.
     plugins: Callable[[], ServerPlugins]
-    #: None unless this server records the use of rights.
-    observer: RightsObserver | None
+    #: None unless this server records the use of permissions.
+    observer: PermissionsObserver | None
     #: None in the primary datacenter, and while access control is off.
     secondary: SecondaryAcl | None
 

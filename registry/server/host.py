@@ -9,11 +9,11 @@ from typing import Any, Protocol
 
 from registry.hooks import ChangeSink, ExternalLog, KvValidator, LeaderTask, LoginType
 from registry.raft.messages import Configuration
-from registry.server.access.observer import RightsObserver
+from registry.server.access.observer import PermissionsObserver
 from registry.server.change_feed import RowView
 from registry.server.datacenters import DatacenterClients, WanPool
 from registry.server.members import MemberPool
-from registry.server.rpc.calls import Call, KeysCall
+from registry.server.peers.calls import Call, KeysCall
 from registry.state.base import Command, ReadOptions
 from registry.state.machine import StateMachine
 from registry.values.gossip_keys import PoolKeys
@@ -72,8 +72,8 @@ class Host:
     has_own_checks: asyncio.Event
     #: Returns the current token for replication from the primary datacenter.
     replication_token: Callable[[], str]
-    #: None unless this agent records the use of rights.
-    observer: RightsObserver | None
+    #: None unless this agent records the use of permissions.
+    observer: PermissionsObserver | None
 
 
 @dataclass(frozen=True, slots=True)

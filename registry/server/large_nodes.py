@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
+from registry.runtime.tasks import task_group
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.records import checks_of_node, services_of_node
@@ -19,7 +20,6 @@ from registry.state.kv import held_keys
 from registry.state.machine import StateMachine
 from registry.state.sessions import SessionDestroy, sessions_of_check, sessions_of_node
 from registry.storage.store import Reader
-from registry.tasks import task_group
 from registry.values.catalog import CRITICAL
 from registry.values.session import Session
 

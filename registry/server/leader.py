@@ -18,10 +18,11 @@ from typing import Any
 from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
 from registry.hooks import LeaderTask
 from registry.raft.ready import RaftRole, RoleChange
+from registry.runtime.task_supervisor import TaskSupervisor
+from registry.runtime.tasks import is_set_within, task_group
 from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState, ServerPlugins
 from registry.server.restores import WriteCommand
-from registry.server.standing_tasks import StandingTasks
 from registry.state.base import Refused
 from registry.state.cluster import CreateIdentity, cluster_identity
 from registry.state.kv import (
@@ -33,7 +34,6 @@ from registry.state.kv import (
 )
 from registry.state.level import RaiseLevel, state_level
 from registry.state.machine import StateMachine
-from registry.tasks import is_set_within, task_group
 from registry.values.recorder import Recorder, timed
 
 logger = logging.getLogger("registry.server.leader")
@@ -112,7 +112,7 @@ class PluginLeaderTasks:
 
     def __init__(self, state: ReplicatedState, plugins: ServerPlugins) -> None:
         self._state = state
-        self._tasks = StandingTasks[LeaderTask](lambda task: task.run(self._state))
+        self._tasks = TaskSupervisor[LeaderTask](lambda task: task.run(self._state))
         self.use_plugins(plugins)
 
     def use_plugins(self, plugins: ServerPlugins) -> None:

@@ -1,8 +1,8 @@
 """Moves a running cluster to another log engine, or back to Raft.
 
 The leader checks the servers, creates the new log, lets each server read it, and appends the seal.
-A refusal before the seal changes nothing in the cluster. `registry/raft/logged/DESIGN.md` explains
-the seal.
+A refusal before the seal changes nothing in the cluster. `registry/raft/external_log/DESIGN.md`
+explains the seal.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from registry.raft.membership import ChangePending, Seal
 from registry.raft.messages import Segment
 from registry.server.consensus import ClusterConsensus
 from registry.server.members import Members
-from registry.server.rpc.calls import Call, MigrateCall, MigrationReport, MovedCall, SealCall
-from registry.server.rpc.confirmation import is_responding
-from registry.server.rpc.peers import Peers
+from registry.server.peers.calls import Call, MigrateCall, MigrationReport, MovedCall, SealCall
+from registry.server.peers.peer_verifier import is_responding
+from registry.server.peers.peers import Peers
 
 logger = logging.getLogger("registry.server")
 
@@ -91,9 +91,9 @@ class Migrations:
             raise ChangePending(f"{refused}: a change of the servers is not committed yet")
         try:
             seal = self._seal = await self._driver.prepare_seal(engine)
-        except Unavailable as problem:
-            reasons = {self._name(self._driver.server_id): _reason(problem)}
-            raise Rejected(f"{refused}: {_listed(reasons)}") from problem
+        except Unavailable as error:
+            reasons = {self._name(self._driver.server_id): _reason(error)}
+            raise Rejected(f"{refused}: {_listed(reasons)}") from error
         if reasons := await self._errors_of_others(SealCall(seal)):
             raise Rejected(f"{refused}: {_listed(reasons)}")
         logger.info(
@@ -126,8 +126,8 @@ class Migrations:
                 await self._peers.ask_at(self._peers.address_of(server_id), call)
         except TimeoutError:
             return f"no answer within {_ANSWER_LIMIT_S:g} s"
-        except RegistryError as problem:
-            return _reason(problem)
+        except RegistryError as error:
+            return _reason(error)
         return None
 
     def _name(self, server_id: str) -> str:
@@ -161,8 +161,8 @@ class Migrations:
             ) from None
 
 
-def _reason(problem: RegistryError) -> str:
-    return getattr(problem, "reason", str(problem))
+def _reason(error: RegistryError) -> str:
+    return getattr(error, "reason", str(error))
 
 
 def _listed(reasons: dict[str, str]) -> str:

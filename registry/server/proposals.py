@@ -14,10 +14,11 @@ from functools import cache
 from typing import Any, TypeGuard
 
 from registry.errors import NotLeader, Rejected
+from registry.runtime.shares import CallBudget
+from registry.runtime.tasks import shielded
 from registry.server.consensus import Consensus
 from registry.server.large_nodes import propose_in_groups
 from registry.server.levels import FeatureLevels
-from registry.shares import CallBudget
 from registry.state.access.rechecked import Rechecked
 from registry.state.acl.tables import acl_index
 from registry.state.base import (
@@ -35,7 +36,6 @@ from registry.state.limits import (
 )
 from registry.state.machine import StateMachine, encode_command
 from registry.state.txn import Txn, TxnOutcome
-from registry.tasks import shielded
 from registry.values.recorder import Recorder
 
 #: Receives a stamped command at the moment it is submitted, and the future of its result.
@@ -65,7 +65,7 @@ class Proposer:
     async def propose(self, command: Command, checked: set[str] | None = None) -> Any:
         """Propose once, as the leader; raises `NotLeader` on other servers.
 
-        `checked` are the rights for `Rechecked`.
+        `checked` are the permissions for `Rechecked`.
 
         Raises `OutOfRange` for values that no field can hold, and `ServerTooOld` for a command that
         not all servers know. In both cases nothing was proposed.

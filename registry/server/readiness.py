@@ -18,8 +18,8 @@ from registry.raft.membership import voter_ids
 from registry.raft.quorum import majority
 from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
 from registry.server.consensus import ClusterConsensus, log_status
-from registry.server.rpc.calls import PeersCall, ReadinessCall
-from registry.server.rpc.peers import Peers
+from registry.server.peers.calls import PeersCall, ReadinessCall
+from registry.server.peers.peers import Peers
 from registry.state.base import ReadOptions
 
 #: Time limits of a voter's question to another one, and of the leader's question that includes it.
@@ -66,7 +66,7 @@ class ReadinessProbe:
                 found = await self.peers.ask_at(self.peers.address_of(call.server_id), call)
         except (RegistryError, TimeoutError):
             return Readiness("does not answer")
-        if not found.problem and self.has_just_returned(call.server_id):
+        if not found.error and self.has_just_returned(call.server_id):
             return Readiness("has just returned, and is not stable yet")
         return found
 
@@ -127,6 +127,6 @@ def _name(server: ServerHealth) -> str:
 def _problem(report: AutopilotReport, server: ServerHealth) -> str:
     if server.serf_status != "alive":
         return f"is not alive in gossip (status: {server.serf_status})"
-    if problem := report.readiness.get(server.id, Readiness()).problem:
-        return problem
+    if error := report.readiness.get(server.id, Readiness()).error:
+        return error
     return "" if server.healthy else "lags behind the leader"

@@ -31,6 +31,7 @@ from registry.errors import NotLeader, RegistryError, StorageError
 from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration
+from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.members import (
     MemberPool,
@@ -49,7 +50,6 @@ from registry.state.level import FEATURE_LEVEL, state_level
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL
 from registry.storage.store import Reader
-from registry.tasks import is_set_within
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node, Service, Weights
 from registry.values.members import Member, MemberStatus
 from registry.values.recorder import NullRecorder, Recorder, timed
@@ -299,7 +299,7 @@ class Reconciler:
     pool: MemberPool
     #: Called after each new learner: dead servers may now go (R-63).
     on_server_added: Callable[[], None]
-    #: Returns why a gossip claim is not accepted; see `registry.server.rpc.confirmation`.
+    #: Returns why a gossip claim is not accepted; see `registry.server.peers.peer_verifier`.
     change_error: Callable[[ConfigChange], str | None]
     interval_s: float = PASS_INTERVAL_S
     retry_s: float = RETRY_S
@@ -416,8 +416,8 @@ class Reconciler:
                     break
         except (NotLeader, StorageError):
             raise
-        except RegistryError as problem:
-            logger.warning("could not reconcile a member: member=%s error=%s", member.name, problem)
+        except RegistryError as error:
+            logger.warning("could not reconcile a member: member=%s error=%s", member.name, error)
             return False
         return True
 

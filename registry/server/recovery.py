@@ -28,7 +28,6 @@ from pathlib import Path
 import msgspec
 
 from registry.errors import ConfigError, StorageError
-from registry.private_files import make_private_directory, remove_tree
 from registry.raft.membership import new_cluster_id
 from registry.raft.messages import (
     Configuration,
@@ -41,6 +40,7 @@ from registry.raft.messages import (
 from registry.raft.shell.disk import RECOVERED, DiskLog, ServerIdentity
 from registry.raft.shell.parts import Machine
 from registry.raft.shell.snapshots import FileSnapshots
+from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.storage.store import Store
 
 logger = logging.getLogger("registry.server.recovery")
@@ -106,8 +106,8 @@ def recover_from_file(directory: Path, store: Store, machine: Machine, server_id
         if not peers.exists():
             return False
         raw, modified_ns = peers.read_bytes(), peers.stat().st_mtime_ns
-    except OSError as problem:
-        raise StorageError(f"cannot use the directory {directory}: {problem}") from problem
+    except OSError as error:
+        raise StorageError(f"cannot use the directory {directory}: {error}") from error
     # After a crash, the file may still be there although the recovery is complete.
     order = f"{modified_ns} {hashlib.sha256(raw).hexdigest()}"
     log = DiskLog(store)
@@ -130,10 +130,10 @@ def read_peers(raw: bytes, known: Configuration, *, file: str) -> tuple[Peer, ..
     """
     try:
         found = msgspec.json.decode(raw, type=list[_Peer | str])
-    except msgspec.DecodeError as problem:
+    except msgspec.DecodeError as error:
         raise ConfigError(
-            f"not a list of servers with id and address: {problem}", file=file
-        ) from problem
+            f"not a list of servers with id and address: {error}", file=file
+        ) from error
     if len({type(peer) for peer in found}) > 1:
         raise ConfigError("either all servers are given by id and address, or none", file=file)
     servers = [_server(peer, known, file) for peer in found]

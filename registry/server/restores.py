@@ -15,7 +15,8 @@ from typing import IO, Any, Final
 
 import msgspec
 
-from registry.background import in_background
+from registry.runtime.background import in_background
+from registry.runtime.tasks import is_set_within
 from registry.state.backup.dump import BadDump
 from registry.state.backup.restore import (
     CONFLICT,
@@ -31,7 +32,6 @@ from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Command, Refused
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.topics import ALL
-from registry.tasks import is_set_within
 
 logger = logging.getLogger("registry.server.restores")
 
@@ -74,8 +74,8 @@ async def prepare_restore(
     began = time.monotonic()
     try:
         await in_background(read_all)
-    except (BadRow, BadDump) as problem:
-        return Refused(f"the snapshot cannot be restored: {problem}", "bad-request")
+    except (BadRow, BadDump) as error:
+        return Refused(f"the snapshot cannot be restored: {error}", "bad-request")
     validate_level(rows.needed_level)
     logger.info("prepared a restore: seconds=%.1f", time.monotonic() - began)
     return msgspec.structs.replace(command, highest_index=rows.highest_index)

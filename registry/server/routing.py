@@ -1,7 +1,7 @@
 """Decides which server handles a write, a read or a call: this one if it may, else the leader.
 
 `registry.server.access` has the checks on the server that handles the request, and
-`registry.server.rpc.forwarding` the way to the leader.
+`registry.server.peers.forwarding` the way to the leader.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ import msgspec
 
 from registry.errors import NotLeader, TokenNotFound
 from registry.server.consensus import Consensus
-from registry.server.rpc.calls import (
+from registry.server.peers.calls import (
     Call,
     CommandCall,
     LeaderCall,
     QueryCall,
 )
-from registry.server.rpc.forwarding import TEMPORARY_REFUSALS, Forwarding
+from registry.server.peers.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.state.base import (
     Command,
     Query,

@@ -1,4 +1,4 @@
-"""Answers the calls of `registry.server.rpc.calls` on one server.
+"""Answers the calls of `registry.server.peers.calls` on one server.
 
 `registry.server.routing.CallRouter` chooses the server. A handler of a `LeaderCall` raises
 `NotLeader` if this server does not lead.
@@ -23,10 +23,10 @@ from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
 from registry.server.host import Gossip, ReplicatedState
 from registry.server.members import Members
+from registry.server.peers import calls
+from registry.server.peers.calls import CallHandlers
+from registry.server.peers.peers import Peers
 from registry.server.readiness import ReadinessProbe
-from registry.server.rpc import calls
-from registry.server.rpc.calls import CallHandlers
-from registry.server.rpc.peers import Peers
 from registry.state.backup.dump import StateDump
 from registry.state.base import ReadOptions
 from registry.state.operator import AutopilotSettings

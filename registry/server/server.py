@@ -10,8 +10,9 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from registry.runtime.tasks import task_group
+from registry.server.access.authorizer import Authorizer
 from registry.server.access.bound import BoundBackend
-from registry.server.access.gate import Gate
 from registry.server.autopilot import Autopilot
 from registry.server.bootstrap import Bootstrap
 from registry.server.consensus import ClusterConsensus, log_status
@@ -22,16 +23,16 @@ from registry.server.host import ServerPlugins
 from registry.server.members import (
     Members,
 )
+from registry.server.peers.calls import (
+    Call,
+)
+from registry.server.peers.network import ServerNetwork
+from registry.server.peers.peers import Peers
 from registry.server.proposals import Proposer
-from registry.server.reading.answer_source import AnswerSource
+from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.reads import Reads
 from registry.server.reconcile import Reconciler
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
-from registry.server.rpc.calls import (
-    Call,
-)
-from registry.server.rpc.network import ServerNetwork
-from registry.server.rpc.peers import Peers
 from registry.server.settings import ServerSettings
 from registry.state.base import (
     Command,
@@ -40,7 +41,6 @@ from registry.state.base import (
     ReadResult,
 )
 from registry.state.machine import StateMachine
-from registry.tasks import task_group
 from registry.values.members import Member
 
 T = TypeVar("T")
@@ -61,9 +61,9 @@ class Server:
     members: Members
     datacenters: DatacenterClients
     #: None while access control is off.
-    gate: Gate | None
+    authorizer: Authorizer | None
     reads: Reads
-    answer_source: AnswerSource
+    cache_validator: CacheValidator
     proposer: Proposer
     write_router: WriteRouter
     read_router: ReadRouter
@@ -120,7 +120,7 @@ class Server:
         leader = self.driver.is_leader
         return {
             "consul": {
-                "acl": "disabled" if self.gate is None else "enabled",
+                "acl": "disabled" if self.authorizer is None else "enabled",
                 "bootstrap": str(self.settings.bootstrap).lower(),
                 "known_datacenters": str(self.datacenters.count),
                 "leader": str(leader).lower(),

@@ -8,8 +8,8 @@ from pathlib import Path
 from registry.raft.shell.settings import RaftSettings
 from registry.server.acl.settings import AclSettings
 from registry.server.autopilot import DEFAULT_SETTINGS
+from registry.server.peers.network import NetworkSettings
 from registry.server.reconcile import LocalServerFacts
-from registry.server.rpc.network import NetworkSettings
 from registry.state.operator import AutopilotSettings
 
 

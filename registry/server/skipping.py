@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from registry.errors import ConfigError, StorageError
-from registry.private_files import make_private_directory
+from registry.runtime.private_files import make_private_directory
 from registry.state.machine import ApplyFailure
 
 logger = logging.getLogger("registry.server.skipping")
@@ -60,14 +60,14 @@ def read_skipped(directory: Path) -> frozenset[tuple[int, int]]:
         if not info.exists():
             info.write_text(_INFO, encoding="utf-8")
         raw = path.read_bytes() if path.exists() else b"[]"
-    except OSError as problem:
-        raise StorageError(f"cannot use the directory {directory}: {problem}") from problem
+    except OSError as error:
+        raise StorageError(f"cannot use the directory {directory}: {error}") from error
     try:
         entries = msgspec.json.decode(raw, type=list[_Entry])
-    except (msgspec.MsgspecError, UnicodeDecodeError) as problem:
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise ConfigError(
-            f"not a list of entries with index and term: {problem}", file=str(path)
-        ) from problem
+            f"not a list of entries with index and term: {error}", file=str(path)
+        ) from error
     return frozenset((entry.index, entry.term) for entry in entries)
 
 

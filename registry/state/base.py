@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Final, TypeVar
 import msgspec
 
 from registry.acl.filtering import Filtered
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.state.access import validate_declared
 from registry.state.overlay import Overlay
 from registry.state.tables import index_row
@@ -148,8 +148,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     #: Seconds that the leader may need for this command, in addition to the time for any command.
     takes_s: ClassVar[float] = 0.0
 
-    #: Whether its rights depend on records that can get another owner. Then `apply` checks them
-    #: again (`registry.state.access.rechecked`).
+    #: Whether its permissions depend on records that can get another owner. Then `apply` checks
+    #: them again (`registry.state.access.rechecked`).
     is_contested: ClassVar[bool] = False
 
     #: Consul's name for the request, in metrics and logs; "" = the name of the class.
@@ -169,18 +169,18 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     now_ms: TimeMs = 0
     origin: WriteOrigin | None = None
 
-    #: Whether an unknown token counts as one without rights, instead of being refused.
+    #: Whether an unknown token counts as one without permissions, instead of being refused.
     ignores_token: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
         if "apply" in vars(cls):
             validate_declared(cls, Command, "authorize")
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Raise `PermissionDenied` unless the token may do this (`registry.state.access`)."""
         raise NotImplementedError
 
-    def visible(self, rights: Rights, value: Any) -> Any:
+    def visible(self, permissions: Permissions, value: Any) -> Any:
         """The part of the result, which may be a `Refused`, that the token may see."""
         return value
 
@@ -239,8 +239,8 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     tells_consistency: ClassVar[bool] = False
     #: The topics, if they are the same for all arguments. Empty for a query that never blocks.
     waits_for: ClassVar[tuple[Topic, ...]] = ()
-    #: Whether a blocking read also runs again when the rights of its token change.
-    wakes_on_new_rights: ClassVar[bool] = False
+    #: Whether a blocking read also runs again when the permissions of its token change.
+    wakes_on_new_permissions: ClassVar[bool] = False
     #: Seconds that a server holds the query while there is no leader; None = as configured.
     hold_s: ClassVar[float | None] = None
     #: Whether the index of its topics (`registry.state.subjects`) replaces that of `run`.
@@ -248,11 +248,11 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
 
     #: Consul's name for the request, in metrics and logs; "" = the name of the class.
     rpc_name: ClassVar[str] = ""
-    #: False for a query that a rate limit must never hold back. Without the rights of a token, for
-    #: example, no reload could lift the limit.
+    #: False for a query that a rate limit must never hold back. Without the permissions of a token,
+    #: for example, no reload could lift the limit.
     is_rate_limited: ClassVar[bool] = True
 
-    #: Whether an unknown token counts as one without rights, instead of being refused.
+    #: Whether an unknown token counts as one without permissions, instead of being refused.
     ignores_token: ClassVar[bool] = False
     #: The resources whose rules can remove rows from the answer, for `may_hide`.
     filtered_by: ClassVar[tuple[str, ...]] = ()
@@ -261,27 +261,27 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         if cls.__module__ != __name__ and vars(cls).keys() & {"run", "rows"}:
             validate_declared(cls, Query, "authorize", "visible")
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Raise `PermissionDenied` unless the token may ask this (`registry.state.access`)."""
         raise NotImplementedError
 
-    def visible(self, rights: Rights, value: Any) -> Any:
+    def visible(self, permissions: Permissions, value: Any) -> Any:
         """The part of a value that the token may see. Not called for None and `Refused`."""
         raise NotImplementedError
 
     def captured_token(self, reader: Reader) -> str:
-        """A stored token whose rights replace those of the caller, or ""."""
+        """A stored token whose permissions replace those of the caller, or ""."""
         return ""
 
     def listed_prefixes(self) -> Sequence[bytes]:
         """The prefixes of keys that need the right `list` with `acl.enable_key_list_policy`."""
         return ()
 
-    def may_hide(self, rights: Rights) -> bool:
+    def may_hide(self, permissions: Permissions) -> bool:
         """Whether the rules could remove rows from the answer, whatever the state holds."""
-        return any(map(rights.hides_some, self.filtered_by))
+        return any(map(permissions.hides_some, self.filtered_by))
 
-    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         """Whether the arguments select by something that the token may not read.
 
         The answer then counts as filtered even if no row was removed, so that a caller cannot guess
@@ -289,12 +289,12 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         """
         return False
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
         """`run` for a token. A query that counts or merges rows overrides it, and filters first."""
         index, value = self.run(reader)
         if value is None or type(value) is Refused:
             return index, value
-        return index, self.visible(rights, value)
+        return index, self.visible(permissions, value)
 
     def run(self, reader: Reader) -> tuple[int, Any]:
         raise NotImplementedError
@@ -335,15 +335,15 @@ class Listing(Query, frozen=True, kw_only=True):
         value = list(rows)
         return rows.index, value
 
-    def rows_as(self, rights: Rights, reader: Reader) -> Generator[Any, None, int]:
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Any, None, int]:
         """`rows` for a token."""
         rows = Rows(self.rows(reader))
         for row in rows:
-            yield from self.visible(rights, [row])
+            yield from self.visible(permissions, [row])
         return rows.index
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
-        rows = Rows(self.rows_as(rights, reader))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
+        rows = Rows(self.rows_as(permissions, reader))
         value = list(rows)
         return rows.index, value
 

@@ -85,7 +85,8 @@ class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=Tr
 class GetOrigin(Query, tag="cluster-origin", frozen=True, kw_only=True):
     """The origin of the data, or "". Callers see the index of the last restore, or 1.
 
-    It needs no right: a primary that was started blank knows no token of the other datacenters.
+    It needs no permission: a primary that was started blank knows no token of the other
+    datacenters.
     """
 
     ignores_token: ClassVar[bool] = True

@@ -6,7 +6,7 @@ from collections.abc import Generator, Iterable, Iterator
 
 import msgspec
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.access import (
     any_token,
     unfiltered,
@@ -28,13 +28,13 @@ _decode_entry_index = msgspec.msgpack.Decoder(_EntryIndex).decode
 
 
 def _shown_index(
-    rights: Rights, reader: Reader, prefix: bytes, highest: int, sees_any: bool
+    permissions: Permissions, reader: Reader, prefix: bytes, highest: int, sees_any: bool
 ) -> int:
     """The index of a listing. It is that of all keys if the prefix may have only hidden keys.
 
     Otherwise a client could find hidden keys letter by letter.
     """
-    may_hide_all = not sees_any and rights.hides_some("key", prefix)
+    may_hide_all = not sees_any and permissions.hides_some("key", prefix)
     return table_index(reader) if may_hide_all else prefix_index(reader, prefix, highest)
 
 
@@ -51,29 +51,29 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     def listed_prefixes(self) -> list[bytes]:
         return [self.prefix]
 
-    def may_hide(self, rights: Rights) -> bool:
-        return rights.hides_some("key", self.prefix)
+    def may_hide(self, permissions: Permissions) -> bool:
+        return permissions.hides_some("key", self.prefix)
 
-    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
-        return is_empty and rights.hides_all("key", self.prefix)
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return is_empty and permissions.hides_all("key", self.prefix)
 
     def rows(self, reader: Reader) -> Generator[KvPair, None, int]:
-        return self.rows_as(ALL_RIGHTS, reader)
+        return self.rows_as(ALL_PERMISSIONS, reader)
 
-    def rows_as(self, rights: Rights, reader: Reader) -> Generator[KvPair, None, int]:
-        return self._readable(rights, reader, list_entries(reader, self.prefix))
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[KvPair, None, int]:
+        return self._readable(permissions, reader, list_entries(reader, self.prefix))
 
     def _readable(
-        self, rights: Rights, reader: Reader, pairs: Iterable[KvPair]
+        self, permissions: Permissions, reader: Reader, pairs: Iterable[KvPair]
     ) -> Generator[KvPair, None, int]:
-        highest, reads_all = 0, rights.allows_all("key", "read")
+        highest, reads_all = 0, permissions.allows_all("key", "read")
         sees_any = reads_all
         for pair in pairs:
             highest = max(highest, pair[1].modify_index)
-            if reads_all or rights.allows("key", pair[0], "read"):
+            if reads_all or permissions.allows("key", pair[0], "read"):
                 sees_any = True
                 yield pair
-        return _shown_index(rights, reader, self.prefix, highest, sees_any)
+        return _shown_index(permissions, reader, self.prefix, highest, sees_any)
 
     def named_rows(
         self, reader: Reader, start: bytes, stop: bytes | None
@@ -86,11 +86,11 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
             yield key, (key, decode_entry(raw))
 
     def select(
-        self, rights: Rights, reader: Reader, rows: Iterable[KvPair]
+        self, permissions: Permissions, reader: Reader, rows: Iterable[KvPair]
     ) -> tuple[int, list[KvPair]]:
         """Like `run_as`, if `rows` are all rows of `named_rows`."""
-        if not rights.allows_all("key", "read"):
-            readable = Rows(self._readable(rights, reader, rows))
+        if not permissions.allows_all("key", "read"):
+            readable = Rows(self._readable(permissions, reader, rows))
             pairs = list(readable)
             return readable.index, pairs
         pairs = list(rows)
@@ -118,25 +118,27 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
     def listed_prefixes(self) -> list[bytes]:
         return [self.prefix]
 
-    def may_hide(self, rights: Rights) -> bool:
-        return rights.hides_some("key", self.prefix)
+    def may_hide(self, permissions: Permissions) -> bool:
+        return permissions.hides_some("key", self.prefix)
 
-    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
-        return is_empty and rights.hides_all("key", self.prefix)
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return is_empty and permissions.hides_all("key", self.prefix)
 
     def rows(self, reader: Reader) -> Generator[bytes, None, int]:
-        return self.rows_as(ALL_RIGHTS, reader)
+        return self.rows_as(ALL_PERMISSIONS, reader)
 
-    def rows_as(self, rights: Rights, reader: Reader) -> Generator[bytes, None, int]:
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[bytes, None, int]:
         last: bytes | None = None
-        highest, reads_all = 0, rights.allows_all("key", "read")
+        highest, reads_all = 0, permissions.allows_all("key", "read")
         for key, raw in rows_under(reader, ENTRIES, self.prefix):
             highest = max(highest, _decode_entry_index(raw).modify_index)
             name = self._cut(key)
-            if (reads_all or rights.allows("key", key, "read")) and name != last:
+            if (reads_all or permissions.allows("key", key, "read")) and name != last:
                 yield name
                 last = name
-        return _shown_index(rights, reader, self.prefix, highest, reads_all or last is not None)
+        return _shown_index(
+            permissions, reader, self.prefix, highest, reads_all or last is not None
+        )
 
     def _cut(self, key: bytes) -> bytes:
         if not self.separator:

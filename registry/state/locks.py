@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state import kv
 from registry.state.access import (
     any_token,
@@ -130,15 +130,15 @@ class HeldLocks(Query, tag="kv-held-locks", frozen=True, kw_only=True):
     visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, list[Held]]:
-        return self.run_as(ALL_RIGHTS, reader)
+        return self.run_as(ALL_PERMISSIONS, reader)
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, list[Held]]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Held]]:
         locks: Iterator[tuple[str, bytes]]
         if self.session:
             locks = ((self.session, key) for key in kv.held_keys(reader, self.session))
         else:
             locks = kv.all_locks(reader)
-        readable = (lock for lock in locks if rights.allows("key", lock[1], "read"))
+        readable = (lock for lock in locks if permissions.allows("key", lock[1], "read"))
         found = []
         for session, rows in groupby(readable, lambda lock: lock[0]):
             keys = tuple(key for _, key in islice(rows, KEYS_NAMED_MAX))

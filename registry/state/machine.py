@@ -15,8 +15,8 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from registry.background import Pace
 from registry.errors import CannotApply, Corrupt, OutOfRange, StorageError
+from registry.runtime.background import Throttle
 from registry.state import (
     authority,
     base,
@@ -112,18 +112,18 @@ def encode_command(command: Command) -> bytes:
     raw = _encode(command)
     try:
         _command_bounds(type(command)).decode(raw)
-    except msgspec.ValidationError as problem:
-        raise OutOfRange(f"a value is out of range: {problem}") from problem
+    except msgspec.ValidationError as error:
+        raise OutOfRange(f"a value is out of range: {error}") from error
     return raw
 
 
 def _encode(value: Command | Query) -> bytes:
     try:
         return _encoder.encode(value)
-    except (UnicodeEncodeError, OverflowError, RecursionError) as problem:
+    except (UnicodeEncodeError, OverflowError, RecursionError) as error:
         # For example half of a surrogate pair, or an integer of more than 64 bits, that the API let
         # through.
-        raise OutOfRange(f"a value cannot be stored: {problem}") from problem
+        raise OutOfRange(f"a value cannot be stored: {error}") from error
 
 
 def decode_command(raw: bytes) -> Command:
@@ -352,7 +352,7 @@ class StateMachine:
                 return at
         return len(entries)
 
-    def preparation(self, entry: LogEntry) -> Callable[[Pace], object] | None:
+    def preparation(self, entry: LogEntry) -> Callable[[Throttle], object] | None:
         """A function that prepares `entry` in the background. None if nothing needs to be prepared.
 
         Applying a prepared entry takes milliseconds. All entries before it must be applied first.
@@ -363,9 +363,9 @@ class StateMachine:
         if (work := self.restores.preparation(command.digest)) is None:
             return None
 
-        def prepare(pace: Pace) -> None:
+        def prepare(throttle: Throttle) -> None:
             with suppress(BadDump):  # `apply` finds the same error and refuses the command
-                work(pace)
+                work(throttle)
 
         return prepare
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.state.access import validate_declared
 from registry.state.base import CommandObserver, Query
 from registry.state.recent import RecentChanges
@@ -36,7 +36,9 @@ class MemoryQuery(Query, frozen=True, kw_only=True):
         """Return `(index, value)`. `cluster_id` is the cluster of the server."""
         raise NotImplementedError
 
-    def find_as(self, rights: Rights, memory: StateMemory, cluster_id: str) -> tuple[int, Any]:
+    def find_as(
+        self, permissions: Permissions, memory: StateMemory, cluster_id: str
+    ) -> tuple[int, Any]:
         """`find` for a token."""
         index, value = self.find(memory, cluster_id)
-        return index, self.visible(rights, value)
+        return index, self.visible(permissions, value)

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.background import Pace
+from registry.runtime.background import Throttle
 from registry.state.base import Query
 from registry.state.results import value_decoder
 
@@ -47,9 +47,9 @@ class Pages:
         while self.pieces:
             yield from self._decode(msgspec.Raw(self.pieces.popleft()))
 
-    def read_all(self, pace: Pace) -> list[Any]:
+    def read_all(self, throttle: Throttle) -> list[Any]:
         """All rows as one list."""
-        return list(pace.through(self.rows()))
+        return list(throttle.through(self.rows()))
 
 
 def encode_pages(rows: Iterable[Any]) -> Iterator[bytes]:

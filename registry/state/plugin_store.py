@@ -1,7 +1,8 @@
 """The private keys of plugins: `context.store`. No endpoint, change sink or validator sees them.
 
 A server cannot know which plugin of a client agent sent a request, only its token. So the keys of
-the plugin NAME need the `key` rights for `_plugins/NAME/`, although they are not in the KV store.
+the plugin NAME need the `key` permissions for `_plugins/NAME/`, although they are not in the KV
+store.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.state.access import unfiltered
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.tables import Table, rows_under
@@ -75,8 +76,8 @@ class StoreWrite(Command, tag="plugin-store-write", frozen=True, kw_only=True):
     value: bytes | None = None
     index: Unsigned | None = None
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        rights.validate("key", rule_prefix(self.plugin), "write")
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("key", rule_prefix(self.plugin), "write")
 
     def apply(self, tx: Transaction) -> bool | Refused:
         old = _ENTRIES.get(tx, self.plugin, self.key)
@@ -100,8 +101,8 @@ class StoreWrite(Command, tag="plugin-store-write", frozen=True, kw_only=True):
         return True
 
 
-def _authorize_read(query: StoreGet | StoreList, rights: Rights, reader: Reader) -> None:
-    rights.validate("key", rule_prefix(query.plugin), "read")
+def _authorize_read(query: StoreGet | StoreList, permissions: Permissions, reader: Reader) -> None:
+    permissions.validate("key", rule_prefix(query.plugin), "read")
 
 
 class StoreGet(Query, tag="plugin-store-get", frozen=True, kw_only=True):

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.access import (
     any_token,
     unfiltered,
@@ -46,7 +46,7 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
     cluster_id: str = ""  # the cluster of `index`; "" if unknown
     parts: tuple[Followed, ...]
 
-    wakes_on_new_rights = True  # other rights show another state
+    wakes_on_new_permissions = True  # other permissions show another state
     hold_s = 3.0  # the client shows the state to a user, and should soon say that it may be old
 
     authorize = any_token
@@ -56,14 +56,16 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
         return [part.name for part in self.parts if part.kind == "prefix"]
 
     def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, Changed]:
-        return self.find_as(ALL_RIGHTS, memory, cluster_id)
+        return self.find_as(ALL_PERMISSIONS, memory, cluster_id)
 
-    def find_as(self, rights: Rights, memory: StateMemory, cluster_id: str) -> tuple[int, Changed]:
+    def find_as(
+        self, permissions: Permissions, memory: StateMemory, cluster_id: str
+    ) -> tuple[int, Changed]:
         recent = memory.recent
         index = max(1, memory.index)  # clients never see 0; the first entry changes nothing
         is_known = 0 < self.index <= index and self.cluster_id in ("", cluster_id)
         parts = tuple(
-            _readable(rights, memory.reader, part, recent.after(self.index, part))
+            _readable(permissions, memory.reader, part, recent.after(self.index, part))
             if is_known
             else None
             for part in self.parts
@@ -90,31 +92,33 @@ _CHECKED_MAX: Final = 1000
 
 
 def _readable(
-    rights: Rights, reader: Reader, part: Followed, names: tuple[bytes, ...] | None
+    permissions: Permissions, reader: Reader, part: Followed, names: tuple[bytes, ...] | None
 ) -> tuple[bytes, ...] | None:
     """The changed items that the token may read; None if the client must read the part again."""
     resource = _RESOURCES.get(part.kind, part.kind)
-    if not names or rights.reads_all(resource):
+    if not names or permissions.reads_all(resource):
         return names
     if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
         return None
-    verdicts = [may_read_item(rights, reader, resource, name) for name in names]
+    verdicts = [may_read_item(permissions, reader, resource, name) for name in names]
     if None not in verdicts:
         return tuple(compress(names, verdicts))
     if part.name:  # the client has sent this name
-        return names if rights.allows(resource, part.name, "read") else ()
+        return names if permissions.allows(resource, part.name, "read") else ()
     return None
 
 
-def may_read_item(rights: Rights, reader: Reader, resource: str, name: bytes) -> bool | None:
+def may_read_item(
+    permissions: Permissions, reader: Reader, resource: str, name: bytes
+) -> bool | None:
     """None for a deleted node or service: rules go by its spelling, which is no longer known."""
-    if resource == "key" or rights.reads_all(resource):
-        return rights.allows(resource, name, "read")
+    if resource == "key" or permissions.reads_all(resource):
+        return permissions.allows(resource, name, "read")
     if resource == "service":
         service = next(instances_of(reader, name.decode()), None)
-        return None if service is None else may_read_service(rights, service)
+        return None if service is None else may_read_service(permissions, service)
     node = get_node(reader, name.decode())
-    return None if node is None else rights.allows(resource, node.node, "read")
+    return None if node is None else permissions.allows(resource, node.node, "read")
 
 
 def _topics_of(part: Followed) -> tuple[Topic, ...]:

@@ -27,9 +27,9 @@ def _library() -> Any:
     """Import RE2 for the first pattern. That takes 3 ms and up to 2.6 MiB."""
     try:
         import re2
-    except (ImportError, OSError) as problem:
+    except (ImportError, OSError) as error:
         # Commands compile patterns. Any other error would refuse a command on this server only.
-        raise StorageError(f"cannot load the package google-re2: {problem}") from problem
+        raise StorageError(f"cannot load the package google-re2: {error}") from error
     return re2
 
 
@@ -49,8 +49,8 @@ class Pattern:
         re2 = _library()
         try:
             self._compiled = re2.compile(text, _options())
-        except (re2.error, UnicodeEncodeError) as problem:
-            raise PatternError(_reason(problem)) from problem
+        except (re2.error, UnicodeEncodeError) as error:
+            raise PatternError(_reason(error)) from error
         finally:
             re2.purge()  # its own cache would keep 128 patterns of any size
         self.instructions: int = self._compiled.programsize
@@ -70,9 +70,9 @@ def _encodable(text: str) -> str:
     return text.encode("utf-8", "replace").decode()
 
 
-def _reason(problem: Exception) -> str:
+def _reason(error: Exception) -> str:
     """RE2's error message `what: where` in the spelling of Consul's API."""
-    first = problem.args[0] if problem.args else problem
+    first = error.args[0] if error.args else error
     text = first.decode("utf-8", "replace") if isinstance(first, bytes) else str(first)
     what, colon, where = text.partition(": ")
     what = {"missing )": "missing closing )", "missing ]": "missing closing ]"}.get(what, what)

@@ -77,8 +77,8 @@ def decode_result(kind: type[Command] | type[Query], raw: bytes) -> Any:
         if envelope.refused is not None:
             return envelope.refused
         return value_decoder(kind)(envelope.value)
-    except (msgspec.MsgspecError, UnicodeDecodeError, IndexError) as problem:
-        raise Corrupt(f"not a result of {kind.__name__}: {problem}") from problem
+    except (msgspec.MsgspecError, UnicodeDecodeError, IndexError) as error:
+        raise Corrupt(f"not a result of {kind.__name__}: {error}") from error
 
 
 def result_type(kind: type[Command] | type[Query]) -> Any:

@@ -26,11 +26,11 @@ from typing import Final
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.state import kv
 from registry.state.access import (
     any_token,
-    has_right,
+    has_permission,
     rows_where,
     validate_stored,
 )
@@ -154,13 +154,15 @@ def _mark_changed(tx: Transaction, key: str, session: Session) -> None:
     )
 
 
-def _may_read(rights: Rights, session: Session) -> bool:
-    return rights.allows("session", session.node, "read")
+def _may_read(permissions: Permissions, session: Session) -> bool:
+    return permissions.allows("session", session.node, "read")
 
 
-def _writes_session(self: SessionDestroy | SessionRenew, rights: Rights, reader: Reader) -> None:
+def _writes_session(
+    self: SessionDestroy | SessionRenew, permissions: Permissions, reader: Reader
+) -> None:
     if isinstance(session := find_session(reader, self.id), Session):
-        validate_stored(rights, "session", session.node, "write")
+        validate_stored(permissions, "session", session.node, "write")
 
 
 # Commands
@@ -186,8 +188,8 @@ class SessionCreate(Command, tag="session-create", frozen=True, kw_only=True):
 
     rpc_name, timer = "Session.Apply", "session.apply"
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        validate_on_node(rights, reader, "session", self.node, "write")
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_on_node(permissions, reader, "session", self.node, "write")
 
     def stamped(self, now_ms: int) -> SessionCreate:
         return msgspec.structs.replace(self, now_ms=now_ms, id=str(uuid.uuid4()))
@@ -283,8 +285,8 @@ class SessionInfo(Query, tag="session-info", frozen=True, kw_only=True):
     authorize = any_token
     visible = rows_where(_may_read)
 
-    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
-        return is_empty and self.may_hide(rights)
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return is_empty and self.may_hide(permissions)
 
     def run(self, reader: Reader) -> tuple[int, list[Session] | Refused]:
         session = find_session(reader, self.id)
@@ -319,8 +321,8 @@ class SessionsOfNode(Query, tag="session-node", frozen=True, kw_only=True):
     authorize = any_token
     visible = rows_where(_may_read)
 
-    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
-        return is_empty and not has_right(rights, "session", self.node, "read")
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return is_empty and not has_permission(permissions, "session", self.node, "read")
 
     def run(self, reader: Reader) -> tuple[int, list[Session]]:
         return max_index(reader, _INDEX), list(sessions_of_node(reader, self.node))

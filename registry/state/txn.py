@@ -14,10 +14,10 @@ from typing import Annotated, Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.errors import OperationsDenied, PermissionDenied, Rejected
 from registry.state import kv, locks
-from registry.state.access import has_right
+from registry.state.access import has_permission
 from registry.state.access.catalog import (
     may_read_node,
     validate_check_write,
@@ -148,8 +148,8 @@ def is_write(operation: TxnOperation) -> bool:
     return operation.verb != "get"
 
 
-def _authorize_each(self: Txn | TxnRead, rights: Rights, reader: Reader) -> None:
-    """Raise `OperationsDenied`. Reads need no right, because their results are filtered."""
+def _authorize_each(self: Txn | TxnRead, permissions: Permissions, reader: Reader) -> None:
+    """Raise `OperationsDenied`. Reads need no permission, because their results are filtered."""
     if len(self.operations) > OPERATIONS_MAX:
         raise Rejected(TOO_MANY)
     denials = {}
@@ -157,9 +157,9 @@ def _authorize_each(self: Txn | TxnRead, rights: Rights, reader: Reader) -> None
         try:
             if isinstance(op, KvOperation):
                 if access := _KV_ACCESS.get(op.verb, "write"):
-                    rights.validate("key", op.key, access)
+                    permissions.validate("key", op.key, access)
             elif op.verb != "get":
-                _validate_catalog_write(rights, reader, op, self.operations[:position])
+                _validate_catalog_write(permissions, reader, op, self.operations[:position])
         except PermissionDenied as denial:
             denials[position] = denial.decision
     if denials:
@@ -167,41 +167,45 @@ def _authorize_each(self: Txn | TxnRead, rights: Rights, reader: Reader) -> None
 
 
 def _validate_catalog_write(
-    rights: Rights, reader: Reader, op: _CatalogOperation, earlier: Sequence[TxnOperation]
+    permissions: Permissions, reader: Reader, op: _CatalogOperation, earlier: Sequence[TxnOperation]
 ) -> None:
     if isinstance(op, NodeOperation):
-        validate_node_write(rights, reader, op.node.node, op.node.id)
+        validate_node_write(permissions, reader, op.node.node, op.node.id)
     elif isinstance(op, ServiceOperation):
-        validate_service_write(rights, reader, op.node, op.service)
+        validate_service_write(permissions, reader, op.node, op.service)
     else:
         check = op.check
         if check.service_id:  # Consul goes by the name that was sent, even if it is empty
-            rights.validate("service", check.service_name, "write")
+            permissions.validate("service", check.service_name, "write")
         beside = [
             fold(each.service.id or each.service.name)
             for each in earlier
             if isinstance(each, ServiceOperation) and is_write(each) and each.node == check.node
         ]
-        validate_check_write(rights, reader, check.node, check, beside)
+        validate_check_write(permissions, reader, check.node, check, beside)
 
 
-def _visible_results(self: Txn | TxnRead, rights: Rights, value: TxnOutcome | Refused) -> Any:
+def _visible_results(
+    self: Txn | TxnRead, permissions: Permissions, value: TxnOutcome | Refused
+) -> Any:
     if isinstance(value, Refused):
         return value
     writes = any(is_write(op) and not isinstance(op, KvOperation) for op in self.operations)
-    rows = (row for row in value.results if _may_read(rights, row, writes_catalog=writes))
+    rows = (row for row in value.results if _may_read(permissions, row, writes_catalog=writes))
     return TxnOutcome(tuple(rows), value.errors)
 
 
-def _may_read(rights: Rights, row: Result, *, writes_catalog: bool) -> bool:
+def _may_read(permissions: Permissions, row: Result, *, writes_catalog: bool) -> bool:
     if isinstance(row, KvResult):
-        return rights.allows("key", row.key, "read")
+        return permissions.allows("key", row.key, "read")
     if isinstance(row, Node):
-        return may_read_node(rights, row)
+        return may_read_node(permissions, row)
     service = row.name if isinstance(row, Service) else row.service_name
-    if service and writes_catalog and has_right(rights, "service", service, "write"):
-        return True  # the result of a write needs no right on the node
-    return (not service or rights.allows("service", service, "read")) and may_read_node(rights, row)
+    if service and writes_catalog and has_permission(permissions, "service", service, "write"):
+        return True  # the result of a write needs no permission on the node
+    return (not service or permissions.allows("service", service, "read")) and may_read_node(
+        permissions, row
+    )
 
 
 class Txn(Command, tag="txn", frozen=True, kw_only=True):

@@ -63,9 +63,9 @@ from rocksdict import (
     WriteBatch,
 )
 
-from registry import open_files
 from registry.errors import Corrupt, DamagedStore, DiskFull, Locked, StorageError
-from registry.private_files import make_private_directory
+from registry.runtime import open_files
+from registry.runtime.private_files import make_private_directory
 from registry.storage.format import check_format
 from registry.storage.store import Batch, Staged
 from registry.storage.wal import (

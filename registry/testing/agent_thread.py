@@ -75,11 +75,11 @@ def agent_thread(
     def run() -> None:
         try:
             uvloop.run(serve())
-        except BaseException as problem:
+        except BaseException as error:
             if started.done():
-                problems.append(problem)
+                problems.append(error)
             else:
-                started.set_exception(problem)
+                started.set_exception(error)
 
     thread = threading.Thread(target=run, name="agent")
     thread.start()

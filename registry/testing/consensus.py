@@ -12,8 +12,7 @@ from registry.errors import Rejected
 from registry.raft.messages import Entry, EntryKind
 from registry.raft.ready import RaftRole, RoleChange
 from registry.server.autopilot import AutopilotReport
-from registry.server.reading.reads import Reads
-from registry.server.rpc.calls import (
+from registry.server.peers.calls import (
     AutopilotCall,
     Call,
     DumpCall,
@@ -22,6 +21,7 @@ from registry.server.rpc.calls import (
     ServerFacts,
     TransferCall,
 )
+from registry.server.reading.reads import Reads
 from registry.server.skipping import log_failure
 from registry.state.backup.dump import StateDump
 from registry.state.base import Command, Query, ReadOptions, ReadResult
@@ -82,7 +82,7 @@ class InstantBackend:
             self._consensus,
             hold_timeout_s=1.0,
             access=None,
-            other_gates=None,
+            acl_mode_check=None,
             has_own_checks=None,
         )
         #: The function that answers each type of call. Tests may replace them.

@@ -66,8 +66,8 @@ def _is_free(address: str, port: int) -> bool:
         with socket.socket(family, kind) as tried:
             try:
                 tried.bind((address, port))
-            except OSError as problem:
-                if problem.errno in _TAKEN:
+            except OSError as error:
+                if error.errno in _TAKEN:
                     return False
                 raise
     return True

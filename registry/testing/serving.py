@@ -18,7 +18,7 @@ from registry.http.pipeline import RequestPipeline
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
-from registry.server.rpc.calls import DatacenterServers
+from registry.server.peers.calls import DatacenterServers
 from registry.testing.consensus import InstantBackend
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys

@@ -463,16 +463,16 @@ class StoreContract:
         """
         self.only_durable()
         seed = random.randrange(1 << 32)
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         acknowledged = -1
         for _ in range(self.kills):
-            acknowledged = max(acknowledged, self._write_until_killed(directory, chance))
+            acknowledged = max(acknowledged, self._write_until_killed(directory, rng))
             store = self.open(directory)
             last = check_whole(store)
             assert last >= acknowledged, f"lost {acknowledged - last} synced batches, seed {seed}"
             store.close()
 
-    def _write_until_killed(self, directory: Path, chance: random.Random) -> int:
+    def _write_until_killed(self, directory: Path, rng: random.Random) -> int:
         """Return the highest number that the writer acknowledged before it was killed."""
         command = [sys.executable, "-m", "registry.testing.storage_writer"]
         process = subprocess.Popen(
@@ -483,7 +483,7 @@ class StoreContract:
         assert process.stdout is not None
         with process:
             # After the n-th acknowledgement, the writer is in the middle of later writes.
-            lines = list(islice(process.stdout, chance.randint(1, 120)))
+            lines = list(islice(process.stdout, rng.randint(1, 120)))
             process.send_signal(signal.SIGKILL)
             lines += process.stdout.readlines()
         whole = [line for line in lines if line.endswith(b"\n")]

@@ -29,14 +29,14 @@ class AclLink(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ServiceIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The rights to register one service and its proxy, and to discover all services."""
+    """The permissions to register one service and its proxy, and to discover all services."""
 
     service_name: str = ""
     datacenters: tuple[str, ...] = ()  # empty = all
 
 
 class NodeIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The rights that the agent of one node needs."""
+    """The permissions that the agent of one node needs."""
 
     node_name: str = ""
     datacenter: str = ""
@@ -47,7 +47,7 @@ class TemplateVariables(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TemplatedPolicy(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The rights of a built-in template (`registry.acl.templates`) with its variables."""
+    """The permissions of a built-in template (`registry.acl.templates`) with its variables."""
 
     template_name: str = ""
     template_variables: TemplateVariables | None = None
@@ -86,7 +86,8 @@ class AclRole(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A secret and the rights that it gives. The accessor names the token and is not secret."""
+    """A secret and the permissions that it gives. The accessor names the token and is not
+    secret."""
 
     accessor_id: str = ""
     secret_id: str = ""
@@ -130,7 +131,7 @@ class AclReplicationStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TokenUsage(msgspec.Struct):
-    """The rights that one token has used since a time: resource, name and access of each."""
+    """The permissions that one token has used since a time: resource, name and access of each."""
 
     since_ms: int
     needs: set[tuple[str, str, str]] = msgspec.field(default_factory=set)

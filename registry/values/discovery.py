@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from registry.urls import MASK, sounds_secret
+from registry.redaction import MASK, sounds_secret
 
 _QUOTED = r'"(?:[^"\\]|\\.)*+"'
 #: After `key= `, another `key=` starts the next pair: a template has left the value empty.

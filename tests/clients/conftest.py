@@ -149,8 +149,8 @@ def _run(name: str, command: Sequence[str], directory: Path) -> None:
         )
     except subprocess.TimeoutExpired:
         pytest.skip(f"the {name} client was not installed within {INSTALL_SECONDS} s")
-    except subprocess.CalledProcessError as problem:
-        said = " ".join(problem.stdout.decode(errors="replace").split())
+    except subprocess.CalledProcessError as error:
+        said = " ".join(error.stdout.decode(errors="replace").split())
         if TOO_OLD.search(said):
             pytest.skip(f"the {name} client needs a newer toolchain: {said[:300]}")
         if not NO_NETWORK.search(said):

@@ -35,8 +35,8 @@ from registry.raft.messages import (
 from registry.rpc.connection import dial
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
-from registry.server.rpc import calls
-from registry.server.rpc.raft_transport import encode_message
+from registry.server.peers import calls
+from registry.server.peers.raft_transport import encode_message
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
 from registry.values.recorder import NullRecorder

@@ -139,7 +139,7 @@ def test_a_datacenter_that_is_gone_can_be_removed(start: Start) -> None:
     assert "dc2" not in one.run("members", "-wan")
 
 
-def test_a_blank_primary_changes_no_rights_in_other_datacenters(start: Start) -> None:
+def test_a_blank_primary_changes_no_permissions_in_other_datacenters(start: Start) -> None:
     acl = {"enabled": True, "default_policy": "deny"}
     one = start("s", primary_datacenter="dc1", acl=acl | {"tokens": {"master": ROOT}})
     shared = {"primary_datacenter": "dc1", "retry_join_wan": [gossip(one, "wan")]}

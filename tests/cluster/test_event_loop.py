@@ -113,8 +113,8 @@ def together(*calls: Callable[[], object]) -> None:
     def run(call: Callable[[], object]) -> None:
         try:
             call()
-        except BaseException as problem:
-            problems.append(problem)
+        except BaseException as error:
+            problems.append(error)
 
     threads = [threading.Thread(target=run, args=(call,)) for call in calls]
     for thread in threads:

@@ -161,8 +161,8 @@ class Run:
         self.statuses: Counter[int] = Counter()
         self.failures: dict[str, str] = {}
 
-    def fuzz(self, operation: Any, mode: GenerationMode, number: int, chance: int) -> None:
-        @seed(chance)
+    def fuzz(self, operation: Any, mode: GenerationMode, number: int, rng: int) -> None:
+        @seed(rng)
         @settings(
             max_examples=number,
             deadline=None,
@@ -207,9 +207,9 @@ def test_responses_match_the_openapi_document(agent: AgentProcess) -> None:
     modes = (GenerationMode.POSITIVE, GenerationMode.NEGATIVE)
     each = REQUESTS / (sum(map(share, targets)) * len(modes))
     # Operations with few parameters allow only few different requests; repeat the others.
-    for chance in count(SEED):
+    for rng in count(SEED):
         for operation, mode in product(targets, modes):
-            run.fuzz(operation, mode, math.ceil(share(operation) * each), chance)
+            run.fuzz(operation, mode, math.ceil(share(operation) * each), rng)
         if run.statuses.total() >= REQUESTS:
             break
     print(f"{run.statuses.total()} requests, by status: {sorted(run.statuses.items())}")

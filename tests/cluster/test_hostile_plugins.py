@@ -39,7 +39,7 @@ from registry.hooks import (
     WatchHandler,
     hookimpl,
 )
-from registry.plugins import collection, guards, lifecycle
+from registry.plugins import collection, isolation, lifecycle
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.campaign import assert_in_time
 from support.waiting import until
@@ -213,9 +213,9 @@ HARMLESS = {
 @pytest.fixture(autouse=True)
 def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     for module, names in (
-        (guards, ("READ_LIMIT_S", "DELIVERY_LIMIT_S", "TRANSFORM_LIMIT_S", "VALIDATE_LIMIT_S")),
-        (guards, ("MIDDLEWARE_LIMIT_S", "HANDLER_LIMIT_S", "METRICS_LIMIT_S", "PANEL_LIMIT_S")),
-        (guards, ("FILTER_LIMIT_S",)),
+        (isolation, ("READ_LIMIT_S", "DELIVERY_LIMIT_S", "TRANSFORM_LIMIT_S", "VALIDATE_LIMIT_S")),
+        (isolation, ("MIDDLEWARE_LIMIT_S", "HANDLER_LIMIT_S", "METRICS_LIMIT_S", "PANEL_LIMIT_S")),
+        (isolation, ("FILTER_LIMIT_S",)),
         (lifecycle, ("START_LIMIT_S", "CHANGED_LIMIT_S", "STOP_LIMIT_S")),
         (collection, ("COLLECT_LIMIT_S", "CLOSE_LIMIT_S")),
     ):
@@ -374,5 +374,5 @@ async def _is_found(agent: InProcessAgent, name: str) -> bool:
 async def _ignore_errors(call: Any) -> None:
     try:
         await call
-    except Exception as problem:
-        logging.getLogger(__name__).debug("%s", problem)
+    except Exception as error:
+        logging.getLogger(__name__).debug("%s", error)

@@ -75,7 +75,7 @@ class RegisterClient(threading.Thread):
         #: Start and end times of the acknowledged writes.
         self.written: list[tuple[float, float]] = []
         self.failures: list[str] = []
-        self.problem: Exception | None = None
+        self.error: Exception | None = None
         self._ending = ending
 
     def run(self) -> None:
@@ -85,8 +85,8 @@ class RegisterClient(threading.Thread):
                 number += 1
                 self._write(f"{self.name}:{number}")
                 self._read(consistent=number % 2 == 0)
-        except Exception as problem:
-            self.problem = problem
+        except Exception as error:
+            self.error = error
 
     def _write(self, value: str) -> None:
         began = time.monotonic_ns()
@@ -97,8 +97,8 @@ class RegisterClient(threading.Thread):
             assert response.json() is True
             ended = time.monotonic_ns()
             self.written.append((began / 1e9, ended / 1e9))
-        except ApiError as problem:
-            self._failed(problem)
+        except ApiError as error:
+            self._failed(error)
         self.operations.append(Operation(True, value, began, ended))
 
     def _read(self, *, consistent: bool) -> None:
@@ -110,20 +110,20 @@ class RegisterClient(threading.Thread):
                 accept=(200, 404),
                 timeout=HANG_S,
             )
-        except ApiError as problem:
-            self._failed(problem)
+        except ApiError as error:
+            self._failed(error)
         else:
             value = response.text if response.status == 200 else None
             self.operations.append(Operation(False, value, began, time.monotonic_ns()))
 
-    def _failed(self, problem: ApiError) -> None:
+    def _failed(self, error: ApiError) -> None:
         """Record an acceptable error of a network failure.
 
         Other errors, including a timeout, are raised.
         """
-        text = problem.text.strip()
-        if problem.status != 500 or not text.startswith(("No cluster leader", "outcome unknown")):
-            raise problem
+        text = error.text.strip()
+        if error.status != 500 or not text.startswith(("No cluster leader", "outcome unknown")):
+            raise error
         self.failures.append(text)
 
 
@@ -170,15 +170,15 @@ class Traffic:
 
     def _first_after(self, name: str, since: float) -> float | None:
         client = self._clients[name]
-        if client.problem is not None:
-            raise client.problem
+        if client.error is not None:
+            raise client.error
         return next((ended for began, ended in client.written if began > since), None)
 
     def _check_history(self) -> None:
         history = []
         for client in self._clients.values():
-            if client.problem is not None:
-                raise AssertionError(f"at {client.name}, seed {SEED}") from client.problem
+            if client.error is not None:
+                raise AssertionError(f"at {client.name}, seed {SEED}") from client.error
             assert not client.is_alive(), f"{client.name} hangs, seed {SEED}"
             history += client.operations
         violation = explain_violation(history)

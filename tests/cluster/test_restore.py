@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from registry.agent.snapshot_file import write_archive
-from registry.background import in_background
 from registry.client import AgentUnreachable
+from registry.runtime.background import in_background
 from registry.state.backup.dump import StateDump, write_dump
 from registry.state.kv import KvSet
 from registry.testing.process import AgentProcess
@@ -34,7 +34,7 @@ def backup(path: Path, value: bytes) -> Path:
     replica = Replica()
     replica.apply_all([KvSet(key=b"all/%05d" % at, value=value) for at in range(KEYS)])
     dump = StateDump(KEYS, 1, write_dump(replica.machine.reader), lambda: None)
-    with asyncio.run(in_background(lambda pace: write_archive(dump, [], pace))) as file:
+    with asyncio.run(in_background(lambda throttle: write_archive(dump, [], throttle))) as file:
         path.write_bytes(file.read())
     return path
 

@@ -24,7 +24,7 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.errors import NoLeader, OutcomeUnknown, RegistryError
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.rpc.calls import FactsCall
+from registry.server.peers.calls import FactsCall
 from registry.state.base import ReadOptions
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet

@@ -115,8 +115,8 @@ def test_a_steady_load_leaves_usage_flat(tmp_path: Path) -> None:
                 try:
                     cycle(cluster.agents, rng, threads)
                     cycles += 1
-                except ApiError as problem:
-                    failures.append(str(problem))
+                except ApiError as error:
+                    failures.append(str(error))
                 time.sleep(max(0, began_s + CYCLE_S - time.monotonic()))
             for agent in cluster.agents:
                 samples[agent.name].append(usage_of(agent))

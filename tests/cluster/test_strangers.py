@@ -80,10 +80,10 @@ FALSE_CLAIMS = (
 
 def rows() -> list[Stranger]:
     """Return each attack once, or in a campaign several times in random order."""
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     rounds = [list(TABLE) for _ in range(ROUNDS)]
     for each in rounds[1:]:
-        chance.shuffle(each)
+        rng.shuffle(each)
     return [stranger for each in rounds for stranger in each]
 
 

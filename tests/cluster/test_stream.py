@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from registry.event_stream import StreamEvent
+from registry.client.event_stream import StreamEvent
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum

@@ -115,8 +115,8 @@ def test_the_gossip_key_is_rotated_under_load(cluster: AgentCluster) -> None:
             try:
                 assert client.client.kv_put(f"traffic/{sent}", b"")
                 client.client.put("/v1/event/fire/traffic")
-            except (ApiError, AgentUnreachable, AssertionError) as problem:
-                problems.append(problem)
+            except (ApiError, AgentUnreachable, AssertionError) as error:
+                problems.append(error)
             sent += 1
 
     thread = threading.Thread(target=traffic)

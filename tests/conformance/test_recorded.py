@@ -95,7 +95,7 @@ def assert_passed(output: str, count: int) -> None:
 
 @contextmanager
 def comparing(folder: Path) -> Iterator[str]:
-    """Yield a program that answers each read with and without kept answers, and compares."""
+    """Yield a program that answers each read with and without cached responses, and compares."""
     log = folder / "comparisons"
     yield f"{sys.executable} -P {comparing_agent.__file__} {log}"
     lines = log.read_text().splitlines()

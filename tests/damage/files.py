@@ -65,14 +65,14 @@ def image_of(directory: Path) -> Image:
     return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
 
 
-def damage(path: Path, how: str, chance: random.Random) -> int:
+def damage(path: Path, how: str, rng: random.Random) -> int:
     """Damage the file in place, and return the position."""
     raw = bytearray(path.read_bytes() or b"\0")
     used = len(raw.rstrip(b"\0")) or 1  # registrations end with reserved zeros
     # Headers and footers are small, and their checksums are the weakest.
-    at = chance.choice(chance.choice([range(used)] * 3 + [range(used)[:20], range(used)[-60:]]))
+    at = rng.choice(rng.choice([range(used)] * 3 + [range(used)[:20], range(used)[-60:]]))
     if how == "flip":
-        raw[at] ^= chance.choice([1 << bit for bit in range(8)] + [0xFF])
+        raw[at] ^= rng.choice([1 << bit for bit in range(8)] + [0xFF])
     if how == "delete":
         path.unlink()
     else:

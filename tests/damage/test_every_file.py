@@ -122,7 +122,7 @@ def begin_installation(data_dir: Path) -> None:
         store.sync()
 
 
-def cases(victim: Victim, chance: random.Random) -> Iterator[tuple[str, str, str]]:
+def cases(victim: Victim, rng: random.Random) -> Iterator[tuple[str, str, str]]:
     """Yield the image, the file and the damage of each case."""
     by_kind = defaultdict(list)
     for state, image in victim.images.items():
@@ -136,26 +136,26 @@ def cases(victim: Victim, chance: random.Random) -> Iterator[tuple[str, str, str
         if ROUNDS:
             yield from ((*file, how) for file in files for how in damages)
             more = ("flip", "flip", "cut") * ROUNDS
-            yield from ((*chance.choice(files), how) for how in more)
+            yield from ((*rng.choice(files), how) for how in more)
         elif ("server" in victim.keys) != kind.startswith(
             ("node-id", "cluster-id", "auto_encrypt/")
         ):
             with_data = [(state, name) for state, name in files if victim.images[state][name]]
-            chosen = damages if kind in NEEDED else [chance.choice(damages)]
-            yield from ((*chance.choice(with_data or files), how) for how in chosen)
+            chosen = damages if kind in NEEDED else [rng.choice(damages)]
+            yield from ((*rng.choice(with_data or files), how) for how in chosen)
 
 
 @pytest.mark.slow
 async def test_every_kind_of_file(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     seed = seed_from("REGISTRY_DAMAGE_SEED")
     print(f"REGISTRY_DAMAGE_SEED={seed}")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     table: dict[str, Counter[str]] = defaultdict(Counter)
 
     async def try_all(victim: Victim) -> None:
-        for state, name, how in cases(victim, chance):
+        for state, name, how in cases(victim, rng):
             victim.put_back(state)
-            at = damage(victim.data_dir / name, how, chance)
+            at = damage(victim.data_dir / name, how, rng)
             caplog.clear()
             try:
                 table[kind_of(name)][await victim.outcome(name)] += 1

@@ -94,7 +94,7 @@ def test_the_remedy_works(
 ) -> None:
     seed = seed_from("REGISTRY_DAMAGE_SEED")
     print(f"REGISTRY_DAMAGE_SEED={seed}")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with AgentCluster(tmp_path, servers=servers, clients=clients, config=CONFIG) as cluster:
         agent = cluster.agents[-1]
         operator = operator_of(agent)
@@ -105,7 +105,7 @@ def test_the_remedy_works(
         operator.fill_agent()
         backup = tmp_path / "backup.snap" if servers == 1 else None
         resets = [(kind, "delete") for kind in kinds if kind_of(kind) in RESET_BY_DELETING]
-        cases = [(kind, chance.choice(DAMAGES)) for kind in kinds]
+        cases = [(kind, rng.choice(DAMAGES)) for kind in kinds]
         # The resets come first, while `encrypt` still has the key that the cluster has removed.
         for number, (kind, how) in enumerate(resets + cases if ROUNDS else cases[:1]):
             operator.write_keys(str(number))
@@ -116,7 +116,7 @@ def test_the_remedy_works(
             (agent.kill if kinds.index(kind) % 2 else agent.stop)()
             assert all(map(kind_of, image_of(agent.data_dir)))
             path = max(agent.data_dir.glob(kind))
-            at = damage(path, how, chance)
+            at = damage(path, how, rng)
             message = refusal(agent)
             if (kind, how) in resets:
                 (message,) = re.findall(f"{path} was deleted.*", agent.log_path.read_text())

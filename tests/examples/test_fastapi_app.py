@@ -1,4 +1,4 @@
-"""A FastAPI application that a plugin mounts reads the catalog with its client's rights."""
+"""A FastAPI application that a plugin mounts reads the catalog with its client's permissions."""
 
 from __future__ import annotations
 

@@ -9,9 +9,9 @@ from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.raft.shell.startup import CoreStartup
 from registry.raft.shell.transitions import Transitions
-from registry.server.readmission import Readmission
-from registry.server.rpc.addresses import AddressBook
-from registry.server.rpc.network import ServerNetwork
+from registry.server.peers.addresses import AddressBook
+from registry.server.peers.network import ServerNetwork
+from registry.server.rejoin import Rejoin
 
 DISK_RULES = {
     "clone-greeting": Rule(
@@ -35,12 +35,12 @@ DISK_RULES = {
     ),
     "only-instance": Rule(
         "a clone keeps running beside its original",
-        [(Readmission.validate_only_instance, "sorted(elsewhere)", "()")],
+        [(Rejoin.validate_only_instance, "sorted(elsewhere)", "()")],
         Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer cloned_server"),
     ),
     "unreached-original": Rule(
         "a blank server removes a live original that it cannot reach",
-        [(Readmission.validate_only_instance, "if unreached:", "if False:")],
+        [(Rejoin.validate_only_instance, "if unreached:", "if False:")],
         "server/test_readmission.py"
         "::test_a_blank_server_does_not_remove_an_original_that_it_cannot_reach",
     ),

@@ -1,8 +1,8 @@
 """The rules of log engines and of migrations."""
 
 from mutations.rule import Rule, Seed
-from registry.raft.logged.calls import EngineCalls
-from registry.raft.logged.holder import ClaimHolder
+from registry.raft.external_log.calls import EngineCalls
+from registry.raft.external_log.holder import LeaseHolder
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.testing.memory_engine import LogInMemory
 
@@ -32,7 +32,7 @@ ENGINE_RULES = {
     ),
     "lease-end": Rule(
         "a leader answers reads after its claim has expired",
-        [(ClaimHolder.lease_index, "self._replica.now >= self._lease_until", "False")],
+        [(LeaseHolder.lease_index, "self._replica.now >= self._lease_until", "False")],
         Seed(0, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
     ),
     "read-confirmation": Rule(

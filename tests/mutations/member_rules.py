@@ -5,12 +5,12 @@ from registry.agent.gossip.joining import retry_pauses, stay_joined
 from registry.raft.membership import next_configuration
 from registry.server.autopilot import min_quorum, next_removal
 from registry.server.members import validate_level
+from registry.server.peers.addresses import AddressBook
+from registry.server.peers.network import ServerNetwork
+from registry.server.peers.peer_verifier import PeerVerifier
+from registry.server.peers.raft_transport import RpcTransport
 from registry.server.readiness import judge
 from registry.server.reconcile import Reconciler
-from registry.server.rpc.addresses import AddressBook
-from registry.server.rpc.confirmation import Confirmation
-from registry.server.rpc.network import ServerNetwork
-from registry.server.rpc.raft_transport import RpcTransport
 
 MEMBER_RULES = {
     "old-joiner": Rule(
@@ -86,7 +86,7 @@ MEMBER_RULES = {
     ),
     "forged-leave": Rule(
         "gossip alone removes a server that still answers",
-        [(Confirmation.change_error, '"it still answers"', "None")],
+        [(PeerVerifier.change_error, '"it still answers"', "None")],
         Seed(0, "--seconds 1 --servers 3 --faults forged_gossip"),
     ),
     "stranger": Rule(

@@ -61,7 +61,7 @@ RESTORE_RULES = {
     ),
     "long-restore": Rule(
         "followers write a restored state on the event loop",
-        [(StateMachine.preparation, "work(pace)", "pass")],
+        [(StateMachine.preparation, "work(throttle)", "pass")],
         Seed(0, "--seconds 1 --servers 3 --faults big_tree"),
     ),
     "restore-index": Rule(

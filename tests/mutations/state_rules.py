@@ -5,8 +5,8 @@ from registry.features.dns.records import is_critical
 from registry.features.mesh import entries
 from registry.server.expiry import SessionExpiry, SessionTimers
 from registry.server.leader import Housekeeping
+from registry.server.peers.forwarding import Forwarding
 from registry.server.reading.reads import Reads, is_fresh_enough
-from registry.server.rpc.forwarding import Forwarding
 from registry.state import kv, locks, sessions
 from registry.state.catalog.commands import set_check
 from registry.state.catalog.lookup import instances_index
@@ -104,7 +104,7 @@ STATE_RULES = {
     "forward-once": Rule(
         "a follower repeats a write whose answer was lost",
         [(Forwarding.to_leader, "if not call.repeatable:", "if False:")],
-        "server/rpc/test_forwarding.py::test_a_write_with_a_lost_answer_is_not_repeated",
+        "server/peers/test_forwarding.py::test_a_write_with_a_lost_answer_is_not_repeated",
     ),
     "lock-delay": Rule(
         "a lock is free as soon as its session ends",

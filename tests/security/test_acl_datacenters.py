@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from registry.agent.snapshot_file import write_archive
-from registry.background import in_background
 from registry.client import ApiError, Client, Settings
 from registry.config.flags import AgentFlags
 from registry.config.loading import load_flags
+from registry.runtime.background import in_background
 from registry.state.backup.dump import StateDump
 from registry.testing.agent_cluster import loopback_address
 from registry.testing.process import AgentProcess, wait_until
@@ -115,8 +115,8 @@ def test_templated_policies_hold_in_their_datacenters(world: World) -> None:
     reader = {"TemplateName": "builtin/nomad-client", "Datacenters": ["dc2", "dc3"]}
     role = create(world[2], "role", Name="nomad", TemplatedPolicies=[reader])
     wait_for_copy(world[2], role)
-    for rights in ({"TemplatedPolicies": [reader]}, {"Roles": [{"Name": "nomad"}]}):
-        token = create(world[1], "token", **rights)
+    for permissions in ({"TemplatedPolicies": [reader]}, {"Roles": [{"Name": "nomad"}]}):
+        token = create(world[1], "token", **permissions)
         wait_for_copy(world[1], token)
         outcomes = [outcome(each, token["SecretID"], "GET /v1/agent/self") for each in world]
         assert outcomes == ["Permission denied", "ok", "ok"]
@@ -184,7 +184,7 @@ def test_secondaries_work_while_the_primary_is_down(world: World) -> None:
 
 def backup_without_tokens() -> bytes:
     dump = StateDump(1, 1, iter([Replica().dump()]), lambda: None)
-    with asyncio.run(in_background(lambda pace: write_archive(dump, [], pace))) as archive:
+    with asyncio.run(in_background(lambda throttle: write_archive(dump, [], throttle))) as archive:
         return archive.read()
 
 

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from registry.errors import PermissionDenied
-from registry.server.rpc.calls import CommandCall, with_token
+from registry.server.peers.calls import CommandCall, with_token
 from registry.state.catalog.commands import Deregister, Register
 from support.guarded import ROOT, Guarded, guarded_agent
 from support.waiting import until

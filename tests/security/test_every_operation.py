@@ -1,6 +1,7 @@
 """Each operation of the OpenAPI document with no token, weak tokens and a sufficient token.
 
-The sufficient token has only the rights of the row. A weak token has all rights except one of them.
+The sufficient token has only the permissions of the row. A weak token has all permissions except
+one of them.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from support.leaks.oracle import NAMED, UNNAMED, OracleRule, parse_needs
 LOGIN, SELF, LOGOUT = "POST /v1/acl/login", "GET /v1/acl/token/self", "POST /v1/acl/logout"
 
 
-def test_each_operation_needs_the_rights_of_its_row(tmp_path: Path) -> None:
+def test_each_operation_needs_the_permissions_of_its_row(tmp_path: Path) -> None:
     with guarded_cluster(tmp_path) as (_, follower, _):
         problems = [f"no row for {each}" for each in operations_without_row(follower)]
         random, token_with = Random(1), cache(follower.token_with)

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.access import any_token
 from registry.state.key_listings import KvKeys
 from registry.state.kv import KvGet, KvSet
@@ -104,16 +104,16 @@ def test_the_live_log_hides_names_from_a_weak_token(search: LeakSearch) -> None:
 _list_keys = KvKeys.rows_as
 
 
-def _unfiltered(query: KvKeys, rights: Rights, reader: Any) -> Any:
-    return _list_keys(query, ALL_RIGHTS, reader)
+def _unfiltered(query: KvKeys, permissions: Permissions, reader: Any) -> Any:
+    return _list_keys(query, ALL_PERMISSIONS, reader)
 
 
-def _only_if_it_exists(query: KvGet, rights: Rights, reader: Any) -> None:
+def _only_if_it_exists(query: KvGet, permissions: Permissions, reader: Any) -> None:
     if query.run(reader)[1]:
-        rights.validate("key", query.key, "read")
+        permissions.validate("key", query.key, "read")
 
 
-def _logging(query: KvGet, rights: Rights, reader: Any) -> None:
+def _logging(query: KvGet, permissions: Permissions, reader: Any) -> None:
     logging.getLogger("registry.test").debug("read: entry=%s", query.run(reader))
 
 

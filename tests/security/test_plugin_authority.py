@@ -104,7 +104,9 @@ async def test_the_authority_of_a_server_ends_with_its_datacenter(tmp_path: Path
         assert await there.using(token=ROOT).kv.list("") == await at_primary.kv.list("")
 
 
-async def test_a_client_agent_has_the_declared_rights_that_its_token_has(tmp_path: Path) -> None:
+async def test_a_client_agent_has_the_declared_permissions_that_its_token_has(
+    tmp_path: Path,
+) -> None:
     async with AsyncExitStack() as stack:
         agents = Agents(stack, tmp_path)
         leader, at_leader = await agents.leader()
@@ -125,8 +127,10 @@ async def test_a_client_agent_has_the_declared_rights_that_its_token_has(tmp_pat
             await anext(api.snapshots.save())
         assert await api.kv.put("both", b"")
         assert [each.key for each in await anext(changes)] == ["both"]
-        rights = await api.rights()
-        allowed = [rights.allows("key", key, "write") for key in ("both", "declared", "granted")]
+        permissions = await api.permissions()
+        allowed = [
+            permissions.allows("key", key, "write") for key in ("both", "declared", "granted")
+        ]
         assert allowed == [True, False, False]
 
 

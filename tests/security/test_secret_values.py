@@ -27,7 +27,7 @@ from registry.hooks import (
     hookimpl,
 )
 from registry.server.reading import long_reads
-from registry.server.secrets.sealing import Sealer
+from registry.server.secrets.encryption import Sealer
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.leaks.cluster import (

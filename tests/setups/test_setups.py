@@ -72,7 +72,7 @@ def test_only_the_port_between_agents_asks_for_a_certificate(tmp_path: Path) -> 
             connection.recv(1)
 
 
-def test_the_new_token_names_have_their_rights(tmp_path: Path) -> None:
+def test_the_new_token_names_have_their_permissions(tmp_path: Path) -> None:
     with agent_with(tmp_path, "token-names.hcl") as agent:
         wait_until(lambda: status(agent, "PUT", "/v1/kv/a", TOKEN) == 200, "the management token")
         assert status(agent, "PUT", "/v1/kv/a") == 403

@@ -16,7 +16,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from registry.membership.swim.config import LAN_SWIM
-from registry.tasks import is_set_within
+from registry.runtime.tasks import is_set_within
 from simulation.checks import CHECKS
 from simulation.checks.recovery import Recovery
 from simulation.cluster.cluster import Cluster
@@ -66,13 +66,13 @@ class Outcome:
     counts: Counter[str]
 
 
-def _server_keys(chance: random.Random, options: Options) -> dict[str, Any]:
+def _server_keys(rng: random.Random, options: Options) -> dict[str, Any]:
     keys: dict[str, Any] = {
-        "log_engine": options.engine or chance.choice(("raft", "raft", *ENGINES)),
-        "performance": {"raft_multiplier": chance.choices((1, 2, 3, 5), (1, 1, 2, 6))[0]},
+        "log_engine": options.engine or rng.choice(("raft", "raft", *ENGINES)),
+        "performance": {"raft_multiplier": rng.choices((1, 2, 3, 5), (1, 1, 2, 6))[0]},
         "ports": {"serf_wan": -1},
     }
-    if chance.random() < 0.7:
+    if rng.random() < 0.7:
         keys |= {"raft_snapshot_threshold": 8, "raft_trailing_logs": 2}
         keys["raft_snapshot_interval"] = "1s"
     return keys
@@ -81,17 +81,17 @@ def _server_keys(chance: random.Random, options: Options) -> dict[str, Any]:
 def _has_restores(scheduler: Scheduler, options: Options) -> bool:
     if options.restores or options.faults:
         return options.restores == "yes"
-    return scheduler.chance("restores").random() < 0.1
+    return scheduler.rng("restores").random() < 0.1
 
 
 class Scenario:
     def __init__(self, scheduler: Scheduler, options: Options) -> None:
         self._options, self._scheduler = options, scheduler
-        self._chance = chance = scheduler.chance("scenario")
-        servers = options.servers or chance.choices((1, 2, 3, 5), (1, 1, 16, 2))[0]
-        keys = _server_keys(chance, options)
+        self._rng = rng = scheduler.rng("scenario")
+        servers = options.servers or rng.choices((1, 2, 3, 5), (1, 1, 16, 2))[0]
+        keys = _server_keys(rng, options)
         self.cluster = cluster = Cluster(scheduler, servers, keys)
-        if chance.random() < 0.85:
+        if rng.random() < 0.85:
             for agent in cluster.agents:
                 agent.keys |= _CHEAP_GOSSIP
         cluster.checks += [check(cluster) for check in CHECKS]
@@ -101,7 +101,7 @@ class Scenario:
         self._workloads = [workload(cluster) for workload in workloads]
         # With few kinds of faults, the same ones meet more often (Groce et al., "Swarm testing").
         named = [fault for fault in FAULTS if fault.__name__ in options.faults]
-        self._faults = named or chance.sample(list(FAULTS), chance.randint(4, len(FAULTS)))
+        self._faults = named or rng.sample(list(FAULTS), rng.randint(4, len(FAULTS)))
         scheduler.note("runs", f"{servers} servers with {keys}")
 
     async def run(self) -> None:
@@ -125,41 +125,41 @@ class Scenario:
         drills = [each for each in DRILLS if each.__name__ in self._options.faults]
         # A restore with an unknown outcome could still undo the writes of a drill.
         if drills or (
-            not (self._options.faults or self._has_restores) and self._chance.random() < 0.1
+            not (self._options.faults or self._has_restores) and self._rng.random() < 0.1
         ):
-            await self._chance.choice(drills or DRILLS)(cluster)
+            await self._rng.choice(drills or DRILLS)(cluster)
         self._scheduler.has_ended = True
 
     def _choose_start(self) -> Fault:
         if named := self._options.faults:
             return next((each for each in STARTS if each.__name__ in named), plain_start)
-        return self._chance.choices(list(STARTS), list(STARTS.values()))[0]
+        return self._rng.choices(list(STARTS), list(STARTS.values()))[0]
 
     async def _load(self, group: asyncio.TaskGroup) -> None:
-        stirred, chance = self.cluster.stirred, self._scheduler.chance("load")
+        stirred, rng = self.cluster.stirred, self._scheduler.rng("load")
         weights = [each.weight for each in self._workloads]
         while True:
-            steps = _BURST_STEPS if await is_set_within(stirred, chance.uniform(0, 5)) else 1
+            steps = _BURST_STEPS if await is_set_within(stirred, rng.uniform(0, 5)) else 1
             stirred.clear()
-            for workload in chance.choices(self._workloads, weights, k=steps):
+            for workload in rng.choices(self._workloads, weights, k=steps):
                 group.create_task(workload.step())
-                await asyncio.sleep(chance.random() * chance.choice((0.002, 0.02, 0.2)))
+                await asyncio.sleep(rng.random() * rng.choice((0.002, 0.02, 0.2)))
 
     async def _break(self, group: asyncio.TaskGroup) -> None:
-        chance, weights = self._chance, [FAULTS[fault] for fault in self._faults]
+        rng, weights = self._rng, [FAULTS[fault] for fault in self._faults]
         while True:
-            await asyncio.sleep(chance.expovariate(1 / 6) % self._options.seconds)
+            await asyncio.sleep(rng.expovariate(1 / 6) % self._options.seconds)
             self.cluster.stirred.set()
             # Faults come milliseconds apart, so that one hits the middle of a migration.
-            for fault in chance.choices(self._faults, weights, k=chance.randint(1, 3)):
-                await asyncio.sleep(chance.random() * chance.choice((0.003, 0.03)))
+            for fault in rng.choices(self._faults, weights, k=rng.randint(1, 3)):
+                await asyncio.sleep(rng.random() * rng.choice((0.003, 0.03)))
                 group.create_task(self._inject(fault))
 
     async def _inject(self, fault: Fault) -> None:
         self.cluster.note(f"fault {fault.__name__}")
         await fault(self.cluster)
         self.cluster.note("faults ended", fault.__name__)
-        if self._chance.random() < 0.3:
+        if self._rng.random() < 0.3:
             self.cluster.stirred.set()
 
 
@@ -191,7 +191,7 @@ def simulate(seed: int, options: Options) -> Outcome:
     with (
         without(*options.without),
         # Killed processes leave coroutines that never started, or that resist their end.
-        patch.object(sys, "unraisablehook", lambda problem: None),
+        patch.object(sys, "unraisablehook", lambda error: None),
         warnings.catch_warnings(action="ignore", category=RuntimeWarning),
     ):
         outcome = _run(Scheduler(seed, print if options.logs else None), options)
@@ -202,7 +202,7 @@ def simulate(seed: int, options: Options) -> Outcome:
 
 def _run(scheduler: Scheduler, options: Options) -> Outcome:
     # No setting turns the compression of gossip off, and it takes a sixth of a run's CPU time.
-    swim = replace(LAN_SWIM, compresses=scheduler.chance("compression").random() < 0.05)
+    swim = replace(LAN_SWIM, compresses=scheduler.rng("compression").random() < 0.05)
     with substituted(scheduler), patch("registry.agent.gossip.pool_settings.LAN_SWIM", swim):
         scenario = Scenario(scheduler, options)
         logging.root.handlers = [_LogReader(scenario.cluster)]

@@ -1,4 +1,4 @@
-"""A plugin that declares the given rights, and lends its API to the test."""
+"""A plugin that declares the given permissions, and lends its API to the test."""
 
 from __future__ import annotations
 

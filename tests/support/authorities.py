@@ -8,7 +8,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from registry.certificates import new_authority, new_certificate, new_key, public_key
+from registry.runtime.certificates import new_authority, new_certificate, new_key, public_key
 
 KEY, OTHER_KEY = b"k" * 32, b"o" * 16
 ENCRYPT = {"encrypt": b64encode(KEY).decode()}

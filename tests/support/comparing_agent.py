@@ -1,4 +1,4 @@
-"""An agent that compares each kept answer with the bytes that its handler produces now.
+"""An agent that compares each cached response with the bytes that its handler produces now.
 
     python -P tests/support/comparing_agent.py LOG agent -dev
 
@@ -27,7 +27,7 @@ def _bytes_of(response: ApiResponse) -> bytes:
 
 async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: TextIO) -> None:
     """The first two answers were kept by earlier requests, the last two by these."""
-    source, plain = pipeline.agent.answer_source, copy(pipeline)
+    source, plain = pipeline.agent.cache_validator, copy(pipeline)
     assert source is not None, "the agent is a server"
     plain._kept = None
     index = source.machine.applied_index

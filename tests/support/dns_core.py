@@ -100,8 +100,8 @@ class DnsCore:
             while True:
                 try:
                     result = self._done(step)
-                except NoPath as problem:
-                    step = steps.throw(problem)
+                except NoPath as error:
+                    step = steps.throw(error)
                 else:
                     step = steps.send(result)
         except StopIteration as end:

@@ -91,11 +91,11 @@ class Switch:
         """Accept a frame that arrived at the port of `sender`."""
         for receiver in self._receivers(sender, frame):
             link = self._links.get((sender, receiver), _PERFECT)
-            chance = self._random[sender, receiver]
-            if link.loss and chance.random() < link.loss:
+            rng = self._random[sender, receiver]
+            if link.loss and rng.random() < link.loss:
                 self.counts.dropped += 1
                 continue
-            delay_ms = max(0.0, link.delay_ms + chance.uniform(-1, 1) * link.jitter_ms)
+            delay_ms = max(0.0, link.delay_ms + rng.uniform(-1, 1) * link.jitter_ms)
             heapq.heappush(
                 self._waiting, (now_s + delay_ms / 1000, next(self._order), receiver, frame)
             )

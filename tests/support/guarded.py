@@ -13,7 +13,7 @@ import httpx
 
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.rpc.calls import CallTarget
+from registry.server.peers.calls import CallTarget
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.waiting import until
 

@@ -16,9 +16,9 @@ from registry.rpc.pool import RpcPoolSettings
 from registry.server.build import build_server
 from registry.server.host import Host, ServerPlugins
 from registry.server.members import MemberPool
+from registry.server.peers.calls import KeysCall
+from registry.server.peers.network import NetworkSettings
 from registry.server.reconcile import LocalServerFacts
-from registry.server.rpc.calls import KeysCall
-from registry.server.rpc.network import NetworkSettings
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure

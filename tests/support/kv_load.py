@@ -64,8 +64,8 @@ class RetryingClient:
                     began_at = loop.time()
                     try:
                         response = await self._once(method, path, body)
-                    except (OSError, asyncio.IncompleteReadError) as problem:
-                        failures.append(f"{self._address}: {type(problem).__name__}")
+                    except (OSError, asyncio.IncompleteReadError) as error:
+                        failures.append(f"{self._address}: {type(error).__name__}")
                     else:
                         if response.status < 500:
                             return Answer(response, began_at, 1 + len(failures))

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 
 from registry.raft.messages import AnyMessage, Configuration
-from registry.server.rpc.raft_transport import decode_message, encode_message
+from registry.server.peers.raft_transport import decode_message, encode_message
 
 
 class LocalNetwork:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry.event_stream import StreamEvent
+from registry.client.event_stream import StreamEvent
 
 
 class Mirror:

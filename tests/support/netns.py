@@ -61,8 +61,8 @@ def unavailable_reason() -> str:
             name = f"{_PREFIX}-{os.getpid()}-trial"
             _add_namespace(name, stack)
             _ip("link", "add", "port", "type", "veth", "peer", "name", "cable", within=name)
-    except RuntimeError as problem:
-        return f"network namespaces are refused: {problem}"
+    except RuntimeError as error:
+        return f"network namespaces are refused: {error}"
     return ""
 
 
@@ -180,7 +180,7 @@ class NamespaceNetwork:
     def __exit__(
         self,
         kind: type[BaseException] | None,
-        problem: BaseException | None,
+        error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
         self._cleanup.close()

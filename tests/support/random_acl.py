@@ -19,16 +19,16 @@ ACL_SECRETS: Final = tuple(each.replace("ac", "5e") for each in ACL_IDS)
 ACL_NAMES: Final = ("a", "b")
 
 
-def acl_history(chance: random.Random, count: int) -> list[Command]:
+def acl_history(rng: random.Random, count: int) -> list[Command]:
     """Commands with ids and times, as a leader would propose them."""
     return [
-        replace(chance.choice(_one_of_each(chance, number)), now_ms=START_MS + number * 10_000)
+        replace(rng.choice(_one_of_each(rng, number)), now_ms=START_MS + number * 10_000)
         for number in range(count)
     ]
 
 
-def _one_of_each(chance: random.Random, number: int) -> list[Command]:
-    one = chance.choice
+def _one_of_each(rng: random.Random, number: int) -> list[Command]:
+    one = rng.choice
     some_id, secret, name = one(ACL_IDS), one(ACL_SECRETS), one(ACL_NAMES)
     new: dict[str, Any] = {
         "new_accessor": f"ad000000-0000-4000-8000-{number:012}",

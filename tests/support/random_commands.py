@@ -94,8 +94,8 @@ def query_id(number: int) -> str:
 class RandomCommands:
     """Draws commands one by one, each with the timestamp that a leader would set."""
 
-    def __init__(self, chance: random.Random, now_ms: int) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random, now_ms: int) -> None:
+        self._rng = rng
         self._now_ms = now_ms
         self._sessions = 0
         self._queries = 0
@@ -104,23 +104,23 @@ class RandomCommands:
     def draw(self, index: int) -> Command:
         """Return the next command, to be applied at `index`."""
         self._index = index
-        self._now_ms += self._chance.choices(PAUSES_MS, (8, 8, 4, 1))[0]
-        make = self._chance.choices(tuple(_MAKERS), tuple(_MAKERS.values()))[0]
+        self._now_ms += self._rng.choices(PAUSES_MS, (8, 8, 4, 1))[0]
+        make = self._rng.choices(tuple(_MAKERS), tuple(_MAKERS.values()))[0]
         command: Command = msgspec.structs.replace(make(self), now_ms=self._now_ms)
         return command
 
     # Parts of commands
 
     def _one(self, *choices: Any) -> Any:
-        return self._chance.choice(choices)
+        return self._rng.choice(choices)
 
     def _old_index(self) -> int:
         """Return an index for a compare-and-set, often that of a recent write."""
-        recent = max(0, self._index - self._chance.randint(1, 6))
-        return self._chance.choice((0, recent))
+        recent = max(0, self._index - self._rng.randint(1, 6))
+        return self._rng.choice((0, recent))
 
     def _session(self) -> str:
-        return session_id(self._chance.randint(max(0, self._sessions - 3), self._sessions))
+        return session_id(self._rng.randint(max(0, self._sessions - 3), self._sessions))
 
     def _service(self) -> Service:
         name = self._one(*SERVICES)
@@ -240,12 +240,12 @@ class RandomCommands:
 
     def set_query(self) -> Command:
         if self._queries and self._one(False, True):
-            return UpdateQuery(query=self._query(self._chance.randint(1, self._queries)))
+            return UpdateQuery(query=self._query(self._rng.randint(1, self._queries)))
         self._queries += 1
         return CreateQuery(query=self._query(self._queries))
 
     def delete_query(self) -> Command:
-        return DeleteQuery(id=query_id(self._chance.randint(0, self._queries)))
+        return DeleteQuery(id=query_id(self._rng.randint(0, self._queries)))
 
     def set_entry(self) -> Command:
         services = [{"Name": name} for name in self._one(("web",), ("db",), ("web", "db"))]
@@ -270,7 +270,7 @@ class RandomCommands:
         return DeleteConfigEntry(kind=kind, name=name)
 
     def move_nodes(self) -> Command:
-        point = Coordinate(vec=(self._chance.random(),) + (0.0,) * 7)
+        point = Coordinate(vec=(self._rng.random(),) + (0.0,) * 7)
         return UpdateCoordinates(updates=(NodeCoordinate(node=self._one(*NODES), coord=point),))
 
     def set_identity(self) -> Command:

@@ -32,8 +32,8 @@ class _Round:
 class Recorder:
     """A session may end at any time here, because it also ends when its node is removed."""
 
-    def __init__(self, chance: Random, now: Callable[[], int]) -> None:
-        self._chance, self._now, self._numbers = chance, now, itertools.count()
+    def __init__(self, rng: Random, now: Callable[[], int]) -> None:
+        self._rng, self._now, self._numbers = rng, now, itertools.count()
         self.rounds: list[_Round] = []
 
     async def step(self, send: Send) -> None:
@@ -60,7 +60,7 @@ class Recorder:
         return next(filter(None, (explain_calls(part.calls) for part in self.rounds)), None)
 
     def _change(self, part: _Round, value: str) -> tuple[str, str, str, tuple[Step, ...]]:
-        key, other = (part.prefix + name for name in self._chance.sample("ab", 2))
+        key, other = (part.prefix + name for name in self._rng.sample("ab", 2))
         index, content = part.seen.get(key, (0, None))
         path, write = f"/v1/kv/{key}", Step("set", key, value)
         cas = Step("expect", key, content=content), write
@@ -76,13 +76,13 @@ class Recorder:
             *[("PUT", "/v1/txn", json.dumps(txn), (Step("set", other, value), *cas))] * 2,
         ]
         if part.sessions:
-            held = self._chance.choice(part.sessions)
+            held = self._rng.choice(part.sessions)
             changes += [
                 *[("PUT", f"{path}?acquire={held}", value, (Step("lock", key, value, held),))] * 4,
                 ("PUT", f"{path}?release={held}", value, (Step("unlock", key, value, held),)),
                 ("PUT", f"/v1/session/destroy/{held}", "", (Step("destroy", session=held),)),
             ]
-        return self._chance.choice(changes)
+        return self._rng.choice(changes)
 
     async def _create_session(self, send: Send, part: _Round) -> None:
         start = self._now()

@@ -49,7 +49,7 @@ class SteadyLoad:
     def __exit__(
         self,
         kind: type[BaseException] | None,
-        problem: BaseException | None,
+        error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
         self._is_over.set()
@@ -96,8 +96,8 @@ class SteadyLoad:
             answer = response.read()
             if response.status != 200:
                 self.failures.append(f"{agent.name}: {method} {path}: {response.status} {answer!r}")
-        except (OSError, http.client.HTTPException) as problem:
-            self.failures.append(f"{agent.name}: {method} {path}: {problem!r}")
+        except (OSError, http.client.HTTPException) as error:
+            self.failures.append(f"{agent.name}: {method} {path}: {error!r}")
             answer = b""
         finally:
             connection.close()

@@ -98,7 +98,7 @@ class LoopProbe:
     def __exit__(
         self,
         kind: type[BaseException] | None,
-        problem: BaseException | None,
+        error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
         printed, _ = self._process.communicate(timeout=30)

@@ -408,7 +408,7 @@ def test_https(
     names: list[str],
     settings: dict[str, Any],
     variables: dict[str, str],
-    problem: str,
+    error: str,
 ) -> None:
     chain = certificate(tmp_path, *names)
     for name, value in variables.items():
@@ -416,8 +416,8 @@ def test_https(
     settings = {name: value.replace("CA", str(chain[0])) for name, value in settings.items()}
     with tls_server(chain) as url:
         client = Client(Settings(address=url, **settings))
-        if problem:
-            with pytest.raises(AgentUnreachable, match=problem):
+        if error:
+            with pytest.raises(AgentUnreachable, match=error):
                 client.get("/p")
         else:
             assert client.get("/p").json()["path"] == "/p"
@@ -511,7 +511,7 @@ def test_follow_retries_after_failures(monkeypatch: pytest.MonkeyPatch) -> None:
     client = Client()
     monkeypatch.setattr(client, "get", get)
     monkeypatch.setattr("time.sleep", lambda seconds: None)
-    followed = client.follow("/v1/x", on_failure=lambda problem, pause_s: pauses.append(pause_s))
+    followed = client.follow("/v1/x", on_failure=lambda error, pause_s: pauses.append(pause_s))
     seen: list[int] = []
     with pytest.raises(ApiError, match="no more"):
         seen.extend(answer.index for answer in followed)
@@ -543,7 +543,7 @@ def test_events_continue_after_failures(monkeypatch: pytest.MonkeyPatch) -> None
     client = Client()
     monkeypatch.setattr(client, "stream", stream)
     monkeypatch.setattr("time.sleep", lambda seconds: None)
-    events = client.events(["t"], on_failure=lambda problem, pause_s: pauses.append(pause_s))
+    events = client.events(["t"], on_failure=lambda error, pause_s: pauses.append(pause_s))
     seen: list[tuple[str, str]] = []
     with pytest.raises(ApiError, match="no more"):
         seen.extend((event.kind, event.id) for event in events)

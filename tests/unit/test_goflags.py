@@ -3,7 +3,7 @@
 import pytest
 
 from registry.errors import ConfigError
-from registry.goflags import (
+from registry.values.goflags import (
     Flag,
     FlagError,
     HelpWanted,

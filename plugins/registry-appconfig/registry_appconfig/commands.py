@@ -211,9 +211,9 @@ def run(arguments: argparse.Namespace) -> int:
         following.start()
     try:
         return supervisor.run(variables)
-    except OSError as problem:
-        _say(f"{words[0]}: {problem.strerror or problem}")
-        return NOT_FOUND if isinstance(problem, FileNotFoundError) else NOT_EXECUTABLE
+    except OSError as error:
+        _say(f"{words[0]}: {error.strerror or error}")
+        return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
     finally:
         ended.set()
 
@@ -229,13 +229,13 @@ def follow(source: Source, events: Events, settle_s: float, ended: threading.Eve
             response = source.get(wait_s=WAIT_S, known=True)
             if response.status == 200:
                 events.put(Changed(variables_of(_settled(source, response, settle_s))))
-        except RegistryError as problem:
-            if str(problem) != reported:
-                reported = str(problem)
+        except RegistryError as error:
+            if str(error) != reported:
+                reported = str(error)
                 _say(f"the program keeps its current configuration: {reported}")
-            if not isinstance(problem, Unusable):
+            if not isinstance(error, Unusable):
                 failures += 1
-                is_outage = not isinstance(problem, ApiError) or problem.is_transient
+                is_outage = not isinstance(error, ApiError) or error.is_transient
                 ended.wait(retry_pause_s(failures, is_outage=is_outage))
             continue
         failures, reported = 0, ""

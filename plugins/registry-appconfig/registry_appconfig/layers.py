@@ -107,5 +107,5 @@ def normal_name(name: str, separator: str) -> str:
 def as_text(raw: bytes, what: str) -> str:
     try:
         return raw.decode()
-    except UnicodeDecodeError as problem:
-        raise ConfigProblem(f"{what} is not UTF-8 text") from problem
+    except UnicodeDecodeError as error:
+        raise ConfigProblem(f"{what} is not UTF-8 text") from error

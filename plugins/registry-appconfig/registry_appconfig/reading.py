@@ -43,7 +43,7 @@ class Snapshot:
     values: dict[str, Value]
     stored: dict[str, str | None]  # other keys that are referred to; None if missing
     #: The error, if the keys do not form a valid configuration.
-    problem: ConfigProblem | None
+    error: ConfigProblem | None
     queries: tuple[Query, ...]
     #: Metadata of the reads, without a value. Wait for changes from its index on.
     meta: Result[None]
@@ -95,8 +95,8 @@ class _Interpretation:
         self.unread: list[Query] = []
         try:
             self._interpret(prefixes, settings)
-        except ConfigProblem as problem:
-            self._problem = problem
+        except ConfigProblem as error:
+            self._problem = error
 
     def _interpret(self, prefixes: Sequence[str], settings: Settings) -> None:
         found = [

@@ -17,10 +17,10 @@ from registry.http.operations import (
     NOTHING,
     TEXT_MEDIA,
     Answer,
+    ErrorResponse,
     Operation,
     Parameter,
     QueryFlag,
-    Refusal,
 )
 from registry.http.plugin_routes import api_endpoint, caller_api
 from registry.http.queries import INDEX_HEADERS, READ, read_options
@@ -55,8 +55,8 @@ OPERATION: Final = Operation(
             place="path",
             required=True,
             refusals=(
-                Refusal(400, "Missing application name"),
-                Refusal(400, "invalid application name: …"),
+                ErrorResponse(400, "Missing application name"),
+                ErrorResponse(400, "invalid application name: …"),
             ),
         ),
     ),
@@ -67,8 +67,8 @@ OPERATION: Final = Operation(
             "A profile, or several with commas; later ones override earlier ones.",
             repeated=True,
             refusals=(
-                Refusal(400, "a profile or instance must not contain a slash: …"),
-                Refusal(400, "too many profiles: …"),
+                ErrorResponse(400, "a profile or instance must not contain a slash: …"),
+                ErrorResponse(400, "too many profiles: …"),
             ),
         ),
         Parameter("instance", "The instance; its layer overrides all others."),
@@ -76,7 +76,7 @@ OPERATION: Final = Operation(
             "format",
             "The output format.",
             {"type": "string", "enum": sorted(FORMATS)},
-            refusals=(Refusal(400, "unknown format: …"),),
+            refusals=(ErrorResponse(400, "unknown format: …"),),
         ),
         _FLAT,
         _TYPED,
@@ -92,8 +92,8 @@ OPERATION: Final = Operation(
         Answer(NOTHING, "Not changed", 304, headers=_HEADERS),
     ),
     refusals=(
-        Refusal(404, "there is no configuration for …"),
-        Refusal(422, "…"),
+        ErrorResponse(404, "there is no configuration for …"),
+        ErrorResponse(422, "…"),
     ),
 )
 
@@ -104,7 +104,7 @@ class _Rendered:
 
     body: bytes = b""
     media: str = ""
-    problem: str = ""
+    error: str = ""
     status: int = 200
 
     @property
@@ -142,7 +142,7 @@ async def serve(settings: Settings, request: ApiRequest) -> ApiResponse:
         await wait_for_change(kv, snapshot, floor, left_ms / 1000)
     headers = index_headers(snapshot.meta)
     if rendered.status != 200:
-        raise HttpError(rendered.status, rendered.problem, tuple(headers))
+        raise HttpError(rendered.status, rendered.error, tuple(headers))
     headers.append(("ETag", rendered.etag))
     if _matches(known, rendered.etag):
         return ApiResponse(304, headers=headers)
@@ -160,8 +160,8 @@ class _Renderer:
             raise HttpError(400, f"unknown format: {name}; known formats: {', '.join(FORMATS)}")
         try:
             wanted = Wanted.read(request.argument, query.get_all("profile"), query.get("instance"))
-        except ValueError as problem:
-            raise HttpError(400, str(problem)) from problem
+        except ValueError as error:
+            raise HttpError(400, str(error)) from error
         self._app, self._settings, self._format = wanted.app, settings, FORMATS[name]
         self._style = Style(flat=_FLAT.of(request), typed=_TYPED.of(request))
         self.prefixes = layer_prefixes(wanted, settings)
@@ -169,16 +169,16 @@ class _Renderer:
     def __call__(self, snapshot: Snapshot) -> _Rendered:
         settings = self._settings
         try:
-            if snapshot.problem is not None:
-                raise snapshot.problem
+            if snapshot.error is not None:
+                raise snapshot.error
             if not snapshot.values:
                 looked = ", ".join(self.prefixes)
                 text = f"there is no configuration for {self._app} (no key under {looked})"
-                return _Rendered(problem=text, status=404)
+                return _Rendered(error=text, status=404)
             texts = Expansion(snapshot.values, snapshot.stored, settings.separator).all()
             body = self._format.write(texts, self._style, settings)
-        except ConfigProblem as problem:
-            return _Rendered(problem=problem.text, status=422)
+        except ConfigProblem as error:
+            return _Rendered(error=error.text, status=422)
         return _Rendered(body, self._format.media)
 
 

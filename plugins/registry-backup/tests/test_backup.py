@@ -1,4 +1,4 @@
-"""Backups of a running agent: schedule, trial load, retention, status and rights."""
+"""Backups of a running agent: schedule, trial load, retention, status and permissions."""
 
 from __future__ import annotations
 

@@ -47,11 +47,11 @@ def validate(arguments: Arguments) -> list[str]:
 
 
 def discover(arguments: Arguments) -> list[str]:
-    service, find, rights = "ec2", _instances, "ec2:DescribeInstances"
+    service, find, permissions = "ec2", _instances, "ec2:DescribeInstances"
     if arguments.get("service") == "ecs":
-        service, find, rights = "ecs", _tasks, "ecs:ListClusters, ListTasks and DescribeTasks"
+        service, find, permissions = "ecs", _tasks, "ecs:ListClusters, ListTasks and DescribeTasks"
     with (
-        fails_with(f"check the network, the credentials, and that they allow {rights}"),
+        fails_with(f"check the network, the credentials, and that they allow {permissions}"),
         closing(_client(service, arguments)) as client,
     ):
         return [address for address in find(client, arguments) if address]

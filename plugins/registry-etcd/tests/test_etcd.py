@@ -22,8 +22,8 @@ from registry_etcd.log import EtcdLog
 from registry_etcd.member import EtcdError
 from registry_etcd.testing import LocalEtcd, missing
 
-from registry import certificates
 from registry.hooks import AppendRefused, LogTrimmed
+from registry.runtime import certificates
 from registry.testing.log_engine import LogEngineContract, read_all
 from registry.testing.process import AgentProcess
 
@@ -203,7 +203,7 @@ async def test_a_full_etcd_is_reported_and_recovers(tmp_path: Path, log_on: Open
         await log.append(1, 2, [b"2"])
 
 
-async def test_a_user_with_rights_for_the_prefix(tmp_path: Path, log_on: Opener) -> None:
+async def test_a_user_with_permissions_for_the_prefix(tmp_path: Path, log_on: Opener) -> None:
     user = {"user": "registry", "password": "sesame"}
     with LocalEtcd(tmp_path, arguments=["--bcrypt-cost=4"]) as etcd:
         log, follower = await begin(log_on(etcd, **user)), log_on(etcd, **user)

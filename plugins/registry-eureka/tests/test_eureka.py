@@ -160,7 +160,7 @@ async def test_registrations_in_xml_and_invalid_ones(agent: InProcessAgent) -> N
     assert [each["Port"] for each in await passing(agent)] == [8443]
 
 
-async def test_the_rights_of_the_caller_apply() -> None:
+async def test_the_permissions_of_the_caller_apply() -> None:
     root = str(uuid.uuid4())
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": root, "agent": root}}
     async with eureka_agent(acl=acl) as agent:

@@ -49,8 +49,8 @@ def _with_exit_status(
     def call(arguments: argparse.Namespace) -> int:
         try:
             run(arguments)
-        except ApiError as problem:
-            print(f"Error: {problem.text.strip() or problem}", file=sys.stderr)
+        except ApiError as error:
+            print(f"Error: {error.text.strip() or error}", file=sys.stderr)
             return 1
         return 0
 

@@ -46,8 +46,8 @@ class Keeper:
                 versions_max=settings.versions_max,
                 age_ms_max=settings.age_ms_max,
             )
-        except Exception as problem:
-            self._problem = problem
+        except Exception as error:
+            self._problem = error
             raise
         finally:
             self._opened.set()

@@ -46,9 +46,9 @@ async def latest(request: PanelRequest) -> str:
     store = keeper().store
     if store is None:
         return _none_here()
-    rights = request.rights
-    found = store.latest(VERSIONS_MAX if rights.allows_all("key", "read") else SEARCHED_MAX)
-    shown = [each for each in found if rights.allows("key", each.key, "read")]
+    permissions = request.permissions
+    found = store.latest(VERSIONS_MAX if permissions.allows_all("key", "read") else SEARCHED_MAX)
+    shown = [each for each in found if permissions.allows("key", each.key, "read")]
     return table(shown[:VERSIONS_MAX], with_key=True)
 
 

@@ -8,7 +8,7 @@ from typing import NotRequired, TypedDict
 
 from starlette.routing import Route
 
-from registry.acl.filtering import FilteringRights
+from registry.acl.filtering import FilteringPermissions
 from registry.errors import RegistryError, TransactionFailed
 from registry.hooks import HttpRoute, PluginContext
 from registry.http import subjects
@@ -20,10 +20,10 @@ from registry.http.operations import (
     BYTES_MEDIA,
     UINT64,
     Answer,
+    ErrorResponse,
     Operation,
     Parameter,
     QueryFlag,
-    Refusal,
 )
 from registry.http.plugin_routes import api_endpoint, caller_api
 from registry.plugin_api import Api, Entry
@@ -153,8 +153,8 @@ async def show(request: ApiRequest) -> ApiResponse:
             to_index=_number(request, "to", store.place.index),
             limit=_limit(request),
         )
-    except NotKept as problem:
-        raise HttpError(400, str(problem)) from None
+    except NotKept as error:
+        raise HttpError(400, str(error)) from None
     return json_response(_page_view(request.argument, page))
 
 
@@ -162,8 +162,8 @@ def _show_one(request: ApiRequest, store: HistoryStore, key: bytes) -> ApiRespon
     index = _number(request, "at", store.place.index)
     try:
         version = store.at(key, index)
-    except NotKept as problem:
-        raise HttpError(400, str(problem)) from None
+    except NotKept as error:
+        raise HttpError(400, str(error)) from None
     if version is None:
         raise HttpError(404, f"there was no such key at index {index}")
     if not _RAW.of(request):
@@ -216,11 +216,11 @@ async def compare(request: ApiRequest) -> ApiResponse:
     """Return the differences between two indexes, for a key or all keys below a prefix."""
     _, store = _store()
     key = _key(request)
-    rights = FilteringRights(await caller_api(request).rights())
+    permissions = FilteringPermissions(await caller_api(request).permissions())
     if not _RECURSE.of(request):
-        rights.validate("key", key, "read")
+        permissions.validate("key", key, "read")
     elif request.agent.config.acl.enable_key_list_policy:
-        rights.validate("key", key, "list")
+        permissions.validate("key", key, "list")
     from_index = _number(request, "from")
     to_index = _number(request, "to", store.place.index)
     try:
@@ -230,16 +230,16 @@ async def compare(request: ApiRequest) -> ApiResponse:
                 from_index,
                 to_index,
                 start_key=request.query.get_bytes("start"),
-                shows=lambda name: rights.allows("key", name, "read"),
+                shows=lambda name: permissions.allows("key", name, "read"),
                 limit=_limit(request),
             )
         else:
             page = store.difference(key, from_index, to_index)
-    except NotKept as problem:
-        raise HttpError(400, str(problem)) from None
+    except NotKept as error:
+        raise HttpError(400, str(error)) from None
     response = json_response(_differences_view(from_index, to_index, page))
-    if _RECURSE.of(request) and rights.hides_some("key", key):
-        response.headers += filter_headers(request, rights, "key")
+    if _RECURSE.of(request) and permissions.hides_some("key", key):
+        response.headers += filter_headers(request, permissions, "key")
     return response
 
 
@@ -267,7 +267,7 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
     recurse = _RECURSE.of(request)
     # Also for a dry run. So the plan names no key that the token cannot read.
     api = caller_api(request)
-    (await api.rights()).validate("key", key, "write-tree" if recurse else "write")
+    (await api.permissions()).validate("key", key, "write-tree" if recurse else "write")
     api = api.using(consistency="consistent", reason=_reason(request, to_index))
     present = await _present(api, request.argument, recurse=recurse)
     try:
@@ -276,8 +276,8 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
         else:
             version = store.at(key, to_index)
             then = {} if version is None else {key: version}
-    except NotKept as problem:
-        raise HttpError(400, str(problem)) from None
+    except NotKept as error:
+        raise HttpError(400, str(error)) from None
     wanted = {_utf8(name): version for name, version in then.items()}
     for name, entry in present.items():
         # The history may have received only some of the writes at this index.
@@ -287,8 +287,8 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
             raise HttpError(503, "the history is a little behind; try again")
     try:
         steps = plan(present, wanted)
-    except NotKept as problem:
-        raise HttpError(400, str(problem)) from None
+    except NotKept as error:
+        raise HttpError(400, str(error)) from None
     bytes_max = int(context.config["limits"]["txn_max_req_len"])
     parts = transactions(steps, bytes_max)
     if not _CHUNKED.of(request) and len(parts) > 1:
@@ -377,9 +377,9 @@ _CHUNKED = QueryFlag(
 )
 _FROM = Parameter("from", "The index to compare.", UINT64, required=True)
 _NO_HISTORY = (
-    Refusal(400, "…"),
-    Refusal(501, "this agent is not a server and keeps no history; ask a server"),
-    Refusal(503, "the history is not open"),
+    ErrorResponse(400, "…"),
+    ErrorResponse(501, "this agent is not a server and keeps no history; ask a server"),
+    ErrorResponse(503, "the history is not open"),
 )
 
 _SHOW = Operation(
@@ -396,7 +396,7 @@ _SHOW = Operation(
         Answer(HistoryView, "Versions, newest first"),
         Answer(BYTES, "With `raw`", media=(BYTES_MEDIA,), headers=("X-Registry-Version",)),
     ),
-    refusals=(*_NO_HISTORY, Refusal(404, "there was no such key at index …")),
+    refusals=(*_NO_HISTORY, ErrorResponse(404, "there was no such key at index …")),
 )
 
 _COMPARE = Operation(
@@ -426,8 +426,8 @@ _ROLL_BACK = Operation(
     answers=(Answer(RollbackView),),
     refusals=(
         *_NO_HISTORY,
-        Refusal(409, "a key was changed in the meantime; …; try again"),
-        Refusal(503, "the history is a little behind; try again"),
+        ErrorResponse(409, "a key was changed in the meantime; …; try again"),
+        ErrorResponse(503, "the history is a little behind; try again"),
     ),
 )
 

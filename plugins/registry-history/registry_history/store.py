@@ -28,7 +28,7 @@ from typing import Any
 
 import msgspec
 
-from registry.hooks import Change, PlaceLost
+from registry.hooks import Change, CursorLost
 
 FORMAT = 2
 
@@ -173,13 +173,13 @@ class HistoryStore:
     # Recording changes
 
     def apply(self, changes: Sequence[Change]) -> None:
-        """Record a batch. Raises `PlaceLost` if the complete state before it is unknown."""
+        """Record a batch. Raises `CursorLost` if the complete state before it is unknown."""
         with self._transaction():
             for change in changes:
                 if change.kind == "reset":
                     self._reset(change.index)
                 elif not (self._is_resetting or self.place.complete):
-                    raise PlaceLost("the history has not received the complete state")
+                    raise CursorLost("the history has not received the complete state")
                 elif change.kind == "kv" and self._is_new(change):
                     self._record(change)
                 elif change.kind == "complete" and self._is_resetting:

@@ -14,7 +14,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from registry_history.store import HistoryStore, NotKept, Version
 
-from registry.hooks import Change, Identity, Origin, PlaceLost
+from registry.hooks import Change, CursorLost, Identity, Origin
 
 DAY_MS = 24 * 3600 * 1000
 
@@ -121,7 +121,7 @@ def test_a_reopened_file_has_its_versions(store: HistoryStore, tmp_path: Path) -
 
 def test_a_new_file_requests_the_complete_state(tmp_path: Path) -> None:
     new = open_store(tmp_path)
-    with pytest.raises(PlaceLost):
+    with pytest.raises(CursorLost):
         new.apply([put(5, "a", b"1")])
     assert listed(new, b"a") == []
     new.close()
@@ -135,7 +135,7 @@ def test_a_reset_starts_again_after_a_restart(tmp_path: Path) -> None:
         first.at(b"a", 3)
     first.close()
     again = open_store(tmp_path)
-    with pytest.raises(PlaceLost):
+    with pytest.raises(CursorLost):
         again.apply([put(10, "c", b"1")])
     again.apply(changes)
     assert listed(again, b"a") == [(3, b"1")]

@@ -25,9 +25,9 @@ from registry_postgres.log import PostgresLog
 from registry_postgres.settings import Settings
 from registry_postgres.testing import LocalPostgres, missing
 
-from registry.certificates import new_authority, new_certificate, new_key, public_key
 from registry.errors import RegistryError
 from registry.hooks import AppendRefused
+from registry.runtime.certificates import new_authority, new_certificate, new_key, public_key
 from registry.testing.log_engine import LogEngineContract, read_all
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missing())]
@@ -196,7 +196,7 @@ async def test_servers_create_the_tables_at_the_same_time(opened: Open) -> None:
     assert sum(epochs) == 1
 
 
-async def test_the_rights_in_the_readme_are_enough(
+async def test_the_permissions_in_the_readme_are_enough(
     postgres: LocalPostgres, opened: Open, admin: asyncpg.Connection
 ) -> None:
     await admin.execute(

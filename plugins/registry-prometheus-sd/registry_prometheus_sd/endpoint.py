@@ -1,4 +1,4 @@
-"""`GET /v1/prometheus/sd`: reads the services with the client's rights, and converts them.
+"""`GET /v1/prometheus/sd`: reads the services with the client's permissions, and converts them.
 
 Every request reads each service, so a response is never older than the agent's data. The
 conversion is cached as long as the instances of the service stay the same.
@@ -16,7 +16,7 @@ from starlette.responses import Response
 
 from registry.errors import PermissionDenied, TokenNotFound
 from registry.http.api import ApiRequest
-from registry.http.operations import Answer, Operation, Parameter, Refusal
+from registry.http.operations import Answer, ErrorResponse, Operation, Parameter
 from registry.http.queries import INSTANCE_CHOICE, InstanceChoice
 from registry.plugin_api import Api
 from registry.values.bounded_dict import BoundedDict
@@ -40,7 +40,12 @@ OPERATION = Operation(
         *INSTANCE_CHOICE,
     ),
     answers=(Answer({"type": "array"}, "Groups of targets"),),
-    refusals=(Refusal(400, "…"), Refusal(403, "…"), Refusal(500, "…"), Refusal(503, "…")),
+    refusals=(
+        ErrorResponse(400, "…"),
+        ErrorResponse(403, "…"),
+        ErrorResponse(500, "…"),
+        ErrorResponse(503, "…"),
+    ),
 )
 
 
@@ -48,7 +53,8 @@ class Endpoint:
     """The handler and its cache. Use it only on the plugin's event loop."""
 
     def __init__(self) -> None:
-        #: Target groups by a digest of their instances, so clients with any rights can share them.
+        #: Target groups by a digest of their instances, so clients with any permissions can share
+        #: them.
         self._cache = BoundedDict[bytes, tuple[msgspec.Raw, ...]](CACHED_BYTES_MAX)
         #: Number of conversions, that is, cache misses.
         self.conversions = 0

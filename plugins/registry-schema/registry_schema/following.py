@@ -81,9 +81,9 @@ def _schemas(
             continue  # an empty value for the folder itself
         try:
             stored[key.removeprefix(keys)] = read_schema(value)
-        except NoSchema as problem:
+        except NoSchema as error:
             # This value is older than the plugin. Writes below its prefix are rejected until it is
             # replaced by a schema or deleted.
-            context.logger.warning("not a schema key=%s reason=%s", key, problem)
+            context.logger.warning("not a schema key=%s reason=%s", key, error)
             stored[key.removeprefix(keys)] = None
     return stored

@@ -45,11 +45,11 @@ class Schema:
                 validate_formats=True,
                 pattern_options=jsonschema_rs.RegexOptions(),
             )
-        except jsonschema_rs.ValidationError as problem:
-            place = _pointer(problem.instance_path)
-            raise NoSchema(f"{place}: {problem.message}" if place else problem.message) from problem
-        except (ValueError, jsonschema_rs.ReferencingError) as problem:
-            raise NoSchema(_line(problem)) from problem
+        except jsonschema_rs.ValidationError as error:
+            place = _pointer(error.instance_path)
+            raise NoSchema(f"{place}: {error.message}" if place else error.message) from error
+        except (ValueError, jsonschema_rs.ReferencingError) as error:
+            raise NoSchema(_line(error)) from error
 
     def problems(self, value: bytes) -> list[str]:
         """Return the errors in a value, each with its path (a JSON pointer; none for the whole
@@ -82,5 +82,5 @@ def _pointer(path: list[str | int]) -> str:
     return "".join(f"/{word}" for word in words)
 
 
-def _line(problem: Exception) -> str:
-    return " ".join(str(problem).split())
+def _line(error: Exception) -> str:
+    return " ".join(str(error).split())

@@ -44,15 +44,15 @@ def _document(prefix: str, given: dict[str, Any] | bool | str) -> Document:
         return given
     try:
         document: Document = msgspec.json.decode(Path(given).read_bytes())
-    except OSError as problem:
-        raise ValueError(f"{prefix}: {given}: {problem.strerror}") from problem
-    except (msgspec.DecodeError, RecursionError) as problem:
-        raise ValueError(f"{prefix}: {given}: {problem}") from problem
+    except OSError as error:
+        raise ValueError(f"{prefix}: {given}: {error.strerror}") from error
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(f"{prefix}: {given}: {error}") from error
     return document
 
 
 def _schema(prefix: str, document: object) -> Schema:
     try:
         return Schema(document)
-    except NoSchema as problem:
-        raise ValueError(f"{prefix}: not a schema: {problem}") from problem
+    except NoSchema as error:
+        raise ValueError(f"{prefix}: not a schema: {error}") from error

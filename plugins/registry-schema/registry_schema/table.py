@@ -48,13 +48,13 @@ class Table:
     def _validate_schema(self, key: str, value: bytes) -> None:
         try:
             read_schema(value)
-        except NoSchema as problem:
-            raise WriteRefused(f"{key} is not a valid schema: {problem}") from problem
+        except NoSchema as error:
+            raise WriteRefused(f"{key} is not a valid schema: {error}") from error
 
 
 def read_schema(value: bytes) -> Schema:
     """Parse a schema. Raises `NoSchema`."""
     try:
         return Schema(msgspec.json.decode(value))
-    except (msgspec.DecodeError, RecursionError) as problem:
-        raise NoSchema(f"not JSON: {problem}") from problem
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise NoSchema(f"not JSON: {error}") from error

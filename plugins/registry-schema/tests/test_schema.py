@@ -232,8 +232,8 @@ class FakeContext:
 async def refused(validator: WriteValidator, key: str, value: bytes) -> str:
     try:
         await validator.validate([write(key, value)])
-    except WriteRefused as problem:
-        return problem.text
+    except WriteRefused as error:
+        return error.text
     return ""
 
 

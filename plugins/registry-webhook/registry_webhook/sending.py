@@ -15,8 +15,8 @@ from collections.abc import Iterator, Sequence
 import httpx
 import msgspec
 
-from registry.acl.rights import Rights
-from registry.hooks import Change, Origin, PlaceLost, PluginContext
+from registry.acl.permissions import Permissions
+from registry.hooks import Change, CursorLost, Origin, PluginContext
 
 from .settings import Settings
 from .signing import SIGNATURE_HEADER, TIMESTAMP_HEADER, sign
@@ -99,19 +99,21 @@ class Webhook:
                 await self._ready.wait()
         except TimeoutError:
             raise DeliveryFailed("the plugin is not started") from None
-        rights = await self._context.api.rights()
+        permissions = await self._context.api.permissions()
         assert self._sender is not None
-        if readable := [change for change in changes if _is_readable(change, rights)]:
+        if readable := [change for change in changes if _is_readable(change, permissions)]:
             await self._sender.send(readable)
 
 
-def _is_readable(change: Change, rights: Rights) -> bool:
+def _is_readable(change: Change, permissions: Permissions) -> bool:
     if change.kind == "kv":
-        return rights.allows("key", change.key, "read")
+        return permissions.allows("key", change.key, "read")
     if change.kind in ("node", "member"):
-        return rights.allows("node", change.key, "read")
+        return permissions.allows("node", change.key, "read")
     # A deletion does not name its service. A receiver that got only some would keep old instances.
-    return change.kind == "reset" or (rights.reads_all("service") and rights.reads_all("node"))
+    return change.kind == "reset" or (
+        permissions.reads_all("service") and permissions.reads_all("node")
+    )
 
 
 class Sender:
@@ -134,7 +136,7 @@ class Sender:
         await self._client.aclose()
 
     async def send(self, changes: Sequence[Change]) -> None:
-        """Raises `DeliveryFailed`, or `PlaceLost` if the receiver requests the complete state."""
+        """Raises `DeliveryFailed`, or `CursorLost` if the receiver requests the complete state."""
         if changes[0].kind == "reset":
             self._accepted_place = (0, -1)
         missing = [each for each in changes if (each.index, each.sequence) > self._accepted_place]
@@ -182,10 +184,10 @@ class Sender:
         for attempt in range(1, ATTEMPTS + 1):
             try:
                 await self._post(body)
-            except DeliveryFailed as problem:
-                if attempt == ATTEMPTS or not problem.is_temporary:
+            except DeliveryFailed as error:
+                if attempt == ATTEMPTS or not error.is_temporary:
                     raise
-                logger.debug("request failed, retrying reason=%s", problem)
+                logger.debug("request failed, retrying reason=%s", error)
                 await asyncio.sleep(PAUSE_S * attempt)
             else:
                 return
@@ -208,13 +210,13 @@ class Sender:
         except TimeoutError:
             reason = f"no answer within {settings.timeout_s:g} s"
             raise DeliveryFailed(f"{settings.place}: {reason}", is_temporary=True) from None
-        except (httpx.HTTPError, httpx.InvalidURL) as problem:
-            reason = str(problem) or type(problem).__name__
-            raise DeliveryFailed(f"{settings.place}: {reason}", is_temporary=True) from problem
+        except (httpx.HTTPError, httpx.InvalidURL) as error:
+            reason = str(error) or type(error).__name__
+            raise DeliveryFailed(f"{settings.place}: {reason}", is_temporary=True) from error
         if answer.is_success:
             return
         if answer.status_code == GONE:
-            raise PlaceLost(f"{settings.place} requests the complete state")
+            raise CursorLost(f"{settings.place} requests the complete state")
         raise DeliveryFailed(
             f"{settings.place} answered {answer.status_code} ({text})",
             is_temporary=answer.is_server_error or answer.status_code == TOO_MANY_REQUESTS,

@@ -9,7 +9,7 @@ import msgspec
 
 from registry.hooks import Secret
 from registry.plugin_api import Rule
-from registry.urls import INVALID_URL, shown_url
+from registry.redaction import INVALID_URL, redact_url
 
 from .signing import SIGNATURE_HEADER, TIMESTAMP_HEADER
 
@@ -51,7 +51,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
                 raise ValueError(f"the header {name} is set by the plugin itself")
 
     def rules(self) -> list[Rule]:
-        """Return the rights for the changes that are sent."""
+        """Return the permissions for the changes that are sent."""
         rules = []
         if "kv" in self.kinds:
             rules += [Rule("key", "read", prefix=prefix) for prefix in self.prefixes or ("",)]
@@ -64,4 +64,4 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def place(self) -> str:
         """The URL for logs, without credentials."""
-        return shown_url(self.url)
+        return redact_url(self.url)

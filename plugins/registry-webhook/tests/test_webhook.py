@@ -24,8 +24,8 @@ from registry_webhook.sending import DeliveryFailed, Sender, Webhook
 from registry_webhook.settings import Settings
 from registry_webhook.signing import sign, verify
 
-from registry.acl.rights import ALL_RIGHTS
-from registry.hooks import Change, Origin, PlaceLost
+from registry.acl.permissions import ALL_PERMISSIONS
+from registry.hooks import Change, CursorLost, Origin
 from registry.testing.command_line import Stub, StubRequest
 from registry.testing.ports import free_ports
 
@@ -205,7 +205,7 @@ async def test_accepted_changes_are_not_sent_again(sender: Sender, receiver: Stu
 
 async def test_status_410_requests_the_complete_state(sender: Sender, receiver: Stub) -> None:
     receiver.answers[TARGET] = (410, b"")
-    with pytest.raises(PlaceLost, match="requests the complete state"):
+    with pytest.raises(CursorLost, match="requests the complete state"):
         await sender.send([change(1)])
 
 
@@ -250,7 +250,7 @@ async def test_changes_wait_for_the_start_and_follow_the_settings(
         node_name="n1",
         datacenter="dc1",
         logger=sending.logger,
-        api=SimpleNamespace(rights=AsyncMock(return_value=ALL_RIGHTS)),
+        api=SimpleNamespace(permissions=AsyncMock(return_value=ALL_PERMISSIONS)),
     )
     await webhook.configure(context)
     await webhook.deliver([change(1)])

@@ -2,7 +2,7 @@
 
 Servers decide about the replicated state (`registry.server.access`). Local services and checks,
 members, events and logs never reach a server, so the agent decides. `tokens` has the agent's own
-tokens, and `resolver` finds the rights of a token. Each endpoint declares the right that it needs
-(`registry.http.operations.Guard`). `local_rights` has the rules for services and checks, and
-`revocation` ends waits and streams.
+tokens, and `resolver` finds the permissions of a token. Each endpoint declares the permission that
+it needs (`registry.http.operations.Requires`). `local_permissions` has the rules for services and
+checks, and `revocation` ends waits and streams.
 """

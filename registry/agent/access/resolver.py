@@ -1,12 +1,12 @@
-"""Finds the rights of a token for the agent's own decisions, and reports when they change.
+"""Finds the permissions of a token for the agent's own decisions, and reports when they change.
 
 A server looks each token up in its own copy of the state. A client agent asks a server, and keeps
 the answer for the shortest of `token_ttl`, `policy_ttl` and `role_ttl` that applies. While no
 server can answer, `down_policy` decides:
 
-    deny            no rights
+    deny            no permissions
     allow           what `default_policy = "allow"` gives without a token
-    extend-cache    the last answer, however old; no rights without one
+    extend-cache    the last answer, however old; no permissions without one
     async-cache     the same, and an old answer is also used while it is being renewed
 
 No policy extends a token beyond its expiration time. The agent master token needs no server.
@@ -24,17 +24,17 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from registry.acl.rights import NO_RIGHTS, Rights
+from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.acl.rules import AclRule
 from registry.agent.access.tokens import AgentTokens
-from registry.agent.access.used_rights import UsedRights
+from registry.agent.access.used_permissions import UsedPermissions
 from registry.agent.clock import Clock, LoopClock, pause
 from registry.agent.protocols import Backend
 from registry.config.values import AgentConfig
 from registry.errors import NoLeader, Overloaded, RegistryError, TokenNotFound, Unavailable
-from registry.log_limiter import LogLimiter
-from registry.server.standing_tasks import StandingTasks
-from registry.state.acl.grants import Grant, ResolveToken, rights_of
+from registry.runtime.log_limiter import LogLimiter
+from registry.runtime.task_supervisor import TaskSupervisor
+from registry.state.acl.grants import Grant, ResolveToken, permissions_of
 from registry.state.base import ReadOptions
 from registry.values.bounded_dict import BoundedDict
 from registry.values.durations import SECOND
@@ -44,25 +44,25 @@ logger = logging.getLogger("registry.agent")
 
 #: Tokens to remember. Unknown tokens are not kept, so that guessing cannot push out valid ones.
 KEPT_MAX: Final = 4096
-#: Time limit of one blocking read that waits for a change of rights.
+#: Time limit of one blocking read that waits for a change of permissions.
 WAIT_MS: Final = 60_000
 #: Pause after that read has failed.
 RETRY_S: Final = 1.0
 #: Shortest time between two warnings about the down policy.
 WARNING_INTERVAL_S: Final = 10.0
 
-_DOWN_ALLOWED: Final = Rights(default_policy="allow")
+_DOWN_ALLOWED: Final = Permissions(default_policy="allow")
 
 
 @dataclass(frozen=True, slots=True)
 class _Kept:
     grant: Grant
-    rights: Rights
+    permissions: Permissions
     fresh_until: float  # on the monotonic clock
 
 
 class TokenResolver:
-    """The rights of tokens on one agent. Use: `await run()` in a task."""
+    """The permissions of tokens on one agent. Use: `await run()` in a task."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class TokenResolver:
         backend: Backend,
         recorder: Recorder | None = None,
         clock: Clock | None = None,
-        used_rights: UsedRights | None = None,
+        used_permissions: UsedPermissions | None = None,
     ) -> None:
         self._acl, self._is_server = config.acl, config.server
         self._datacenter = config.datacenter
@@ -79,13 +79,13 @@ class TokenResolver:
         self._tokens, self._backend, self._count = tokens, backend, recorder.count
         self._time_resolving = recorder.timer("acl.ResolveToken").add
         self._clock = clock or LoopClock()
-        self._used_rights = used_rights
-        self._master_rights = _master_rights(config.node_name)
+        self._used_permissions = used_permissions
+        self._master_permissions = _master_permissions(config.node_name)
         self._kept = BoundedDict[str, _Kept](KEPT_MAX)
         self._log_limiter = LogLimiter(period_s=WARNING_INTERVAL_S, clock=self._clock.monotonic)
-        #: Token -> the listeners, each with the rights that it relies on.
-        self._listeners: dict[str, dict[Callable[[], None], Rights]] = {}
-        self._followers = StandingTasks(self._follow)
+        #: Token -> the listeners, each with the permissions that it relies on.
+        self._listeners: dict[str, dict[Callable[[], None], Permissions]] = {}
+        self._followers = TaskSupervisor(self._follow)
         self._renewing: set[str] = set()
         self._renewals: asyncio.Queue[str] = asyncio.Queue()  # has each kept token once at most
         tokens.listeners.append(self._end_old_master)
@@ -97,17 +97,18 @@ class TokenResolver:
             while True:
                 group.create_task(self._renew(await self._renewals.get()))
 
-    async def rights(self, token: str) -> Rights:
-        """Return the rights of a token; "" is anonymous. Raises `TokenNotFound`, `Overloaded`."""
+    async def permissions(self, token: str) -> Permissions:
+        """Return the permissions of a token; "" is anonymous. Raises `TokenNotFound`,
+        `Overloaded`."""
         began_s = time.perf_counter()
         try:
             return await self._resolve(token)
         finally:
             self._time_resolving((time.perf_counter() - began_s) * 1000)
 
-    async def _resolve(self, token: str) -> Rights:
+    async def _resolve(self, token: str) -> Permissions:
         if self._is_master(token):
-            return self._master_rights
+            return self._master_permissions
         kept = self._kept.get(token)
         if kept is not None and not self._is_server:
             is_fresh = self._clock.monotonic() < kept.fresh_until
@@ -122,8 +123,8 @@ class TokenResolver:
             await self._look_up(token)
         except Overloaded:
             raise  # a client can cause this, so it must not bring the down policy into force
-        except Unavailable as problem:
-            return self._while_down(token, problem)
+        except Unavailable as error:
+            return self._while_down(token, error)
         return self._unexpired(self._kept.get(token))
 
     def _is_master(self, token: str) -> bool:
@@ -138,19 +139,19 @@ class TokenResolver:
             return math.inf
         return kept.grant.expires_ms - self._clock.wall() * 1000
 
-    def _unexpired(self, kept: _Kept | None) -> Rights:
+    def _unexpired(self, kept: _Kept | None) -> Permissions:
         if kept is None or self._left_ms(kept) <= 0:
             raise TokenNotFound
-        return kept.rights
+        return kept.permissions
 
-    def _while_down(self, token: str, problem: Unavailable) -> Rights:
+    def _while_down(self, token: str, error: Unavailable) -> Permissions:
         policy = self._acl.down_policy
         if self._log_limiter.admits():
-            logger.warning("cannot resolve tokens: down_policy=%s error=%s", policy, problem)
+            logger.warning("cannot resolve tokens: down_policy=%s error=%s", policy, error)
         if policy == "allow":
             return _DOWN_ALLOWED
         if policy == "deny" or token not in self._kept:
-            return NO_RIGHTS
+            return NO_PERMISSIONS
         return self._unexpired(self._kept[token])
 
     # Asking servers
@@ -184,22 +185,30 @@ class TokenResolver:
         before = self._kept.pop(token, None)
         if grant is None:
             return
-        rights = before.rights if before and before.grant == grant else self._compile(grant, token)
+        permissions = (
+            before.permissions if before and before.grant == grant else self._compile(grant, token)
+        )
         acl = self._acl
         role_ttl_ns = acl.role_ttl_ns if grant.has_roles else math.inf
         ttl_s = min(acl.token_ttl_ns, acl.policy_ttl_ns, role_ttl_ns) / SECOND
-        self._kept[token] = _Kept(grant, rights, self._clock.monotonic() + ttl_s)
+        self._kept[token] = _Kept(grant, permissions, self._clock.monotonic() + ttl_s)
 
-    def _compile(self, grant: Grant, token: str) -> Rights:
+    def _compile(self, grant: Grant, token: str) -> Permissions:
         default_policy = "deny" if grant.denies_by_default else self._acl.default_policy
-        rights = rights_of(grant, default_policy, self._datacenter)
-        return rights if self._used_rights is None else self._used_rights.watched(rights, token)
+        permissions = permissions_of(grant, default_policy, self._datacenter)
+        return (
+            permissions
+            if self._used_permissions is None
+            else self._used_permissions.watched(permissions, token)
+        )
 
     # Changes
 
     @contextmanager
-    def following(self, token: str, rights: Rights, changed: Callable[[], None]) -> Iterator[None]:
-        """Call `changed`, once or more, if the token no longer has `rights` during the block.
+    def following(
+        self, token: str, permissions: Permissions, changed: Callable[[], None]
+    ) -> Iterator[None]:
+        """Call `changed`, once or more, if the token no longer has `permissions` during the block.
 
         This does not wait for a TTL. All listeners of one token share one blocking read.
         """
@@ -207,8 +216,12 @@ class TokenResolver:
             self._listeners[token] = {}
             self._update_followers()
         listeners = self._listeners[token]
-        listeners[changed] = rights
-        if (kept := self._kept.get(token)) and rights.accessor and kept.rights is not rights:
+        listeners[changed] = permissions
+        if (
+            (kept := self._kept.get(token))
+            and permissions.accessor
+            and kept.permissions is not permissions
+        ):
             changed()
         try:
             yield
@@ -226,32 +239,32 @@ class TokenResolver:
     def _end_old_master(self) -> None:
         self._update_followers()
         for token, listeners in self._listeners.items():
-            if self._master_rights in listeners.values() and not self._is_master(token):
-                self._announce(token, NO_RIGHTS)
+            if self._master_permissions in listeners.values() and not self._is_master(token):
+                self._announce(token, NO_PERMISSIONS)
 
     async def _follow(self, token: str) -> None:
         index = 0
         while True:
-            rights = NO_RIGHTS
+            permissions = NO_PERMISSIONS
             with suppress(RegistryError):
                 try:
                     seen, index = index, 0
                     index = await self._look_up(token, seen)
-                    rights = self._unexpired(self._kept.get(token))
-                except Unavailable as problem:
-                    rights = self._while_down(token, problem)
-            self._announce(token, rights)
-            if not index or rights is NO_RIGHTS:
+                    permissions = self._unexpired(self._kept.get(token))
+                except Unavailable as error:
+                    permissions = self._while_down(token, error)
+            self._announce(token, permissions)
+            if not index or permissions is NO_PERMISSIONS:
                 await pause(self._clock, RETRY_S)
 
-    def _announce(self, token: str, rights: Rights) -> None:
+    def _announce(self, token: str, permissions: Permissions) -> None:
         for changed, relied_on in self._listeners.get(token, {}).items():
-            if relied_on is not rights:
+            if relied_on is not permissions:
                 changed()
 
 
-def _master_rights(node: str) -> Rights:
-    return Rights(
+def _master_permissions(node: str) -> Permissions:
+    return Permissions(
         (
             AclRule("agent", node, False, "write", "agent master token"),
             AclRule("node", "", True, "read", "agent master token"),

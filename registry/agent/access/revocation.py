@@ -1,4 +1,4 @@
-"""Ends waits and endless answers when the rights of their token change."""
+"""Ends waits and endless answers when the permissions of their token change."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Protocol
 
-from registry.acl.rights import Rights
-from registry.agent.protocols import RightsSource
+from registry.acl.permissions import Permissions
+from registry.agent.protocols import PermissionsSource
 
 
-class RightsChanged(Exception):
+class PermissionsChanged(Exception):
     """A stream is cut off. Its client must not take it for complete."""
 
 
@@ -21,11 +21,11 @@ class TokenHolder(Protocol):
     @property
     def token(self) -> str: ...
     @property
-    def resolver(self) -> RightsSource | None: ...
+    def resolver(self) -> PermissionsSource | None: ...
 
 
 class _Interrupter:
-    """Cancels the block of `interruptible` once the rights have changed."""
+    """Cancels the block of `interruptible` once the permissions have changed."""
 
     def __init__(self) -> None:
         self.has_changed = False
@@ -50,38 +50,41 @@ class _Interrupter:
 
 
 @contextmanager
-def _following(holder: TokenHolder, rights: Rights) -> Iterator[_Interrupter]:
+def _following(holder: TokenHolder, permissions: Permissions) -> Iterator[_Interrupter]:
     interrupter = _Interrupter()
     if holder.resolver is None:
         yield interrupter
     else:
-        with holder.resolver.following(holder.token, rights, interrupter):
+        with holder.resolver.following(holder.token, permissions, interrupter):
             yield interrupter
 
 
 @asynccontextmanager
-async def until_rights_change(holder: TokenHolder, rights: Rights) -> AsyncIterator[None]:
-    """End the block, without an error, when the holder's token no longer has `rights`."""
-    with _following(holder, rights) as interrupter:
+async def until_permissions_change(
+    holder: TokenHolder, permissions: Permissions
+) -> AsyncIterator[None]:
+    """End the block, without an error, when the holder's token no longer has `permissions`."""
+    with _following(holder, permissions) as interrupter:
         async with interrupter.interruptible():
             yield
 
 
-async def while_rights_last(
-    holder: TokenHolder, rights: Rights, parts: AsyncIterator[bytes], *, is_feed: bool
+async def while_permissions_last(
+    holder: TokenHolder, permissions: Permissions, parts: AsyncIterator[bytes], *, is_feed: bool
 ) -> AsyncIterator[bytes]:
-    """Yield the parts of a stream until the holder's token no longer has `rights`.
+    """Yield the parts of a stream until the holder's token no longer has `permissions`.
 
-    Then a feed, which is complete after any part, ends. Any other stream raises `RightsChanged`.
+    Then a feed, which is complete after any part, ends. Any other stream raises
+    `PermissionsChanged`.
     """
     try:
-        with _following(holder, rights) as interrupter:
+        with _following(holder, permissions) as interrupter:
             while True:
                 part = None
                 async with interrupter.interruptible():
                     part = await anext(parts, None)
                 if interrupter.has_changed and not is_feed:
-                    raise RightsChanged
+                    raise PermissionsChanged
                 if part is None or interrupter.has_changed:
                     return
                 yield part

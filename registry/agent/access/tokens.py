@@ -12,8 +12,8 @@ import msgspec
 
 from registry.config.values import Acl
 from registry.errors import StorageError
-from registry.guarded_files import read_guarded, write_guarded
-from registry.tasks import wait_despite_cancellation
+from registry.runtime.checksummed_files import read_checksummed, write_checksummed
+from registry.runtime.tasks import wait_despite_cancellation
 
 logger = logging.getLogger("registry.agent")
 
@@ -111,15 +111,15 @@ class AgentTokens:
 
 def _read(path: Path) -> dict[str, str]:
     try:
-        stored = read_guarded(path, msgspec.json.Decoder(dict[str, str]).decode, _REMEDY) or {}
-    except (OSError, ValueError, msgspec.MsgspecError) as problem:
+        stored = read_checksummed(path, msgspec.json.Decoder(dict[str, str]).decode, _REMEDY) or {}
+    except (OSError, ValueError, msgspec.MsgspecError) as error:
         remedy = f"repair it, or delete it and its guard, {_REMEDY}"
-        raise StorageError(f"cannot read {path}: {problem}; {remedy}") from problem
+        raise StorageError(f"cannot read {path}: {error}; {remedy}") from error
     return {OLD_KINDS.get(kind, kind): token for kind, token in stored.items()}
 
 
 def _write(path: Path, tokens: dict[str, str]) -> None:
     try:
-        write_guarded(path, msgspec.json.encode(tokens))
-    except OSError as problem:
-        raise StorageError(f"cannot write {path}: {problem.strerror}") from problem
+        write_checksummed(path, msgspec.json.encode(tokens))
+    except OSError as error:
+        raise StorageError(f"cannot write {path}: {error.strerror}") from error

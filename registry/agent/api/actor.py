@@ -10,7 +10,13 @@ from typing import Any, Literal, TypeVar
 
 from msgspec.structs import replace
 
-from registry.acl.rights import ALL_RIGHTS, NO_RIGHTS, CommonRights, Need, Rights
+from registry.acl.permissions import (
+    ALL_PERMISSIONS,
+    NO_PERMISSIONS,
+    CommonPermissions,
+    Permission,
+    Permissions,
+)
 from registry.agent.facade import AgentFacade
 from registry.errors import (
     CommandRefused,
@@ -22,7 +28,7 @@ from registry.errors import (
     Unavailable,
 )
 from registry.plugin_api import Read, Result
-from registry.shares import CallBudget, CallerPath, current_caller
+from registry.runtime.shares import CallBudget, CallerPath, current_caller
 from registry.state.base import Command, Query, ReadOptions, Refused, WriteOrigin
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
 from registry.values.durations import SECOND
@@ -44,14 +50,14 @@ class Actor:
     caller: CallerPath
     #: None for the plugin itself.
     token: str | None
-    #: Returns the rights that the plugin declares now; all rights for a client.
-    declared: Callable[[], Rights]
+    #: Returns the permissions that the plugin declares now; all permissions for a client.
+    declared: Callable[[], Permissions]
     #: Is told what each call reaches, and may raise to refuse it.
     reaches: Callable[[Subject, str], None]
     origin: WriteOrigin | None
     options: ReadOptions
 
-    # Rights
+    # Permissions
 
     @property
     def is_server(self) -> bool:
@@ -64,32 +70,34 @@ class Actor:
             return self.token
         return self.agent.server_token if self.is_server else self.agent.tokens.plugins
 
-    async def token_rights(self) -> Rights:
-        """Return the rights of the token. Call it on the agent's event loop."""
+    async def token_permissions(self) -> Permissions:
+        """Return the permissions of the token. Call it on the agent's event loop."""
         if self.is_server:
-            return ALL_RIGHTS
-        rights = await self.agent.acting_as(self.current_token()).rights()
-        if rights is NO_RIGHTS and self.token is None:  # from the down policy, so worth a retry
+            return ALL_PERMISSIONS
+        permissions = await self.agent.acting_as(self.current_token()).permissions()
+        if (
+            permissions is NO_PERMISSIONS and self.token is None
+        ):  # from the down policy, so worth a retry
             raise Unavailable("no server can resolve the token for plugins")
-        return rights
+        return permissions
 
-    async def rights(self) -> Rights:
-        of_token, declared = await self.run(self.token_rights), self.declared()
-        if ALL_RIGHTS in (of_token, declared):
-            return declared if of_token is ALL_RIGHTS else of_token
-        return CommonRights(declared, of_token)
+    async def permissions(self) -> Permissions:
+        of_token, declared = await self.run(self.token_permissions), self.declared()
+        if ALL_PERMISSIONS in (of_token, declared):
+            return declared if of_token is ALL_PERMISSIONS else of_token
+        return CommonPermissions(declared, of_token)
 
     def require(self, resource: str, name: str, access: str) -> None:
         """Raise `PermissionDenied` unless the plugin has declared this right."""
         if not self.declared().allows(resource, name, access):
-            raise self._undeclared(Need(resource, name, access))
+            raise self._undeclared(Permission(resource, name, access))
 
     def require_some(self, resource: str, prefix: str = "") -> None:
         """The same for a list that would always be empty."""
         if self.declared().hides_all(resource, prefix.encode("utf-8", "surrogateescape")):
-            raise self._undeclared(Need(resource, prefix, "read"))
+            raise self._undeclared(Permission(resource, prefix, "read"))
 
-    def _undeclared(self, need: Need) -> PermissionDenied:
+    def _undeclared(self, need: Permission) -> PermissionDenied:
         right = f"{need.resource}:{need.access} on {need.name!r}"
         text = f"Permission denied: the plugin does not declare {right} in registry_permissions"
         return PermissionDenied(text, self.declared().explain(need))
@@ -146,7 +154,7 @@ class Actor:
             result = await self.fetch(query, index, wait_s)
             validate()  # a reload may have changed the declaration meanwhile
             value, declared = result.value, self.declared()
-            if value is not None and declared is not ALL_RIGHTS:
+            if value is not None and declared is not ALL_PERMISSIONS:
                 value = query.visible(declared, value)
             return replace(result, value=convert(value))
 

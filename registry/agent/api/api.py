@@ -7,7 +7,7 @@ import dataclasses
 
 from msgspec.structs import replace
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.agent.api.actor import Actor
 from registry.agent.api.catalog import AgentCatalog, AgentHealth
 from registry.agent.api.keys import AgentKeys
@@ -53,8 +53,8 @@ class AgentApi:
         token = actor.token if token is None else token
         return AgentApi(dataclasses.replace(actor, options=options, origin=origin, token=token))
 
-    async def rights(self) -> Rights:
-        return await self._actor.rights()
+    async def permissions(self) -> Permissions:
+        return await self._actor.permissions()
 
 
 def api_of_plugin(agent: AgentFacade, plugin: str) -> Api:
@@ -74,7 +74,7 @@ def _plugin_actor(agent: AgentFacade, plugin: str) -> Actor:
         budget=agent.plugin_budget,
         caller=("plugins", plugin),
         token=None,
-        declared=lambda: agent.plugins.declared_rights(plugin),
+        declared=lambda: agent.plugins.declared_permissions(plugin),
         reaches=lambda subject, name: None,  # `block_endpoints` and audits are about clients
         origin=WriteOrigin(identity=f"plugin:{plugin}"),
         options=ReadOptions(datacenter=agent.datacenter),

@@ -17,7 +17,7 @@ from registry.values.catalog import Check, InstanceHealth, Node, Service
 
 
 def _require_read(actor: Actor, resource: Literal["node", "service"], name: str = "") -> None:
-    """Require the right for one name, or without it for a list."""
+    """Require the permission for one name, or without it for a list."""
     actor.reaches(resource, name)
     if name:
         actor.require(resource, name, "read")
@@ -123,7 +123,7 @@ class AgentHealth:
             result = await instances.fetch(index=index, wait_s=wait_s)
             if not result.value and result.filtered is not Filtered.NO:
                 # "No instances" would look like an outage of the service.
-                (await actor.rights()).validate("service", name, "read")
+                (await actor.permissions()).validate("service", name, "read")
             return result
 
         return Read(run)

@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.agent.access.local_rights import LocalRights
+from registry.agent.access.local_permissions import LocalPermissions
 from registry.agent.api.actor import Actor
 from registry.agent.local.anti_entropy import catalog_service
 from registry.config.definition_bodies import transformed
@@ -34,20 +34,22 @@ class AgentServices:
         async def find() -> list[Service]:
             return list(map(catalog_service, actor.agent.local.services.values()))
 
-        rights, found = await actor.rights(), await actor.run(find)
+        permissions, found = await actor.permissions(), await actor.run(find)
         # Copies, because the records share their dictionaries with the agent.
         return [
-            copy.deepcopy(each) for each in found if rights.allows("service", each.name, "read")
+            copy.deepcopy(each)
+            for each in found
+            if permissions.allows("service", each.name, "read")
         ]
 
     async def service(self, service_id: str) -> Service | None:
         self._actor.reaches("path", f"/v1/agent/service/{service_id}")
-        rights = await self._rights()
+        permissions = await self._permissions()
 
         async def find() -> Service | None:
             if (found := self._actor.agent.local.service(service_id)) is None:
                 return None
-            rights.validate_service(service_id, "read")
+            permissions.validate_service(service_id, "read")
             return copy.deepcopy(catalog_service(found))
 
         return await self._actor.run(find)
@@ -55,7 +57,7 @@ class AgentServices:
     async def register(self, definition: Mapping[str, Any]) -> None:
         actor, agent = self._actor, self._actor.agent
         actor.reaches("path", "/v1/agent/service/register")
-        body, rights = copy.deepcopy(dict(definition)), await self._rights()
+        body, permissions = copy.deepcopy(dict(definition)), await self._permissions()
 
         async def add() -> None:
             check_types = agent.plugins.check_types()
@@ -68,7 +70,7 @@ class AgentServices:
                 raise Rejected("an alias check needs a token: register it with api.using(token=…)")
             checks = tuple(replace(check, token="") for check in service.checks)
             service = replace(service, token=self._sync_token(), checks=checks)
-            authorize = partial(rights.validate_new_service, service)
+            authorize = partial(permissions.validate_new_service, service)
             await agent.local.add_service(
                 service, replace_checks=True, is_stored=False, authorize=authorize
             )
@@ -82,7 +84,7 @@ class AgentServices:
     async def deregister(self, service_id: str) -> bool:
         actor, agent = self._actor, self._actor.agent
         actor.reaches("path", f"/v1/agent/service/deregister/{service_id}")
-        authorize = partial((await self._rights()).validate_service, service_id, "write")
+        authorize = partial((await self._permissions()).validate_service, service_id, "write")
 
         async def remove() -> bool:
             if agent.local.service(service_id) is None:
@@ -98,17 +100,17 @@ class AgentServices:
         actor.reaches("path", f"/v1/agent/check/update/{check_id}")
         if status not in STATUSES:
             raise Rejected(f"Invalid check status: {status!r}")
-        rights = await self._rights()
+        permissions = await self._permissions()
 
         async def update() -> None:
-            rights.validate_check_change(check_id)
+            permissions.validate_check_change(check_id)
             agent.local.update_ttl(check_id, status, str(output))
             await agent.sync_local()
 
         await actor.run(update)
 
-    async def _rights(self) -> LocalRights:
-        return LocalRights(self._actor.agent.local, await self._actor.rights())
+    async def _permissions(self) -> LocalPermissions:
+        return LocalPermissions(self._actor.agent.local, await self._actor.permissions())
 
     def _sync_token(self) -> str:
         """The token that writes a record to the catalog. "" would stand for the agent's own."""

@@ -10,10 +10,10 @@ from typing import IO
 
 from registry.agent.api.actor import Actor
 from registry.agent.snapshot_file import inspect_archive, write_archive
-from registry.background import in_background
 from registry.errors import Corrupt
 from registry.plugin_api import SnapshotInfo
-from registry.server.rpc.calls import DumpCall, FactsCall
+from registry.runtime.background import in_background
+from registry.server.peers.calls import DumpCall, FactsCall
 from registry.state.backup.rows import BadRow
 
 _PART_BYTES = 1 << 20
@@ -39,10 +39,10 @@ class AgentSnapshots:
         backend = self._actor.target().backend
         servers = (await backend.ask(FactsCall())).configuration
         dump = await backend.ask(DumpCall())
-        return await in_background(lambda pace: write_archive(dump, servers, pace))
+        return await in_background(lambda throttle: write_archive(dump, servers, throttle))
 
     async def verify(self, path: Path) -> SnapshotInfo:
         try:
-            return await in_background(lambda pace: inspect_archive(path, pace))
+            return await in_background(lambda throttle: inspect_archive(path, throttle))
         except BadRow as error:
             raise Corrupt(f"the snapshot cannot be restored: {error}") from error

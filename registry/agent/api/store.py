@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Sequence
 
-from registry.acl.rights import ALL_RIGHTS
+from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor
 from registry.errors import Rejected
 from registry.plugin_api import Entry, Read
@@ -16,8 +16,9 @@ class AgentStore:
     """Implements `registry.plugin_api.PluginStore`."""
 
     def __init__(self, actor: Actor, plugin: str) -> None:
-        # A plugin need not declare the right for its own keys. The servers still check the token.
-        self._actor = dataclasses.replace(actor, declared=lambda: ALL_RIGHTS)
+        # A plugin need not declare the permission for its own keys. The servers still check the
+        # token.
+        self._actor = dataclasses.replace(actor, declared=lambda: ALL_PERMISSIONS)
         self._plugin = plugin
 
     def get(self, key: str) -> Read[Entry | None]:

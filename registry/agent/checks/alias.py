@@ -14,12 +14,12 @@ from collections.abc import Iterable
 from contextlib import nullcontext
 from typing import NamedTuple
 
-from registry.acl.rights import ALL_RIGHTS, Rights
-from registry.agent.access.revocation import until_rights_change
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.agent.access.revocation import until_permissions_change
 from registry.agent.checks.base import BoundRunner, Report
 from registry.agent.clock import pause
 from registry.agent.local.records import LocalCheck
-from registry.agent.protocols import RightsSource
+from registry.agent.protocols import PermissionsSource
 from registry.config import check_types
 from registry.errors import RegistryError, Unavailable
 from registry.hooks import CheckResult
@@ -36,10 +36,10 @@ class _Caller(NamedTuple):
     """The token with which a check reads."""
 
     token: str
-    resolver: RightsSource
+    resolver: PermissionsSource
 
-    async def rights(self) -> Rights:
-        return await self.resolver.rights(self.token)
+    async def permissions(self) -> Permissions:
+        return await self.resolver.permissions(self.token)
 
 
 class AliasRunner(BoundRunner):
@@ -50,10 +50,11 @@ class AliasRunner(BoundRunner):
         if not self._is_local:
             return (await self._remote_result(0))[1]
         caller = self._caller()
-        return self._local_result(await caller.rights() if caller else ALL_RIGHTS)
+        return self._local_result(await caller.permissions() if caller else ALL_PERMISSIONS)
 
     def _caller(self) -> _Caller | None:
-        """Return the check's token, or else the default one. None if the check needs no rights."""
+        """Return the check's token, or else the default one. None if the check needs no
+        permissions."""
         context = self.context
         if context.resolver is None or (self._is_local and context.is_from_file):
             return None
@@ -75,22 +76,26 @@ class AliasRunner(BoundRunner):
         while True:
             caller = self._caller()
             try:
-                rights = await caller.rights() if caller else ALL_RIGHTS
-            except RegistryError as problem:
+                permissions = await caller.permissions() if caller else ALL_PERMISSIONS
+            except RegistryError as error:
                 failures += 1
-                await self._fail(report, problem, failures)
+                await self._fail(report, error, failures)
                 continue
             failures = 0
             with self.context.local.waiting(self.definition.alias_service) as waiter:
-                report(self._local_result(rights))
-                async with until_rights_change(caller, rights) if caller else nullcontext():
+                report(self._local_result(permissions))
+                async with (
+                    until_permissions_change(caller, permissions) if caller else nullcontext()
+                ):
                     await waiter.event.wait()
 
-    def _local_result(self, rights: Rights) -> CheckResult:
+    def _local_result(self, permissions: Permissions) -> CheckResult:
         local, node = self.context.local, self.context.node_name
         service = local.service(self.definition.alias_service)
-        exists = service is not None and rights.allows("service", service.definition.name, "read")
-        sees_node = rights.allows("node", node, "read")
+        exists = service is not None and permissions.allows(
+            "service", service.definition.name, "read"
+        )
+        sees_node = permissions.allows("node", node, "read")
         checks = (each for each in local.check_views().values() if each.service_id or sees_node)
         return self._result(node, checks, exists=exists)
 
@@ -101,9 +106,9 @@ class AliasRunner(BoundRunner):
                 index, result = await self._remote_result(index)
                 failures = 0
                 report(result)
-            except RegistryError as problem:
+            except RegistryError as error:
                 index, failures = 0, failures + 1
-                await self._fail(report, problem, failures)
+                await self._fail(report, error, failures)
 
     async def _fail(self, report: Report, error: RegistryError, failures: int) -> None:
         """Report the error, and wait until the next attempt."""
@@ -121,7 +126,7 @@ class AliasRunner(BoundRunner):
         backend = self.context.backend.acting_as(caller.token) if caller else self.context.backend
         answer = await backend.read(NodeHealth(node=node), options)
         if caller and not answer.value:  # a hidden node has no failing checks, and would pass
-            (await caller.rights()).validate("node", node, "read")
+            (await caller.permissions()).validate("node", node, "read")
         services = [fold(service.id) for found in answer.value for service in found.services]
         checks = (check for found in answer.value for check in found.checks)
         exists = fold(self.definition.alias_service) in ("", *services)

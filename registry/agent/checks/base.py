@@ -20,7 +20,7 @@ from registry.agent.access.tokens import AgentTokens
 from registry.agent.clock import Clock
 from registry.agent.http_clients import HttpClients
 from registry.agent.local.records import LocalCheck, LocalService
-from registry.agent.protocols import Backend, RightsSource
+from registry.agent.protocols import Backend, PermissionsSource
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.state.topics import Waiter
@@ -54,7 +54,7 @@ class CheckContext:
     backend: Backend | None  # None: no server can be reached
     clock: Clock
     http: HttpClients
-    resolver: RightsSource | None = None  # None: no access control
+    resolver: PermissionsSource | None = None  # None: no access control
     tokens: AgentTokens = field(default_factory=AgentTokens)
     is_from_file: bool = False
     rng: random.Random = field(default_factory=random.Random)

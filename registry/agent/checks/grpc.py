@@ -16,7 +16,7 @@ from registry.agent.checks.tcp import split_address
 from registry.config import check_types
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
-from registry.tasks import import_in_thread
+from registry.runtime.tasks import import_in_thread
 from registry.values.catalog import CRITICAL, PASSING
 
 if TYPE_CHECKING:
@@ -102,17 +102,17 @@ class GrpcRunner:
 
         try:
             channel = await self._connect()
-        except OSError as problem:
-            text = f"rpc error: code = Unavailable desc = {problem}"
+        except OSError as error:
+            text = f"rpc error: code = Unavailable desc = {error}"
             return CheckResult(CRITICAL, text)
         try:
             call = channel.unary_unary(
                 METHOD, request_serializer=encode_request, response_deserializer=decode_response
             )
             status = await call(self._service)
-        except grpc.aio.AioRpcError as problem:
-            code = problem.code().name.title().replace("_", "")
-            return CheckResult(CRITICAL, f"rpc error: code = {code} desc = {problem.details()}")
+        except grpc.aio.AioRpcError as error:
+            code = error.code().name.title().replace("_", "")
+            return CheckResult(CRITICAL, f"rpc error: code = {code} desc = {error.details()}")
         finally:
             await channel.close()
         if status == SERVING:

@@ -31,14 +31,14 @@ class H2PingRunner(BoundRunner):
         tls = self.definition.h2ping_use_tls
         try:
             reader, writer = await connect(self, address, tls=tls, protocol="h2")
-        except (OSError, ValueError) as problem:
-            text = dial_text(address, problem)
+        except (OSError, ValueError) as error:
+            text = dial_text(address, error)
             return CheckResult(CRITICAL, f"Failed to dial to {address}: {text}")
         try:
             writer.write(PREFACE + frame(SETTINGS) + frame(PING, payload=_PAYLOAD))
             await _acknowledged(reader, writer)
-        except (OSError, EOFError, ValueError) as problem:
-            return CheckResult(CRITICAL, f"HTTP2 ping failed: {problem}")
+        except (OSError, EOFError, ValueError) as error:
+            return CheckResult(CRITICAL, f"HTTP2 ping failed: {error}")
         finally:
             writer.close()
         return CheckResult(PASSING, "HTTP2 ping was successful")

@@ -9,7 +9,7 @@ from registry.agent.http_clients import reason_of, send
 from registry.agent.output import OutputTail
 from registry.config import check_types
 from registry.hooks import CheckResult
-from registry.urls import MASK, shown_url, sounds_secret
+from registry.redaction import MASK, redact_url, sounds_secret
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.quote import quote
 
@@ -32,7 +32,7 @@ class HttpRunner(BoundRunner):
 
     @property
     def _shown(self) -> str:
-        return shown_url(self.definition.http)
+        return redact_url(self.definition.http)
 
     async def run(self) -> CheckResult:
         client = await self.context.http.get(verify=not self.definition.tls_skip_verify)

@@ -29,8 +29,8 @@ class OsServiceRunner(BoundRunner):
         output = OutputTail(_OUTPUT_BYTES_MAX)
         try:
             await run_process((SYSTEMCTL, "is-active", "--", name), output)
-        except CannotStart as problem:
-            return CheckResult(CRITICAL, f"checks of OS services need systemd: {problem}")
+        except CannotStart as error:
+            return CheckResult(CRITICAL, f"checks of OS services need systemd: {error}")
         state = output.text().strip()
         status = _STATES.get(state, CRITICAL)
         if status == PASSING:

@@ -20,8 +20,8 @@ from registry.config.definition_rules import STATUSES
 from registry.config.definitions import CheckDefinition
 from registry.errors import RegistryError
 from registry.hooks import CheckResult, CheckRunner
-from registry.shares import outgoing_slots
-from registry.urls import shown_url
+from registry.redaction import redact_url
+from registry.runtime.shares import outgoing_slots
 from registry.values.catalog import CRITICAL, WARNING
 from registry.values.durations import SECOND
 
@@ -104,12 +104,12 @@ async def run_once(runner: CheckRunner, check_id: str, timeout_ns: int) -> Check
         if isinstance(runner, TellsTimeout):
             return runner.timed_out(timeout_ns)
         return CheckResult(CRITICAL, timed_out_text(timeout_ns))
-    except RegistryError as problem:  # its text already says in one line what is wrong
-        logger.error("check failed to run: check=%s error=%s", check_id, problem)
-        return CheckResult(CRITICAL, str(problem))
-    except Exception as problem:
+    except RegistryError as error:  # its text already says in one line what is wrong
+        logger.error("check failed to run: check=%s error=%s", check_id, error)
+        return CheckResult(CRITICAL, str(error))
+    except Exception as error:
         logger.exception("check failed to run: check=%s", check_id)
-        return CheckResult(CRITICAL, str(problem) or type(problem).__name__)
+        return CheckResult(CRITICAL, str(error) or type(error).__name__)
     if not isinstance(result, CheckResult) or result.status not in STATUSES:
         return CheckResult(CRITICAL, f"the check's kind returned no valid result: {result!r}")
     return result
@@ -159,7 +159,11 @@ def _without_credentials(result: CheckResult, definition: CheckDefinition) -> Ch
     """Replace the output if the check's address has a user: errors quote any part of an address."""
     settings = definition.plugin_settings
     for address in (definition.tcp, definition.grpc, settings.get("udp"), settings.get("h2ping")):
-        if isinstance(address, str) and "@" in address and (shown := shown_url(address)) != address:
+        if (
+            isinstance(address, str)
+            and "@" in address
+            and (shown := redact_url(address)) != address
+        ):
             return CheckResult(result.status, f"address {shown}: expected host:port without a user")
     return result
 
@@ -184,9 +188,9 @@ async def _follow(runner: Follower, check_id: str, report: Report, clock: Clock)
     while True:
         try:
             await runner.follow(report)
-        except Exception as problem:
+        except Exception as error:
             logger.exception("check failed: check=%s", check_id)
-            report(CheckResult(CRITICAL, str(problem) or type(problem).__name__))
+            report(CheckResult(CRITICAL, str(error) or type(error).__name__))
         await pause(clock, FOLLOW_RETRY_SECONDS)
 
 

@@ -31,8 +31,8 @@ class ScriptRunner:
         self._output = OutputTail(self._output.limit)
         try:
             status = await run_process(self._args, self._output)
-        except CannotStart as problem:
-            return CheckResult(CRITICAL, str(problem))
+        except CannotStart as error:
+            return CheckResult(CRITICAL, str(error))
         return CheckResult(EXIT_STATUSES.get(status, CRITICAL), self._output.marked_text())
 
     def timed_out(self, timeout_ns: int) -> CheckResult:

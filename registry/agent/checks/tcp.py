@@ -19,8 +19,8 @@ class TcpRunner(BoundRunner):
     async def run(self) -> CheckResult:
         try:
             _, writer = await connect(self, self.definition.tcp, tls=self.definition.tcp_use_tls)
-        except (OSError, ValueError) as problem:
-            return CheckResult(CRITICAL, dial_text(self.definition.tcp, problem))
+        except (OSError, ValueError) as error:
+            return CheckResult(CRITICAL, dial_text(self.definition.tcp, error))
         writer.close()
         return CheckResult(PASSING, f"TCP connect {self.definition.tcp}: Success")
 
@@ -54,15 +54,15 @@ def split_address(address: str) -> tuple[str, int]:
     return host.removeprefix("[").removesuffix("]"), number
 
 
-def dial_text(address: str, problem: Exception, network: str = "tcp") -> str:
+def dial_text(address: str, error: Exception, network: str = "tcp") -> str:
     """Return why a connection could not be opened, in the words of Consul."""
-    if isinstance(problem, socket.gaierror):
+    if isinstance(error, socket.gaierror):
         return f"dial {network}: lookup {address.rpartition(':')[0]}: no such host"
-    if isinstance(problem, ssl.SSLError):
-        return f"tls: {problem.reason or problem}".lower()
-    if isinstance(problem, OSError):
-        return f"dial {network} {address}: connect: {os_error_text(problem)}"
-    return f"dial {network}: {problem}"
+    if isinstance(error, ssl.SSLError):
+        return f"tls: {error.reason or error}".lower()
+    if isinstance(error, OSError):
+        return f"dial {network} {address}: connect: {os_error_text(error)}"
+    return f"dial {network}: {error}"
 
 
 CHECK_TYPE = check_types.TCP.run_by(TcpRunner, type_name="tcp")

@@ -36,8 +36,8 @@ class UdpRunner:
                 sock.send(self._body)
                 self._is_sent = True
                 await loop.sock_recv(sock, 1)
-        except (OSError, ValueError) as problem:
-            return CheckResult(CRITICAL, dial_text(self._address, problem, "udp"))
+        except (OSError, ValueError) as error:
+            return CheckResult(CRITICAL, dial_text(self._address, error, "udp"))
         return self._success()
 
     def timed_out(self, timeout_ns: int) -> CheckResult:

@@ -68,7 +68,7 @@ def _certificates_of(config: AgentConfig, listener: Listener) -> list[WatchedCer
 
     Only authorities that the agent depends on count, not others in the same files.
     """
-    from registry.certificates import chain_of, lifetime_of, read_certificate_files
+    from registry.runtime.certificates import chain_of, lifetime_of, read_certificate_files
 
     settings, is_issued = getattr(config.tls, listener), uses_issued(config, listener)
     own_file = issued_file(config) if is_issued else Path(settings.cert_file)

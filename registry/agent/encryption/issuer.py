@@ -10,12 +10,12 @@ import logging
 import ssl
 from datetime import timedelta
 
-from registry.certificates import new_authority, new_certificate, new_key
 from registry.config.tls import accepting_context
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Rejected, Unavailable
+from registry.runtime.certificates import new_authority, new_certificate, new_key
 from registry.server.host import CallTable, ReplicatedState
-from registry.server.rpc.calls import AuthorityCall, CertificateCall, IssuedCertificate
+from registry.server.peers.calls import AuthorityCall, CertificateCall, IssuedCertificate
 from registry.state.authority import AgentAuthority, CreateAuthority, stored_authority
 from registry.state.base import ReadOptions
 from registry.storage.store import Reader
@@ -56,8 +56,8 @@ class CertificateIssuer:
                 context = accepting_context(
                     self._config, "internal_rpc", verifies=True, authority=trusted
                 )
-            except (ConfigError, ssl.SSLError, TypeError, ValueError) as problem:
-                logger.error("issued certificates cannot be verified: error=%s", problem)
+            except (ConfigError, ssl.SSLError, TypeError, ValueError) as error:
+                logger.error("issued certificates cannot be verified: error=%s", error)
                 return None
             self._contexts = {trusted: context}
         return self._contexts[trusted]

@@ -12,9 +12,9 @@ from pathlib import Path
 from urllib.parse import quote, unquote
 
 from registry.errors import Corrupt, StorageError
-from registry.guarded_files import guard_of, read_guarded, write_guarded
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import cluster_of, is_cluster_id, is_server
+from registry.runtime.checksummed_files import crc_path, read_checksummed, write_checksummed
 from registry.values.bounded_dict import BoundedDict
 from registry.values.members import Member, MemberStatus
 
@@ -46,14 +46,14 @@ class ClusterFile:
                 raise StorageError(f"cannot read {self._path}: {error}") from error
 
     def _read(self, path: Path) -> None:
-        text = read_guarded(
+        text = read_checksummed(
             path, lambda raw: raw.decode(errors="replace"), f"then {_RESET}", _RESET
         )
         if text is None:
-            if guard_of(path).exists():
+            if crc_path(path).exists():
                 # The members of the last run would take the agent back to the old cluster.
                 (path.parent / "serf" / "local.snapshot").unlink(missing_ok=True)
-                guard_of(path).unlink()
+                crc_path(path).unlink()
             return
         self.id, *lines = text.strip().split("\n")
         if not is_cluster_id(self.id):
@@ -83,6 +83,6 @@ class ClusterFile:
             servers = (f"{address} {quote(name)}" for name, address in self.servers.items())
             content = "\n".join([self.id, *servers, ""]).encode()
             try:
-                await asyncio.to_thread(write_guarded, self._path, content)
+                await asyncio.to_thread(write_checksummed, self._path, content)
             except OSError as error:
                 logger.warning("cannot store the cluster id: file=%s error=%s", self._path, error)

@@ -35,7 +35,7 @@ class CoordinateSync:
     interval_s: float  # shortest time between two comparisons
     rate: float  # updates per second of all nodes together
     cluster_size: Callable[[], int]  # returns the number of nodes that share this rate
-    chance: random.Random = field(default_factory=random.Random)
+    rng: random.Random = field(default_factory=random.Random)
 
     async def run(self) -> None:
         """Update the catalog until cancelled; retry after errors."""
@@ -48,8 +48,8 @@ class CoordinateSync:
                 await asyncio.sleep(denied_s)
                 denied_s = min(2 * denied_s, self.pause_s())
                 continue
-            except RegistryError as problem:
-                logger.debug("coordinate was not written: error=%s", problem)
+            except RegistryError as error:
+                logger.debug("coordinate was not written: error=%s", error)
                 stored = False
             await asyncio.sleep(self.pause_s() if stored else RETRY_SECONDS)
 
@@ -57,7 +57,7 @@ class CoordinateSync:
         """Return seconds until the next comparison, at random, so that nodes do not write in
         step."""
         interval = max(self.interval_s, self.cluster_size() / self.rate)
-        return interval * (1 + self.chance.random())
+        return interval * (1 + self.rng.random())
 
     async def send(self) -> bool:
         """Write the coordinate if it differs. Returns whether the catalog has it now.

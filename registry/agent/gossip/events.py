@@ -23,7 +23,7 @@ import msgspec
 
 from registry.agent.protocols import Backend
 from registry.errors import Rejected, TooLarge
-from registry.server.rpc.calls import FireCall
+from registry.server.peers.calls import FireCall
 from registry.state.regexp import PatternError, compile_pattern
 
 logger = logging.getLogger("registry.agent")
@@ -117,8 +117,8 @@ def validate_event(event: AgentEvent) -> None:
         pattern = getattr(event, f"{kind}_filter")
         try:
             compile_pattern(pattern)
-        except PatternError as problem:
-            raise Rejected(f"Invalid {kind} filter: error parsing regexp: {problem}") from problem
+        except PatternError as error:
+            raise Rejected(f"Invalid {kind} filter: error parsing regexp: {error}") from error
 
 
 def _encoded_size(event: AgentEvent) -> int:
@@ -217,8 +217,8 @@ class GossipEvents(LocalEvents):
         """Store a gossip event whose name starts with `PREFIX`; drops invalid ones."""
         try:
             event = decode_event(payload)
-        except (ValueError, msgspec.MsgspecError) as problem:
-            logger.warning("dropped an event that cannot be read: name=%s error=%s", name, problem)
+        except (ValueError, msgspec.MsgspecError) as error:
+            logger.warning("dropped an event that cannot be read: name=%s error=%s", name, error)
             return
         if name != PREFIX + event.name:  # a server has checked the sender's right only for `name`
             logger.warning("dropped an event whose payload has another name")

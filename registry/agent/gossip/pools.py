@@ -22,7 +22,7 @@ from registry.membership.agent_tags import OUTDATED_TAG, read_server
 from registry.membership.serf.key_queries import PLAIN_TEXT
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
 from registry.membership.shell.pool import GossipPool
-from registry.server.rpc.calls import KeysCall
+from registry.server.peers.calls import KeysCall
 from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
@@ -157,8 +157,8 @@ class Pools:
             return
         try:
             await wan.join([format_address((member.address, server.wan_join_port))])
-        except RegistryError as problem:
-            logger.debug("could not bring a server into the WAN pool: error=%s", problem)
+        except RegistryError as error:
+            logger.debug("could not bring a server into the WAN pool: error=%s", error)
 
     # Membership
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from registry.agent.gossip.events import PREFIX, SYNC
 from registry.agent.gossip.pools import Pools
 from registry.server.datacenters import WanPool
-from registry.server.rpc.calls import KeysCall
+from registry.server.peers.calls import KeysCall
 from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
 

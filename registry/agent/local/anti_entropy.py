@@ -123,7 +123,7 @@ class AntiEntropy:
         self._node = node_registration(local.config, node_id)
         self._cluster_size = cluster_size
         self._steps = steps
-        self._clock, self._chance, self._wakeup = local.clock, local.chance, local.sync_wanted
+        self._clock, self._rng, self._wakeup = local.clock, local.rng, local.sync_wanted
         self._syncing = asyncio.Lock()
         self._is_stopped = False
         self._in_flight: set[asyncio.Timeout] = set()
@@ -224,7 +224,7 @@ class AntiEntropy:
             interval = self._local.config.ae_interval_ns / SECOND
             interval *= scale_factor(self._cluster_size())
             # Set before the sync, so that a request that arrives during it is not lost.
-            self._full_began, self._full_due = now, now + interval * self._chance.uniform(1.0, 2.0)
+            self._full_began, self._full_due = now, now + interval * self._rng.uniform(1.0, 2.0)
             try:
                 await self.sync_full()
             except RegistryError:
@@ -235,7 +235,7 @@ class AntiEntropy:
 
     async def _back_off(self, *, is_outage: bool) -> None:
         """Wait before the next attempt. `trigger_full` ends the wait, other changes do not."""
-        pause_s = retry_pause_s(self._failures, self._chance, is_outage=is_outage)
+        pause_s = retry_pause_s(self._failures, self._rng, is_outage=is_outage)
         until = self._clock.monotonic() + pause_s
         while self._failures and (left := until - self._clock.monotonic()) > 0:
             await self._wakeup.wait(left)
@@ -246,8 +246,8 @@ class AntiEntropy:
         """Write changes now. A failure is only logged: they are durable here, and `run` retries."""
         try:
             await self.sync_changes(self._local.version)
-        except RegistryError as problem:
-            logger.error("failed to sync changes: error=%s", problem)
+        except RegistryError as error:
+            logger.error("failed to sync changes: error=%s", error)
 
     async def sync_changes(self, version: int | None = None) -> None:
         """Write all marked records. Raises the first `RegistryError` after trying the others.
@@ -384,11 +384,11 @@ class AntiEntropy:
             with self._unless_denied(kind, name):
                 await self._write(command, self._local.removal_tokens.get((kind, name)))
                 logger.info("Deregistered %s: %s=%s", kind, kind, name)
-        except Rejected as problem:
+        except Rejected as error:
             if not self._local.config.acl.enabled:
                 raise
             # Without write on the node, a missing record is an error that no retry can end.
-            logger.info("the catalog rejected a removal: %s=%s error=%s", kind, name, problem)
+            logger.info("the catalog rejected a removal: %s=%s error=%s", kind, name, error)
 
     async def _register_node(self) -> None:
         node = self._node
@@ -480,8 +480,8 @@ class AntiEntropy:
             for write in remaining:
                 try:
                     await write()
-                except RegistryError as problem:
-                    problems.append(problem)
+                except RegistryError as error:
+                    problems.append(error)
 
         if len(writes) <= 1:  # the usual case needs no task
             await work()

@@ -5,7 +5,7 @@ is stored, and then installed. Changes that arrive while the disk works form the
 
 All changes of a group are planned before the first one is installed. That equals running them one
 by one, because a group ends before a change that shares a service or check with an earlier one. So
-no id gets a new owner between a decision about rights and its change.
+no id gets a new owner between a decision about permissions and its change.
 """
 
 from __future__ import annotations

@@ -19,12 +19,12 @@ import msgspec
 from registry.agent.checks.scheduler import period_s
 from registry.agent.clock import Clock, Wakeup
 from registry.agent.local.records import CheckProgress, LocalCheck
-from registry.private_files import (
+from registry.runtime.private_files import (
     make_private_directory,
     open_private,
     replace_private_file,
 )
-from registry.tasks import wait_despite_cancellation
+from registry.runtime.tasks import wait_despite_cancellation
 from registry.values.catalog import CRITICAL
 
 logger = logging.getLogger("registry.agent")

@@ -25,7 +25,7 @@ from registry.agent.local.record_file import EncodedRecords, RecordFile, encode_
 from registry.agent.local.records import Listing
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import DiskFull, StorageError
-from registry.tasks import wait_despite_cancellation
+from registry.runtime.tasks import wait_despite_cancellation
 
 logger = logging.getLogger("registry.agent")
 
@@ -112,9 +112,9 @@ class Persistence:
         for name, raw in self._file.values(kind).items():
             try:
                 yield msgspec.json.decode(raw, type=record)
-            except ValueError as problem:
+            except ValueError as error:
                 text = "cannot read a registration, it is skipped and kept: file=%s id=%s error=%s"
-                logger.error(text, self._file.path, name, problem)
+                logger.error(text, self._file.path, name, error)
 
     async def save(self, *changes: EncodedRecords) -> None:
         """Store changes with one sync. They are durable on return. Raises `StorageError`."""
@@ -154,6 +154,6 @@ class Persistence:
 def _storage_errors(action: str, path: Path) -> Iterator[None]:
     try:
         yield
-    except OSError as problem:
-        text = f"cannot {action} {problem.filename or path}: {problem.strerror or problem}"
-        raise (DiskFull if problem.errno in _DISK_FULL else StorageError)(text) from problem
+    except OSError as error:
+        text = f"cannot {action} {error.filename or path}: {error.strerror or error}"
+        raise (DiskFull if error.errno in _DISK_FULL else StorageError)(text) from error

@@ -116,6 +116,6 @@ def prepare_check(
         raise DefinitionRefused(f'check {definition.id}: there is no check type "{key}"')
     try:
         runner = kind.create(definition)
-    except ValueError as problem:
-        raise DefinitionRefused(f"Check is not valid: {problem}") from problem
+    except ValueError as error:
+        raise DefinitionRefused(f"Check is not valid: {error}") from error
     return LocalCheck(definition, kind.type_name, source, runner)

@@ -55,6 +55,6 @@ async def _remove_service_of(local: ReapedState, check: LocalCheck) -> None:
                 check.service_id,
                 check.check_id,
             )
-    except RegistryError as problem:
+    except RegistryError as error:
         text = "failed to deregister a critical service: service=%s error=%s"
-        logger.error(text, check.service_id, problem)
+        logger.error(text, check.service_id, error)

@@ -25,8 +25,12 @@ from pathlib import Path
 
 import msgspec
 
-from registry.guarded_files import checksum, guard_of, guard_refusal
-from registry.private_files import make_private_directory, replace_private_file, sync_directory
+from registry.runtime.checksummed_files import checksum, checksum_error, crc_path
+from registry.runtime.private_files import (
+    make_private_directory,
+    replace_private_file,
+    sync_directory,
+)
 
 logger = logging.getLogger("registry.agent")
 
@@ -73,24 +77,24 @@ class RecordFile:
 
     def read(self) -> None:
         """Read the file, if it was ever written. Raises `Corrupt` if it is damaged or lost."""
-        is_guarded = guard_of(self.path).exists()
+        is_guarded = crc_path(self.path).exists()
         try:
             content = self.path.read_bytes()
         except FileNotFoundError:
             content = b""
         *lines, rest = content.split(b"\n")
         if is_guarded and (not rest.endswith(b"\0") or _has_damaged_line_feed(rest)):
-            raise guard_refusal(self.path, _REMEDY)
+            raise checksum_error(self.path, _REMEDY)
         for number, line in enumerate(lines, 1):
             try:
                 self.update(_read_line(line))
-            except ValueError as problem:
+            except ValueError as error:
                 if is_guarded and not line.startswith(_SKIPPED):
                     if _is_torn(content[self._size_bytes :]):
                         break
-                    raise guard_refusal(self.path, _REMEDY) from problem
+                    raise checksum_error(self.path, _REMEDY) from error
                 text = "cannot read a line, it is skipped and kept: file=%s line=%d error=%s"
-                logger.error(text, self.path, number, problem)
+                logger.error(text, self.path, number, error)
                 self._damaged.append(_SKIPPED + line.removeprefix(_SKIPPED) + b"\n")
             self._size_bytes += len(line) + 1
         if content[self._size_bytes :].strip(b"\0"):
@@ -166,15 +170,15 @@ class RecordFile:
         self._rewrite_at_bytes = max(2 * len(content), REWRITE_BYTES_MIN)
         sync_directory(self.path.parent)
         self.has_old_values = False
-        if not guard_of(self.path).exists():
-            replace_private_file(guard_of(self.path), b"")
+        if not crc_path(self.path).exists():
+            replace_private_file(crc_path(self.path), b"")
 
     def try_rewrite(self) -> None:
         """Like `rewrite`, but an error is only logged: the old file can still take changes."""
         try:
             self.rewrite()
-        except OSError as problem:
-            logger.warning("cannot rewrite a file: file=%s error=%s", self.path, problem)
+        except OSError as error:
+            logger.warning("cannot rewrite a file: file=%s error=%s", self.path, error)
             self._rewrite_at_bytes = 2 * self._size_bytes
 
     def close(self) -> None:

@@ -50,14 +50,14 @@ from registry.agent.local.records import (
     listing_check_id,
 )
 from registry.agent.local.spellings import Spellings
-from registry.agent.protocols import Backend, RightsSource
+from registry.agent.protocols import Backend, PermissionsSource
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult
+from registry.redaction import redact_urls
 from registry.state.topics import TopicHub, Waiter
-from registry.urls import with_shown_urls
 from registry.values.catalog import CRITICAL, fold
 from registry.values.durations import SECOND
 from registry.values.quote import quote
@@ -78,7 +78,7 @@ _Authorize = Callable[[], None]
 
 
 def _allow() -> None:
-    """The agent's own changes need no rights."""
+    """The agent's own changes need no permissions."""
 
 
 #: Enough for the user and the password of a URL.
@@ -108,9 +108,9 @@ class LocalState:
         backend: Backend | None = None,
         data_dir: Path | None = None,
         clock: Clock | None = None,
-        chance: random.Random | None = None,
+        rng: random.Random | None = None,
         tokens: AgentTokens | None = None,
-        resolver: RightsSource | None = None,
+        resolver: PermissionsSource | None = None,
     ) -> None:
         self.config = config
         self._tokens = tokens or AgentTokens()
@@ -118,7 +118,7 @@ class LocalState:
         self.node_name = config.node_name
         self.http_clients = HttpClients(client_tls(config))
         self.clock = clock or LoopClock()
-        self.chance = chance or random.Random()
+        self.rng = rng or random.Random()
         #: The records by id; read-only for callers.
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
@@ -143,7 +143,7 @@ class LocalState:
         self._persistence = Persistence(data_dir)
         self._scheduler = CheckScheduler()
         self._changes = ChangeQueue(self._persistence, self.check, self._install)
-        self._starts = StartQueue(self.clock, self.chance)
+        self._starts = StartQueue(self.clock, self.rng)
         self._states = CheckStates(data_dir, self.checks, self.clock)
         #: The states from before a restart, until their checks are restored.
         self._stored_states: dict[str, CheckState] = {}
@@ -226,11 +226,11 @@ class LocalState:
                 self._put_check(LocalCheck(definition, stored.type, FROM_API))
             else:
                 self._put_check(prepare_check(definition, FROM_API, self.config, self._check_types))
-        except (Rejected, DefinitionRefused) as problem:
+        except (Rejected, DefinitionRefused) as error:
             logger.error(
                 "cannot restore a check, it is skipped and kept on disk: check=%s error=%s",
                 definition.id,
-                problem,
+                error,
             )
 
     async def run(self) -> None:
@@ -472,8 +472,8 @@ class LocalState:
             if check.service_id not in filed_services:
                 self.validate_owner(check.service_id)
             return prepare_check(check, FROM_FILE, self.config, self._check_types)
-        except (Rejected, DefinitionRefused) as problem:
-            raise ConfigError(str(problem), field=f"check {check.id}") from problem
+        except (Rejected, DefinitionRefused) as error:
+            raise ConfigError(str(error), field=f"check {check.id}") from error
 
     # Changing the records
 
@@ -568,7 +568,7 @@ class LocalState:
                     resolver=self._resolver,
                     tokens=self._tokens,
                     is_from_file=check.source == FROM_FILE,
-                    rng=self.chance,
+                    rng=self.rng,
                 )
             )
         if isinstance(runner, TtlRunner):
@@ -587,7 +587,7 @@ class LocalState:
             self._states.note(check.check_id, is_urgent=has_counted)
 
         job = partial(
-            run_check, check, report, ran, clock=self.clock, rng=self.chance, starts=self._starts
+            run_check, check, report, ran, clock=self.clock, rng=self.rng, starts=self._starts
         )
         self._scheduler.start(check.check_id, job)
 
@@ -658,7 +658,7 @@ class LocalState:
             # The time is random: after an incident the checks of many agents change at once, and
             # must not all write at once.
             interval_s = self.config.check_update_interval_ns / SECOND
-            paid_s = interval_s * self.chance.uniform(0.5, 1.5)
+            paid_s = interval_s * self.rng.uniform(0.5, 1.5)
             check.outputs_written_by = max(check.outputs_written_by, now) + paid_s
             if (delay_s := check.outputs_written_by - now - OUTPUT_BURST * interval_s) > 0:
                 check.output_timer = self.clock.call_later(
@@ -698,7 +698,7 @@ def _log_maintenance(change: str, service_id: str) -> None:
 def _capped(output: str, limit: int) -> str:
     """Return the output, cut at `limit` bytes with a note if it is longer. URLs lose secrets."""
     size = len(output.encode("utf-8", "replace"))
-    shown = with_shown_urls(output[: limit + _URL_CHARACTERS])  # a URL may span the cut
+    shown = redact_urls(output[: limit + _URL_CHARACTERS])  # a URL may span the cut
     if size <= limit:
         return shown
     beginning = shown.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore")

@@ -59,8 +59,9 @@ class FullCollections:
 def collect_after_requests() -> None:
     """Scan the new objects, even if requests have freed as many as they have created.
 
-    Python counts only the difference. So all kept answers or all watchers could be replaced without
-    a collection, and the next one would scan them at once: 45 ms for a full table of answers.
+    Python counts only the difference. So all cached responses or all watchers could be replaced
+    without a collection, and the next one would scan them at once: 45 ms for a full table of
+    answers.
     """
     # This resets Python's count, so Python might never start a full collection that is due.
     is_full_due = gc.get_threshold()[_OLDEST_GENERATION] == 0

@@ -17,16 +17,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from registry.agent.process.logs import log_path, syslog_handler
-from registry.config.mistakes import HostProblem, Mistakes
+from registry.config.error_collector import ErrorCollector, HostProblem
 from registry.config.values import AgentConfig, UnixSockets
 
 #: Longest path of a Unix socket in bytes, without the null byte at its end.
 SOCKET_PATH_MAX = 107
 
 
-def host_errors(config: AgentConfig) -> Mistakes:
+def host_errors(config: AgentConfig) -> ErrorCollector:
     """Return every reason why an agent with this configuration cannot start on this host."""
-    mistakes = Mistakes()
+    mistakes = ErrorCollector()
     for problems in (_addresses, _unix_sockets, _files, _ui):
         for problem in problems(config):
             mistakes.add(problem)
@@ -75,9 +75,9 @@ def _addresses(config: AgentConfig) -> Iterator[HostProblem]:
         try:
             with socket.socket(family, socket.SOCK_DGRAM) as probe:
                 probe.bind((address, 0))
-        except OSError as problem:
-            reason = problem.strerror
-            if problem.errno == errno.EADDRNOTAVAIL:
+        except OSError as error:
+            reason = error.strerror
+            if error.errno == errno.EADDRNOTAVAIL:
                 reason = "no interface of this host has that address"
             yield HostProblem(key, f"{key}: cannot listen on {address}: {reason}")
 
@@ -91,8 +91,8 @@ def _unix_sockets(config: AgentConfig) -> Iterator[HostProblem]:
     if found:
         try:
             socket_owner(config.unix_sockets)
-        except HostProblem as problem:
-            yield problem
+        except HostProblem as error:
+            yield error
 
 
 def _socket_error(path: Path) -> str | None:
@@ -131,6 +131,6 @@ def _path_error(path: str) -> str | None:
         os.stat(path)
     except (FileNotFoundError, PermissionError):
         return None
-    except (OSError, ValueError) as problem:
-        return getattr(problem, "strerror", None) or str(problem)
+    except (OSError, ValueError) as error:
+        return getattr(error, "strerror", None) or str(error)
     return None

@@ -21,7 +21,7 @@ import msgspec
 from registry.agent.process.host import socket_owner
 from registry.config.values import AgentConfig, UnixSockets
 from registry.errors import ConfigError
-from registry.open_files import BACKLOG
+from registry.runtime.open_files import BACKLOG
 
 _REASONS = {
     errno.EADDRINUSE: "the port is taken; stop the other program or choose another port",
@@ -115,10 +115,10 @@ def bound_socket(
             sock.setblocking(False)
             yield sock
             on_failure.pop_all()
-    except OSError as problem:
+    except OSError as error:
         where = f"{listener.address}:{listener.port}{note}"
-        reason = _REASONS.get(problem.errno or 0) or problem.strerror or problem
-        raise ConfigError(f"cannot listen on {where}: {reason}", field=key) from problem
+        reason = _REASONS.get(error.errno or 0) or error.strerror or error
+        raise ConfigError(f"cannot listen on {where}: {reason}", field=key) from error
 
 
 def _open_unix(path: Path, unix: UnixSockets) -> socket.socket:
@@ -132,12 +132,10 @@ def _open_unix(path: Path, unix: UnixSockets) -> socket.socket:
             path.chmod(int(unix.mode, 8))
         if unix.user or unix.group:
             os.chown(path, *owner)
-    except (OSError, ValueError) as problem:
+    except (OSError, ValueError) as error:
         sock.close()
-        reason = getattr(problem, "strerror", None) or str(problem)
-        raise ConfigError(
-            f"cannot listen on unix://{path}: {reason}", field="addresses"
-        ) from problem
+        reason = getattr(error, "strerror", None) or str(error)
+        raise ConfigError(f"cannot listen on unix://{path}: {reason}", field="addresses") from error
     return sock
 
 

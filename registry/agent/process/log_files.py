@@ -74,7 +74,7 @@ class LogFile:
         self._file = file
         self._started_at, self._is_torn = time.time(), False
         if self._is_regular:
-            with suppress(OSError):  # we may have the right to write only
+            with suppress(OSError):  # we may have the permission to write only
                 self._read_old_lines()
 
     def _read_old_lines(self) -> None:

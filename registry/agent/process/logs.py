@@ -28,7 +28,7 @@ from registry.agent.process.log_files import LogFile, is_device
 from registry.config.log_levels import level_of
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
-from registry.urls import with_shown_urls
+from registry.redaction import redact_urls
 from registry.values.limits import MESSAGE, escaped_json, printable, shortened
 
 ROOT = "registry"
@@ -82,7 +82,7 @@ class TextFormatter(logging.Formatter):
         level = _LEVEL_NAMES.get(record.levelname, record.levelname)
         stamp = _format_time(record, "milliseconds")
         module = module_of(record.name)
-        message = printable(with_shown_urls(record.getMessage()), MESSAGE)
+        message = printable(redact_urls(record.getMessage()), MESSAGE)
         line = f"    {stamp} {f'[{level}]':<7} {module}: {message}"
         return f"{line}\n{_traceback(self, record)}" if record.exc_info else line
 
@@ -90,7 +90,7 @@ class TextFormatter(logging.Formatter):
 def _traceback(formatter: logging.Formatter, record: logging.LogRecord) -> str:
     """Return the record's traceback. The text of an error may repeat a request."""
     assert record.exc_info, "the caller has checked it"
-    lines = with_shown_urls(formatter.formatException(record.exc_info)).split("\n")
+    lines = redact_urls(formatter.formatException(record.exc_info)).split("\n")
     return shortened("\n".join(map(printable, lines)), MESSAGE)
 
 
@@ -98,7 +98,7 @@ class JsonFormatter(logging.Formatter):
     """One JSON object per line: four fixed keys, then the fields of the message."""
 
     def format(self, record: logging.LogRecord) -> str:
-        message, fields = split_fields(shortened(with_shown_urls(record.getMessage()), MESSAGE))
+        message, fields = split_fields(shortened(redact_urls(record.getMessage()), MESSAGE))
         line = {
             "@level": _LEVEL_NAMES.get(record.levelname, record.levelname).lower(),
             "@message": message,
@@ -273,8 +273,8 @@ def configure(config: AgentConfig, tap: LogTap) -> None:
     """
     try:
         level = level_of(config.log_level)
-    except ValueError as problem:
-        raise ConfigError(str(problem), field="log_level") from problem
+    except ValueError as error:
+        raise ConfigError(str(error), field="log_level") from error
     handlers: list[logging.Handler] = [OutputHandler(sys.stdout)]
     if config.log_file:
         handlers.append(_file_handler(config))
@@ -316,8 +316,8 @@ def _file_handler(config: AgentConfig) -> logging.Handler:
             max_age_s=config.log_rotate_duration_ns / 1e9,
             max_files=config.log_rotate_max_files,
         )
-    except OSError as problem:
-        raise ConfigError(f"cannot write {path}: {problem.strerror}", field="log_file") from problem
+    except OSError as error:
+        raise ConfigError(f"cannot write {path}: {error.strerror}", field="log_file") from error
 
 
 def syslog_handler(config: AgentConfig) -> logging.Handler:

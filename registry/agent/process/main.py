@@ -13,26 +13,26 @@ from pathlib import Path
 
 import uvloop
 
-from registry import open_files
 from registry.agent.build import FrontEnds
 from registry.agent.node import AgentNode
 from registry.agent.process import logs
 from registry.agent.process.banner import start_banner
 from registry.agent.process.collector import start_collector
-from registry.agent.process.ending import (
+from registry.agent.process.signals import EarlySignals, handle_signals
+from registry.agent.process.startup import AgentStartup
+from registry.agent.process.systemd import Systemd
+from registry.agent.process.watchdog import (
     CLOSING_S,
     LEAVING_S,
     REACTION_S,
     STOPPING_S,
-    Ending,
+    ShutdownWatchdog,
     exit_reason,
 )
-from registry.agent.process.signals import EarlySignals, handle_signals
-from registry.agent.process.startup import AgentStartup
-from registry.agent.process.systemd import Systemd
-from registry.background import SWITCH_INTERVAL_S
 from registry.errors import RegistryError, StorageError
-from registry.tasks import task_group
+from registry.runtime import open_files
+from registry.runtime.background import SWITCH_INTERVAL_S
+from registry.runtime.tasks import task_group
 
 logger = logging.getLogger("registry.agent")
 
@@ -53,7 +53,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
     logs.write_line(sys.stdout, start_banner(loaded.config, node.node_id))
     for warning in loaded.warnings:
         logger.warning("%s", warning)
-    ending = Ending(loaded.config.pid_file)
+    ending = ShutdownWatchdog(loaded.config.pid_file)
     node.failed.subscribe(ending.failed)
     node.closing.subscribe(lambda _: ending.exit_after(CLOSING_S, _HANGS))
     sys.setswitchinterval(SWITCH_INTERVAL_S)
@@ -72,7 +72,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
     return 0
 
 
-async def _serve(node: AgentNode, ending: Ending, signals: EarlySignals) -> None:
+async def _serve(node: AgentNode, ending: ShutdownWatchdog, signals: EarlySignals) -> None:
     handle_signals(_signals(node, ending, asyncio.get_running_loop()), signals.pending)
     async with task_group() as group:
         announcing = group.create_task(_announce(node))
@@ -88,7 +88,7 @@ async def _announce(node: AgentNode) -> None:
 
 
 def _signals(
-    node: AgentNode, ending: Ending, loop: asyncio.AbstractEventLoop
+    node: AgentNode, ending: ShutdownWatchdog, loop: asyncio.AbstractEventLoop
 ) -> dict[int, Callable[[], object]]:
     """Return a handler for each signal; it runs in the thread that receives signals."""
     config = node.config
@@ -126,8 +126,8 @@ def _pid_file(path: str) -> Iterator[None]:
         return
     try:
         Path(path).write_text(f"{os.getpid()}\n")
-    except OSError as problem:
-        raise StorageError(f"cannot write the pid file {path}: {problem.strerror}") from problem
+    except OSError as error:
+        raise StorageError(f"cannot write the pid file {path}: {error.strerror}") from error
     try:
         yield
     finally:

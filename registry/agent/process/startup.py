@@ -19,13 +19,13 @@ from registry.agent.local.preparing import (
 from registry.agent.local.records import FROM_FILE
 from registry.agent.process.host import host_errors
 from registry.agent.watches.handlers import make_handler
+from registry.config.error_collector import ErrorCollector
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.loading import (
     LoadedConfig,
     load_flags,
     plugin_selection,
 )
-from registry.config.mistakes import Mistakes
 from registry.errors import ConfigError, Rejected
 from registry.plugins import Plugins
 from registry.plugins.log_engines import log_opener
@@ -42,7 +42,7 @@ class AgentStartup(NamedTuple):
 def read_startup(arguments: Sequence[str], builtins: Mapping[str, object]) -> AgentStartup:
     """Load the plugins and the configuration for the arguments after `registry agent`.
 
-    Raises `ConfigError` with all errors, or `registry.goflags.HelpWanted`.
+    Raises `ConfigError` with all errors, or `registry.values.goflags.HelpWanted`.
     """
     flags = parse_agent_flags(arguments)
     plugins = load_plugins(flags, builtins)
@@ -68,7 +68,7 @@ def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
     return loaded
 
 
-def start_errors(loaded: LoadedConfig, plugins: Plugins) -> Mistakes:
+def start_errors(loaded: LoadedConfig, plugins: Plugins) -> ErrorCollector:
     """Apply the plugins' settings, and return the errors that need the plugins or this host."""
     plugins.narrow(loaded.config.plugins)
     plugins.configure(loaded.plugin_settings)
@@ -80,8 +80,8 @@ def start_errors(loaded: LoadedConfig, plugins: Plugins) -> Mistakes:
             log_opener(plugins, engine)
         except ConfigError as missing:
             mistakes.add(ConfigError(str(missing), field="log_engine"))
-    for problem in _definition_errors(loaded, plugins):
-        mistakes.add(problem)
+    for error in _definition_errors(loaded, plugins):
+        mistakes.add(error)
     return mistakes
 
 
@@ -98,10 +98,10 @@ def _definition_errors(loaded: LoadedConfig, plugins: Plugins) -> Iterator[Confi
             if owner and owner not in services and not is_stored(owner):
                 raise Rejected(f'ServiceID "{owner}" does not exist')
             prepare_check(check, FROM_FILE, config, plugins.check_type)
-        except (Rejected, ConfigError) as problem:
-            yield ConfigError(str(problem), field=f"check {check.id}")
+        except (Rejected, ConfigError) as error:
+            yield ConfigError(str(error), field=f"check {check.id}")
     for watch in loaded.watches:
         try:
             make_handler(watch, plugins)
-        except ConfigError as problem:
-            yield problem
+        except ConfigError as error:
+            yield error

@@ -12,7 +12,7 @@ from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.agent.telemetry.statsd import configured_sinks
 from registry.config.values import AgentConfig
 from registry.membership.shell.pool import GossipPool
-from registry.tasks import task_group
+from registry.runtime.tasks import task_group
 
 
 async def report(config: AgentConfig, metrics: Metrics) -> None:

@@ -12,8 +12,8 @@ from registry.agent.telemetry.slow_collector import WAIT_S, SlowCollector
 from registry.errors import RegistryError, StorageError
 from registry.server.consensus import log_status
 from registry.server.members import server_of
+from registry.server.peers.calls import ClusterHealth, HealthCall
 from registry.server.reading.long_reads import read_on_snapshot
-from registry.server.rpc.calls import ClusterHealth, HealthCall
 from registry.server.server import Server
 from registry.state.catalog.queries import CountUsage
 from registry.state.kv import ENTRIES as KV_ENTRIES

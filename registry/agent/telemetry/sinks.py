@@ -24,8 +24,8 @@ async def feed(metrics: Metrics, sink: MetricsSink) -> None:
 async def deliver(metrics: Metrics, sink: MetricsSink) -> None:
     try:
         await sink.deliver(to_metrics(metrics.summary()))
-    except RegistryError as problem:  # the guard of the plugin has recorded it
-        logger.debug("metrics sink failed: sink=%s error=%s", sink.name, problem)
+    except RegistryError as error:  # the guard of the plugin has recorded it
+        logger.debug("metrics sink failed: sink=%s error=%s", sink.name, error)
 
 
 def to_metrics(summary: dict[str, Any]) -> list[Metric]:

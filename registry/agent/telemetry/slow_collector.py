@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from registry.tasks import is_set_within
+from registry.runtime.tasks import is_set_within
 
 #: A reader waits this long at most, and then gets the gauges of the measurement before.
 WAIT_S = 1.0

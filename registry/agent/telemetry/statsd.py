@@ -17,7 +17,7 @@ from registry.agent.telemetry.metrics import INTERVAL_S, Metrics
 from registry.agent.telemetry.statsd_lines import DogStatsdLines, StatsdLines, packets
 from registry.config.telemetry import UNIX, host_and_port
 from registry.config.values import Telemetry
-from registry.log_limiter import LogLimiter
+from registry.runtime.log_limiter import LogLimiter
 
 logger = logging.getLogger("registry.agent")
 

@@ -12,8 +12,8 @@ from collections import deque
 from collections.abc import Iterable
 from pathlib import Path
 
-from registry.private_files import replace_private_file
-from registry.tasks import wait_despite_cancellation
+from registry.runtime.private_files import replace_private_file
+from registry.runtime.tasks import wait_despite_cancellation
 
 logger = logging.getLogger("registry.agent")
 

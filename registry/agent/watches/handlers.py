@@ -15,10 +15,10 @@ from registry.config.definitions import WatchDefinition
 from registry.errors import ConfigError
 from registry.hooks import WatchHandler
 from registry.plugins import Plugins
-from registry.tasks import import_in_thread
-from registry.urls import shown_url
+from registry.redaction import redact_url
+from registry.runtime.tasks import import_in_thread
 from registry.values.durations import SECOND, format_duration
-from registry.watch_views import PARAMETERS, WATCH_TYPES, watch_error
+from registry.values.watch_views import PARAMETERS, WATCH_TYPES, watch_error
 
 logger = logging.getLogger("registry.agent")
 
@@ -40,8 +40,8 @@ class ExecHandler:
             status = await run_process(
                 self._args, output, stdin=data + b"\n", environment=environment, is_handler=True
             )
-        except CannotStart as problem:
-            logger.error("Failed to run watch handler: handler=%s error=%s", self._args, problem)
+        except CannotStart as error:
+            logger.error("Failed to run watch handler: handler=%s error=%s", self._args, error)
             return
         if status != 0:
             logger.error("Failed to run watch handler: handler=%s status=%d", self._args, status)
@@ -57,7 +57,7 @@ class HttpHandler:
 
     async def __call__(self, index: int, data: bytes) -> None:
         httpx = await import_in_thread("httpx")
-        path, timeout_ns = shown_url(self._definition.http_path), self._definition.http_timeout_ns
+        path, timeout_ns = redact_url(self._definition.http_path), self._definition.http_timeout_ns
         try:
             async with asyncio.timeout(timeout_ns / SECOND):
                 await self._send(index, data)
@@ -67,9 +67,9 @@ class HttpHandler:
                 path,
                 format_duration(timeout_ns),
             )
-        except (httpx.HTTPError, httpx.InvalidURL, OSError) as problem:
+        except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
             logger.error(
-                "Failed to invoke watch HTTP handler: path=%s error=%s", path, reason_of(problem)
+                "Failed to invoke watch HTTP handler: path=%s error=%s", path, reason_of(error)
             )
 
     async def _send(self, index: int, data: bytes) -> None:
@@ -88,7 +88,7 @@ class HttpHandler:
         )
         output = OutputTail(OUTPUT_BYTES_MAX)
         response = await send(client, request, output)
-        path, status = shown_url(definition.http_path), response.status_code
+        path, status = redact_url(definition.http_path), response.status_code
         if not response.is_success:
             logger.error("watch HTTP handler failed: path=%s status=%d", path, status)
         logger.debug("watch handler output: path=%s output=%s", path, output.marked_text())

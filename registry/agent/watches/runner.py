@@ -23,9 +23,9 @@ from registry.agent.watches.handlers import HttpHandler, make_handler
 from registry.agent.watches.sources import results
 from registry.config.definitions import WatchDefinition
 from registry.errors import RegistryError, Unavailable
-from registry.server.standing_tasks import StandingTasks
+from registry.runtime.task_supervisor import TaskSupervisor
 from registry.values.retries import retry_pause_s
-from registry.watch_views import SeenEvents
+from registry.values.watch_views import SeenEvents
 
 logger = logging.getLogger("registry.agent")
 
@@ -52,7 +52,7 @@ class Watches:
     def __init__(self, facade: AgentFacade, render: Render, data_dir: Path | None = None) -> None:
         self._facade = facade
         self._render = render
-        self._tasks = StandingTasks(self._follow)
+        self._tasks = TaskSupervisor(self._follow)
         self._watches: dict[str, Watch] = {}
         self._has_begun = False
         self._handled = HandledEvents(data_dir)
@@ -137,7 +137,7 @@ class Watches:
                     logged = str(error)
                     logger.error("Watch errored, retrying: type=%s error=%s", kind, error)
                 is_outage = isinstance(error, Unavailable)
-                await pause(local.clock, retry_pause_s(failures, local.chance, is_outage=is_outage))
+                await pause(local.clock, retry_pause_s(failures, local.rng, is_outage=is_outage))
 
     async def _handle_events(self, watch: Watch, index: int, listed: list[dict[str, Any]]) -> None:
         new = watch.seen_events.take_new(listed)
@@ -149,8 +149,8 @@ class Watches:
         try:
             await watch.handle(index, data)
         # The handler may belong to a plugin; its failure must not stop the watch.
-        except RegistryError as problem:
-            logger.error("watch handler failed: type=%s error=%s", watch.definition.type, problem)
+        except RegistryError as error:
+            logger.error("watch handler failed: type=%s error=%s", watch.definition.type, error)
         except Exception:
             logger.exception("watch handler failed: type=%s", watch.definition.type)
         watch.last_data = data

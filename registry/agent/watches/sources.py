@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.agent.access.revocation import until_rights_change
+from registry.agent.access.revocation import until_permissions_change
 from registry.agent.facade import AgentFacade
 from registry.config.definitions import WatchDefinition
 from registry.errors import NoPath
@@ -21,7 +21,7 @@ from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceH
 from registry.state.catalog.queries import ListInstances, ListNodes, ListServices
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
-from registry.watch_views import event_index
+from registry.values.watch_views import event_index
 
 #: Time limit of one blocking read; without a change it is repeated, which costs one message.
 WAIT_S = 300.0
@@ -79,11 +79,13 @@ async def _events(facade: AgentFacade, name: str) -> Results:
     """Yield the stored user events with this name, or all, whenever there is a new one."""
     seen, events = None, facade.events
     while True:
-        rights = await facade.rights()
-        found = [each for each in events.list(name) if rights.allows("event", each.name, "read")]
+        permissions = await facade.permissions()
+        found = [
+            each for each in events.list(name) if permissions.allows("event", each.name, "read")
+        ]
         last = event_index(found[-1].id) if found else 0
         if last == seen:
-            async with until_rights_change(facade, rights):
+            async with until_permissions_change(facade, permissions):
                 await events.wait(WAIT_S)
         else:
             yield last, [event.to_api() for event in found]
@@ -100,5 +102,5 @@ async def _local_service(facade: AgentFacade, service_id: str) -> Results:
                 await waiter.event.wait()
         else:
             seen = service.definition
-            (await facade.rights()).validate("service", seen.name, "read")
+            (await facade.permissions()).validate("service", seen.name, "read")
             yield next(indexes), (service, facade.datacenter)

@@ -17,7 +17,7 @@ from registry.cli.acl.objects import (
 )
 from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
 from registry.cli.command import CommandError, Invocation, command, duration_flag
-from registry.goflags import Flag
+from registry.values.goflags import Flag
 
 #: Key of the configuration -> the flag that sets it.
 KUBERNETES_FLAGS = {
@@ -110,8 +110,8 @@ def _changed(call: Invocation, method: Fields) -> Fields:
 def _config(argument: str) -> Fields:
     try:
         config = json.loads(read_text(argument, _NO_CONFIG))
-    except (ValueError, RecursionError) as problem:
-        raise CommandError(f"{_NO_CONFIG} invalid JSON: {problem}") from None
+    except (ValueError, RecursionError) as error:
+        raise CommandError(f"{_NO_CONFIG} invalid JSON: {error}") from None
     if not isinstance(config, dict):
         raise CommandError(f"{_NO_CONFIG} expected a JSON object")
     return config

@@ -15,7 +15,7 @@ from registry.cli.acl.objects import (
 )
 from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
 from registry.cli.command import Invocation, command
-from registry.goflags import Flag, pairs_flag
+from registry.values.goflags import Flag, pairs_flag
 
 METHOD = Flag("method", "Name of the auth method.", default="")
 
@@ -59,7 +59,7 @@ def read(call: Invocation) -> None:
 
 @command("acl binding-rule update [options] -id ID", ID, NO_MERGE, *_FLAGS)
 def update(call: Invocation) -> None:
-    """Changes a binding rule. Tokens from earlier logins keep their rights."""
+    """Changes a binding rule. Tokens from earlier logins keep their permissions."""
     rule_id = BINDING_RULE.chosen_id(call)
     rule = _changed(call, BINDING_RULE.kept_fields(call, rule_id))
     show(call, BINDING_RULE.update(call, rule_id, rule), _lines)
@@ -67,7 +67,7 @@ def update(call: Invocation) -> None:
 
 @command("acl binding-rule delete [options] -id ID", ID)
 def delete(call: Invocation) -> None:
-    """Deletes a binding rule. Tokens from earlier logins keep their rights."""
+    """Deletes a binding rule. Tokens from earlier logins keep their permissions."""
     BINDING_RULE.delete(call, BINDING_RULE.chosen_id(call))
 
 

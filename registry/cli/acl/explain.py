@@ -10,7 +10,7 @@ from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.denials import need_text, rule_text
 from registry.cli.output import table, warn
 from registry.client import key_path
-from registry.goflags import Flag
+from registry.values.goflags import Flag
 from registry.values.quote import quote
 
 ACCESSOR = Flag("accessor", "The accessor of the token, or a unique prefix of it.", default="")

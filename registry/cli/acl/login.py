@@ -12,8 +12,8 @@ from registry.cli.command import (
     file_error,
     file_fails_as,
 )
-from registry.goflags import Flag, pairs_flag
-from registry.private_files import open_private
+from registry.runtime.private_files import open_private
+from registry.values.goflags import Flag, pairs_flag
 
 
 @command(
@@ -49,10 +49,10 @@ def _bearer_token(path: str) -> str:
     try:
         with open(path, encoding="utf-8") as file:
             token = file.read().strip()
-    except OSError as problem:
-        raise CommandError(file_error(path, problem)) from problem
-    except UnicodeDecodeError as problem:
-        raise CommandError(f"{path}: the file is not UTF-8 text") from problem
+    except OSError as error:
+        raise CommandError(file_error(path, error)) from error
+    except UnicodeDecodeError as error:
+        raise CommandError(f"{path}: the file is not UTF-8 text") from error
     if not token:
         raise CommandError(f"No bearer token found in {path}")
     return token

@@ -21,7 +21,7 @@ from registry.cli.acl.printing import OUTPUT_FLAGS, indexes_last, labelled, sect
 from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.output import warn
 from registry.errors import InvalidRules
-from registry.goflags import Flag, switch
+from registry.values.goflags import Flag, switch
 
 POLICY_FLAGS = (
     NAME,
@@ -79,7 +79,7 @@ def update(call: Invocation) -> None:
 
 @command("acl policy delete [options]", ID, NAME)
 def delete(call: Invocation) -> None:
-    """Deletes a policy, selected by -id or -name. Tokens and roles lose its rights at once."""
+    """Deletes a policy, selected by -id or -name. Tokens and roles lose its permissions at once."""
     POLICY.delete(call, POLICY.chosen_id(call))
 
 

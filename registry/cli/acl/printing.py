@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from registry.cli.acl.objects import Fields
 from registry.cli.command import Invocation
-from registry.goflags import Flag, switch
+from registry.values.goflags import Flag, switch
 
 #: Returns the lines of an object. The second argument has the labels and values for -meta.
 Describe = Callable[[Fields, Mapping[str, object]], list[str]]

@@ -74,7 +74,7 @@ def update(call: Invocation) -> None:
 
 @command("acl role delete [options]", ID, NAME)
 def delete(call: Invocation) -> None:
-    """Deletes a role, selected by -id or -name. Tokens lose its rights at once."""
+    """Deletes a role, selected by -id or -name. Tokens lose its permissions at once."""
     ROLE.delete(call, ROLE.chosen_id(call))
 
 

@@ -7,7 +7,7 @@ from typing import Any
 from registry.cli.acl.objects import Fields, read_text
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.errors import Rejected
-from registry.goflags import Flag
+from registry.values.goflags import Flag
 
 VAR = Flag("var", "A variable of the templated policy, as name:VALUE.", repeat=True)
 

@@ -19,7 +19,7 @@ from registry.cli.acl.links import (
 from registry.cli.acl.objects import DESCRIPTION, ID, TOKEN, Fields, given_fields, read_text
 from registry.cli.acl.printing import FORMAT, OUTPUT_FLAGS, labelled, show, time_text
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
-from registry.goflags import Flag, switch
+from registry.values.goflags import Flag, switch
 
 _ID_FLAGS = (
     ID._replace(help="The same as -accessor-id."),
@@ -54,7 +54,7 @@ AGENT_TOKENS = {
 
 @command("acl bootstrap [options] [FILE]", FORMAT)
 def bootstrap(call: Invocation) -> None:
-    """Creates the first token, which has all rights. This works only once for a cluster.
+    """Creates the first token, which has all permissions. This works only once for a cluster.
     FILE, or - for standard input, has the secret, a UUID. Default: a random one.
     """
     call.validate_argument_count(1)
@@ -84,7 +84,7 @@ def bootstrap(call: Invocation) -> None:
     *OUTPUT_FLAGS,
 )
 def create(call: Invocation) -> None:
-    """Creates a token with the rights of policies, roles and identities.
+    """Creates a token with the permissions of policies, roles and identities.
 
     $ registry acl token create -description "shop" -policy-name shop -service-identity web
     """
@@ -108,7 +108,7 @@ def create(call: Invocation) -> None:
 
 @command("acl token clone [options]", *_ID_FLAGS, DESCRIPTION, FORMAT)
 def clone(call: Invocation) -> None:
-    """Creates a token with the same rights as another one."""
+    """Creates a token with the same permissions as another one."""
     path = TOKEN.path(_changed_id(call), "clone")
     with fails_as("Error cloning token"):
         token = call.client.put(path, json_body={"Description": call["description"]}).json()

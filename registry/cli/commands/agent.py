@@ -6,7 +6,7 @@ import registry.app.agent
 from registry.cli.command import CommandError, Invocation, command
 from registry.config.flags import agent_help
 from registry.errors import ConfigError, RegistryError
-from registry.goflags import HelpWanted
+from registry.values.goflags import HelpWanted
 
 
 @command("agent [options]", http="", raw=True)

@@ -19,7 +19,7 @@ from registry.cli.output import table, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import key_path
 from registry.errors import RegistryError
-from registry.goflags import Flag, switch
+from registry.values.goflags import Flag, switch
 
 ALL_SEGMENTS = "_all"
 
@@ -110,8 +110,8 @@ def join(call: Invocation) -> None:
         path = key_path("/v1/agent/join", address)
         try:
             call.client.put(path, {"wan": "1" if call["wan"] else None})
-        except RegistryError as problem:
-            warn(f"Error joining address '{address}': {problem}")
+        except RegistryError as error:
+            warn(f"Error joining address '{address}': {error}")
         else:
             joined += 1
     if not joined:
@@ -179,9 +179,9 @@ def monitor(call: Invocation) -> int:
                 sys.stdout.buffer.flush()
     except KeyboardInterrupt:
         return 0
-    except RegistryError as problem:
+    except RegistryError as error:
         if not started:
-            raise CommandError(f"Error starting monitor: {problem}") from problem
+            raise CommandError(f"Error starting monitor: {error}") from error
     print(
         "\nRemote side ended the monitor! This usually means that the\n"
         "remote side has exited or crashed."

@@ -9,8 +9,8 @@ from typing import Any
 from registry.cli.command import PROGRAM, CommandError, Invocation, command, fails_as, file_fails_as
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
-from registry.goflags import Flag, switch, unsigned
-from registry.watch_views import encode
+from registry.values.goflags import Flag, switch, unsigned
+from registry.values.watch_views import encode
 
 #: The start of the agent's error if it cannot read a body.
 _UNREADABLE = "Bad request: Request decoding failed: "
@@ -43,11 +43,11 @@ def read(call: Invocation) -> None:
     kind, name = _required_flags(call, "kind", "name")
     try:
         entry = call.client.get(key_path("/v1/config", kind, name)).json()
-    except RegistryError as problem:
+    except RegistryError as error:
         reason = f"invalid config entry kind: {kind}"
-        if not isinstance(problem, ApiError) or problem.text != reason:
-            reason = str(problem)
-        raise CommandError(f"Error reading config entry {kind}/{name}: {reason}") from problem
+        if not isinstance(error, ApiError) or error.text != reason:
+            reason = str(error)
+        raise CommandError(f"Error reading config entry {kind}/{name}: {reason}") from error
     if entry.get("Config", ...) is None:
         del entry["Config"]
     print(encode(entry, indent=4))
@@ -122,24 +122,24 @@ def write(call: Invocation) -> None:
     parameters = {"cas": call["modify-index"] if call["cas"] else None}
     try:
         done = call.client.put("/v1/config", parameters, json_body=entry).json()
-    except RegistryError as problem:
-        raise _write_failure(f"{kind}/{name}", problem) from problem
+    except RegistryError as error:
+        raise _write_failure(f"{kind}/{name}", error) from error
     if not done:
         raise CommandError(f"Config entry not updated: {kind}/{name}")
     print(f"Config entry written: {kind}/{name}")
 
 
-def _write_failure(entry: str, problem: RegistryError) -> CommandError:
+def _write_failure(entry: str, error: RegistryError) -> CommandError:
     """Report an entry that the agent cannot read in the wording that existing scripts expect.
 
     They expect the error of a client that decodes the entry before sending it.
     """
-    if isinstance(problem, ApiError) and problem.text.startswith(_UNREADABLE):
-        reason = problem.text.removeprefix(_UNREADABLE)
+    if isinstance(error, ApiError) and error.text.startswith(_UNREADABLE):
+        reason = error.text.removeprefix(_UNREADABLE)
         if reason.startswith("invalid config key "):
             reason = f"1 error occurred:\n\t* {reason}\n\n"
         return CommandError(f"Failed to decode config entry input: {reason}")
-    return CommandError(f"Error writing config entry {entry}: {problem}")
+    return CommandError(f"Error writing config entry {entry}: {error}")
 
 
 def _entry(argument: str) -> dict[str, Any]:

@@ -23,8 +23,8 @@ from typing import Any
 from registry.cli.command import CommandError, Invocation, command, duration_flag, file_error
 from registry.cli.output import say_outline, warn
 from registry.errors import RegistryError
-from registry.goflags import Flag, switch
-from registry.private_files import open_private
+from registry.runtime.private_files import open_private
+from registry.values.goflags import Flag, switch
 
 #: What can be captured -> the endpoints to read once, or none if it is sampled or followed.
 TARGETS: dict[str, tuple[str, ...]] = {
@@ -78,9 +78,9 @@ def debug(call: Invocation) -> None:
     root = Path(call["output"] or f"consul-debug-{int(time.time())}")
     try:
         facts = call.client.get("/v1/agent/self").json()
-    except RegistryError as problem:
-        reason = f"error querying target agent: {problem}. verify connectivity and agent address"
-        raise _invalid(reason) from problem
+    except RegistryError as error:
+        reason = f"error querying target agent: {error}. verify connectivity and agent address"
+        raise _invalid(reason) from error
     wanted = _targets(call["capture"])
     if call["since"]:
         warn("The agent keeps no earlier log or metrics: -since collects only the present state.")
@@ -98,9 +98,9 @@ def debug(call: Invocation) -> None:
         _write(root / "index.json", _index(call, facts, wanted))
         failed = _Capture(call, root).run(wanted, length_s, interval_s)
         saved = _archive(root) if call["archive"] else root
-    except OSError as problem:
-        reason = file_error(str(problem.filename or root), problem)
-        raise CommandError(f"Error writing debug files: {reason}") from problem
+    except OSError as error:
+        reason = file_error(str(error.filename or root), error)
+        raise CommandError(f"Error writing debug files: {reason}") from error
     print(f"    Saved debug archive: {saved}")
     if failed:
         raise CommandError(f"Error! The archive is incomplete: {', '.join(sorted(failed))}")

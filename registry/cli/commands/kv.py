@@ -18,7 +18,7 @@ from registry.cli.command import (
 from registry.cli.output import say_bytes, warn
 from registry.client import ApiError, Response, key_path
 from registry.errors import RegistryError
-from registry.goflags import Flag, switch, unsigned
+from registry.values.goflags import Flag, switch, unsigned
 
 MISSING_KEY = "Error! Missing KEY argument"
 
@@ -158,9 +158,9 @@ def put(call: Invocation) -> None:
     key = call.arguments[0]
     data = read_data(call.arguments[1]) if len(call.arguments) == 2 else b""
     if call["base64"]:
-        data, problem = decode_base64(data)
-        if problem:
-            raise CommandError(f"Error! Cannot base 64 decode data: {problem}")
+        data, error = decode_base64(data)
+        if error:
+            raise CommandError(f"Error! Cannot base 64 decode data: {error}")
     if (call["acquire"] or call["release"]) and not call["session"]:
         raise CommandError("Error! Missing -session (required with -acquire and -release)")
     if call["cas"] and "modify-index" not in call.flags.given:
@@ -244,7 +244,9 @@ def export(call: Invocation) -> None:
     """Prints everything below a prefix as a JSON array that `kv import` reads. Fails if the
     token may not read all of it.
     """
-    from registry.watch_views import encode  # imported here, because `kv get` does not need it
+    from registry.values.watch_views import (
+        encode,  # imported here, because `kv get` does not need it
+    )
 
     call.warns_of_filter = call["partial"]
     found = _get(call, _only_key(call, needed=False), {"recurse": True})

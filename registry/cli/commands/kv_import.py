@@ -1,7 +1,7 @@
 """`kv import`: writes the output of `kv export`, many keys at a time.
 
 A file may be far larger than a transaction. So the leader first checks every key in a dry run:
-rights, validators and sizes. Only then are the keys written, in the order of the file.
+permissions, validators and sizes. Only then are the keys written, in the order of the file.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from registry.cli.output import drop_output, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import ApiError, key_path
 from registry.errors import RemoteProtocolError
-from registry.goflags import Flag
+from registry.values.goflags import Flag
 
 #: The default limits of a transaction. If an agent has lower limits, it refuses the transaction,
 #: and the keys are written one by one.
@@ -77,12 +77,12 @@ def import_(call: Invocation) -> None:
 def _validated(raw: dict[str, Any]) -> _Entry:
     """Convert and validate an entry. Raises `CommandError` if every agent would refuse it."""
     key, value = _HALF_LETTER.sub("\ufffd", raw["key"]), raw["value"]
-    data, problem = decode_base64(value.encode())
-    if problem:
-        raise CommandError(f"Error base 64 decoding value for key {key}: {problem}")
-    name, problem = decode_base64(raw["key_base64"].encode(errors="replace"))
-    if problem:
-        raise CommandError(f"Error base 64 decoding name of key {key}: {problem}")
+    data, error = decode_base64(value.encode())
+    if error:
+        raise CommandError(f"Error base 64 decoding value for key {key}: {error}")
+    name, error = decode_base64(raw["key_base64"].encode(errors="replace"))
+    if error:
+        raise CommandError(f"Error base 64 decoding name of key {key}: {error}")
     key = name.decode("utf-8", "surrogateescape") or key
     if not key:
         raise CommandError(f"{_failure(key)}: Missing key name")
@@ -225,11 +225,11 @@ def _parse(data: bytes) -> list[dict[str, Any]]:
     try:
         text = data.decode("utf-8", "replace")
         raw = json.loads(text)
-    except json.JSONDecodeError as problem:
-        what = f"invalid character: {problem}"
-        if problem.pos >= len(text.rstrip()):
+    except json.JSONDecodeError as error:
+        what = f"invalid character: {error}"
+        if error.pos >= len(text.rstrip()):
             what = "unexpected end of JSON input"
-        raise CommandError(f"Cannot unmarshal data: {what}") from problem
+        raise CommandError(f"Cannot unmarshal data: {what}") from error
     if not isinstance(raw, list | None):
         raise _type_error("", "[]*impexp.Entry", raw)
     return [_import_entry(entry) for entry in raw or []]

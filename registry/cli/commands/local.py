@@ -8,7 +8,7 @@ import secrets
 
 from registry import COMPATIBLE_VERSION, REVISION
 from registry.cli.command import CommandError, Invocation, command
-from registry.goflags import Flag
+from registry.values.goflags import Flag
 
 GOSSIP_KEY_BYTES = 32
 PROTOCOL_DEFAULT, PROTOCOL_MIN, PROTOCOL_MAX = 2, 2, 3

@@ -38,8 +38,8 @@ from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals, ending_signals, exit_text, handled_by
 from registry.client import ApiError, retry_pause_s
 from registry.errors import RegistryError, Unavailable
-from registry.goflags import Flag, integer, switch
 from registry.programs.program import Program, start_error
+from registry.values.goflags import Flag, integer, switch
 
 #: Pause before the lock is checked again after an error.
 MONITOR_RETRY_SECONDS = 2.0
@@ -141,8 +141,8 @@ def _acquire(call: Invocation, prefix: str, lease: Lease, deadline: Deadline) ->
         return _acquire_despite_outages(call, prefix, lease, deadline)
     except KeyboardInterrupt:
         return None
-    except RegistryError as problem:
-        raise CommandError(f"Lock acquisition failed: {problem}") from problem
+    except RegistryError as error:
+        raise CommandError(f"Lock acquisition failed: {error}") from error
 
 
 def _acquire_despite_outages(
@@ -254,9 +254,9 @@ def _monitor(
     while not over.is_set():
         try:
             held, index = holder.still_held(index)
-        except (Unavailable, ApiError) as problem:
+        except (Unavailable, ApiError) as error:
             failures += 1
-            passing = not isinstance(problem, ApiError) or problem.is_transient
+            passing = not isinstance(error, ApiError) or error.is_transient
             if not passing or failures > call["monitor-retry"]:
                 break
             over.wait(MONITOR_RETRY_SECONDS)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.client import key_path
-from registry.goflags import Flag, switch
+from registry.values.goflags import Flag, switch
 
 NODE_CHECK = "_node_maintenance"
 SERVICE_CHECK_PREFIX = "_service_maintenance:"

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from registry.cli.command import PROGRAM, CommandError, Invocation, command
 from registry.cli.table import COMMANDS
-from registry.goflags import Flag
 from registry.plugins.collection import HOOK_NAMES
+from registry.values.goflags import Flag
 
 TEMPLATES = Path(__file__).parents[1] / "plugin_template"
 

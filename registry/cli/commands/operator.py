@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from registry.cli.command import CommandError, Invocation, command, duration, fails_as
 from registry.cli.output import table
 from registry.errors import RegistryError
-from registry.goflags import Flag, boolean, switch, unsigned
+from registry.values.goflags import Flag, boolean, switch, unsigned
 
 if TYPE_CHECKING:
     from registry.client import Response

@@ -30,7 +30,7 @@ from registry.cli.output import say_now, say_outline, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import key_path
 from registry.errors import RegistryError
-from registry.goflags import Flag, switch
+from registry.values.goflags import Flag, switch
 
 EVENT = "_rexec"
 NO_SESSION = "Failed to create session"
@@ -78,8 +78,8 @@ def exec_(call: Invocation) -> int:
             finally:
                 with contextlib.suppress(RegistryError):
                     call.client.delete(key_path("/v1/kv", prefix + "/"), {"recurse": True})
-    except RegistryError as problem:
-        raise CommandError(f"Failed to run the command: {problem}") from problem
+    except RegistryError as error:
+        raise CommandError(f"Failed to run the command: {error}") from error
     except KeyboardInterrupt:
         return 1  # the job is deleted, so the nodes stop its command
     print(f"{results.exited} / {results.acked} node(s) completed / acknowledged")

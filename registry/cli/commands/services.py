@@ -10,8 +10,8 @@ from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.commands.plugins import brief_plugin_errors
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
-from registry.goflags import Flag, integer, pairs_flag
 from registry.plugins import Plugins
+from registry.values.goflags import Flag, integer, pairs_flag
 
 ID_FLAG = Flag("id", "ID of the service; default: its name.", default="")
 
@@ -126,13 +126,13 @@ def _bodies_of(path: Path, plugins: Plugins) -> list[dict[str, Any]]:
 
     try:
         return read_service_bodies(path, path.read_text(encoding="utf-8"), plugins)
-    except OSError as problem:
-        reason = (problem.strerror or str(problem)).lower()
+    except OSError as error:
+        reason = (error.strerror or str(error)).lower()
         raise CommandError(
             f"Error: config: Open failed on {path}. open {path}: {reason}"
-        ) from problem
-    except UnicodeDecodeError as problem:
-        raise CommandError(f"Error: {path}: the file is not UTF-8 text") from problem
+        ) from error
+    except UnicodeDecodeError as error:
+        raise CommandError(f"Error: {path}: the file is not UTF-8 text") from error
 
 
 def _files(paths: list[str], suffixes: Set[str]) -> Iterator[Path]:

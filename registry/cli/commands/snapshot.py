@@ -21,8 +21,8 @@ from typing import Any, BinaryIO
 
 from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
 from registry.errors import Corrupt
-from registry.goflags import Flag
-from registry.private_files import open_private
+from registry.runtime.private_files import open_private
+from registry.values.goflags import Flag
 
 PIECE_BYTES = 1 << 20
 
@@ -148,8 +148,8 @@ def verify(path: Path) -> dict[str, Any]:
         try:
             with tarfile.open(fileobj=file, mode="r|gz") as archive:
                 texts, sums = _read(archive)
-        except (tarfile.TarError, OSError, EOFError, zlib.error) as problem:
-            raise Corrupt(f"failed to decompress snapshot: gzip: {problem}") from problem
+        except (tarfile.TarError, OSError, EOFError, zlib.error) as error:
+            raise Corrupt(f"failed to decompress snapshot: gzip: {error}") from error
     for name in _HASHED:
         listed = f"{sums.get(name)}  {name}"
         if name not in sums or listed not in texts.get("SHA256SUMS", "").splitlines():
@@ -160,8 +160,8 @@ def verify(path: Path) -> dict[str, Any]:
 def _meta(text: str) -> dict[str, Any]:
     try:
         meta = json.loads(text)
-    except ValueError as problem:
-        raise Corrupt(f"failed to decode meta.json: {problem}") from problem
+    except ValueError as error:
+        raise Corrupt(f"failed to decode meta.json: {error}") from error
     if not isinstance(meta, dict) or meta.get("Version") != 1:
         raise Corrupt("unsupported snapshot version")
     if missing := {"ID", "Size", "Index", "Term"} - meta.keys():

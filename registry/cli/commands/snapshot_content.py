@@ -15,7 +15,7 @@ from registry.cli.command import CommandError, Invocation, command, fails_as, fi
 from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify
 from registry.cli.output import table, warn
 from registry.errors import Corrupt
-from registry.goflags import Flag, switch, unsigned
+from registry.values.goflags import Flag, switch, unsigned
 
 _UNREADABLE = "Error reading the state in the snapshot"
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from registry.cli.command import Invocation, command, fails_as
 from registry.cli.output import table
-from registry.goflags import switch
+from registry.values.goflags import switch
 
 #: The cells of one table row.
 UsageRow = tuple[Any, ...]

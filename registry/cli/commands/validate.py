@@ -9,7 +9,7 @@ from registry.cli.command import CommandError, Invocation, command
 from registry.cli.commands.local import FORMAT_FLAG
 from registry.cli.findings_report import print_json, print_report
 from registry.errors import ConfigError
-from registry.goflags import Flag, switch
+from registry.values.goflags import Flag, switch
 
 
 @command(

@@ -22,10 +22,10 @@ from registry.cli.output import say_now, warn
 from registry.cli.processes import ended_by_signals, exit_text
 from registry.client import AgentUnreachable, ApiError, Response
 from registry.errors import RegistryError
-from registry.goflags import BOOLEANS, Flag, switch
 from registry.programs.program import Program, start_error
+from registry.values.goflags import BOOLEANS, Flag, switch
 from registry.values.retries import retry_pause_s
-from registry.watch_views import WATCH_TYPES, SeenEvents, encode, endpoint, view, watch_error
+from registry.values.watch_views import WATCH_TYPES, SeenEvents, encode, endpoint, view, watch_error
 
 #: Types with these prefixes work only in the configuration of an agent.
 _AGENTS_OWN = ("connect_", "agent_")

@@ -7,17 +7,17 @@ import os
 from datetime import timedelta
 from pathlib import Path
 
-from registry.certificates import (
+from registry.cli.command import CommandError, Invocation, command, file_fails_as
+from registry.runtime.certificates import (
     COMMON_NAME_BYTES_MAX,
     new_authority,
     new_certificate,
     new_key,
     public_key,
 )
-from registry.cli.command import CommandError, Invocation, command, file_fails_as
-from registry.goflags import Flag, integer, switch
-from registry.private_files import open_private
+from registry.runtime.private_files import open_private
 from registry.values.certificate_names import client_name_error, dns_name_error
+from registry.values.goflags import Flag, integer, switch
 
 DAYS_MAX = 100 * 365
 

@@ -127,7 +127,7 @@ def bound_token(
     claims: LoginClaims,
     datacenter: str,
 ) -> Token:
-    """A token with the rights of these rules. Raises `Rejected` for a bad name."""
+    """A token with the permissions of these rules. Raises `Rejected` for a bad name."""
     variables = scope.variables(claims.values)
     for_name = _name_variables(method, variables)
 

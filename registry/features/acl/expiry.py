@@ -5,17 +5,17 @@ from __future__ import annotations
 import time
 
 from registry.features.acl.state.tokens import ReapTokens
+from registry.runtime.tasks import is_set_within
 from registry.server.acl.stored_grants import propose_or_pause
 from registry.server.restores import WriteCommand
-from registry.state.acl.tables import RIGHTS_TOPIC, first_to_expire
+from registry.state.acl.tables import PERMISSIONS_TOPIC, first_to_expire
 from registry.state.machine import StateMachine
-from registry.tasks import is_set_within
 
 
 async def reap_tokens(machine: StateMachine, propose: WriteCommand) -> None:
     """Delete each token when it expires."""
     while True:
-        with machine.topics.waiting((RIGHTS_TOPIC,)) as changed:
+        with machine.topics.waiting((PERMISSIONS_TOPIC,)) as changed:
             token = first_to_expire(machine.reader)
             if token is None:
                 await changed.event.wait()

@@ -14,7 +14,6 @@ from typing import Any, Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from registry.background import in_background
 from registry.errors import Overloaded, PermissionDenied, Rejected, TokenNotFound, TooLarge
 from registry.features.acl.bindings import (
     Scope,
@@ -35,6 +34,7 @@ from registry.features.acl.state.login import (
     find_method,
 )
 from registry.hooks import LoginClaims, LoginRefused, LoginType
+from registry.runtime.background import in_background
 from registry.server.host import ReplicatedState, ServerPlugins
 from registry.server.proposals import Preparations
 from registry.state.base import Command, ReadOptions, Refused
@@ -81,7 +81,9 @@ class Logins:
         claims = await self._verified(method, call.bearer_token)
         _, stored = ListBindingRules(auth_method=method.name).run(state.machine.reader)
         rules = await in_background(
-            lambda pace: matching_rules(pace.through(stored, items_per_look=1), scope, claims)
+            lambda throttle: matching_rules(
+                throttle.through(stored, items_per_look=1), scope, claims
+            )
         )
         if not rules:
             raise PermissionDenied
@@ -126,7 +128,7 @@ class Logins:
         await self._state.admit(ReadOptions())
         method = _accepted(command.owner(self._state.machine.reader))
         scope, names = self._scope(method), await self._value_names(method)
-        if error := await in_background(lambda pace: rule_error(command.rule, scope, names)):
+        if error := await in_background(lambda throttle: rule_error(command.rule, scope, names)):
             raise Rejected(error)
         return command
 
@@ -147,8 +149,8 @@ class Logins:
     async def _value_names(self, method: AclAuthMethod) -> list[str]:
         try:
             return list(await self._type_of(method).value_names(_config(method)))
-        except ValueError as problem:
-            raise _invalid(str(problem)) from None
+        except ValueError as error:
+            raise _invalid(str(error)) from None
 
     def _scope(self, method: AclAuthMethod) -> Scope:
         return Scope.of(self._type_of(method))
@@ -173,8 +175,8 @@ def _invalid(reason: str) -> Rejected:
 def _config(method: AclAuthMethod) -> dict[str, Any]:
     try:
         return msgspec.json.decode(method.config, type=dict[str, Any])
-    except (msgspec.MsgspecError, RecursionError) as problem:
-        raise _invalid(f"error decoding config: {problem}") from None
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise _invalid(f"error decoding config: {error}") from None
 
 
 def _description(meta: dict[str, str]) -> str:

@@ -47,7 +47,7 @@ def registry_server(server: ServerParts) -> list[ServerExtension]:
 
 @hookimpl
 def registry_agent_tasks(agent: AgentFacade) -> Iterator[Coroutine[None, None, None]]:
-    if agent.used_rights is not None:
+    if agent.used_permissions is not None:
         from registry.features.acl.usage_reports import report_usage
 
-        yield report_usage(agent.used_rights)
+        yield report_usage(agent.used_permissions)

@@ -12,7 +12,7 @@ from registry.features.acl.expiry import reap_tokens
 from registry.features.acl.logins import Logins
 from registry.features.acl.usage import UsageHandlers
 from registry.server.extensions import ServerExtension, ServerParts
-from registry.server.rpc.calls import CallHandlers
+from registry.server.peers.calls import CallHandlers
 from registry.values.acl import AclReplicationStatus
 
 

@@ -1,7 +1,7 @@
 """Writes the smallest policy that allows a set of needs, for the default policy "deny".
 
-Smallest means least rights: each rule names exactly what was used, at the lowest level. Only the
-deletion of a tree and a read of all names get a prefix rule, because nothing less allows them.
+Smallest means least permissions: each rule names exactly what was used, at the lowest level. Only
+the deletion of a tree and a read of all names get a prefix rule, because nothing less allows them.
 """
 
 from __future__ import annotations
@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 
-from registry.acl.rights import Need, Rights
+from registry.acl.permissions import Permission, Permissions
 from registry.acl.rules import UNNAMED, AclRule
 from registry.acl.usage import READ_ALL
 from registry.values.hcl import quote_hcl
 
 
-def suggest_rules(needs: Collection[Need]) -> list[str]:
+def suggest_rules(needs: Collection[Permission]) -> list[str]:
     """Return the rules in HCL, one line each. None of them can be dropped or lowered."""
     trees = _tree_rules(need.name for need in needs if need.access == "write-tree")
     trees += [AclRule(each.resource, "", True, "read") for each in needs if each.access == READ_ALL]
-    by_trees = Rights(trees)
+    by_trees = Permissions(trees)
     accesses: dict[tuple[str, str], set[str]] = defaultdict(set)
     for resource, name, access in needs:
         if access == READ_ALL or by_trees.allows(resource, name, access):

@@ -1,4 +1,4 @@
-"""The calls that bring together the rights which a token has used.
+"""The calls that bring together the permissions which a token has used.
 
 Each server keeps its own record in memory: followers answer stale reads, and the leader changes.
 Agents report the decisions of their own gate to any server.
@@ -12,13 +12,13 @@ from typing import Final
 
 import msgspec
 
-from registry.acl.rights import Rights
-from registry.errors import Need, RegistryError, Rejected
-from registry.server.access.observer import RightsObserver
+from registry.acl.permissions import Permissions
+from registry.errors import Permission, RegistryError, Rejected
+from registry.server.access.observer import PermissionsObserver
 from registry.server.consensus import ClusterConsensus
 from registry.server.members import Members
-from registry.server.rpc.calls import Call, CallHandlers
-from registry.server.rpc.peers import Peers
+from registry.server.peers.calls import Call, CallHandlers
+from registry.server.peers.peers import Peers
 from registry.state.access import needs
 from registry.storage.store import Reader
 from registry.values.acl import TokenUsage
@@ -64,13 +64,13 @@ class ReportUsageCall(Call[None], frozen=True, array_like=True):
 
     method = "acl-report-usage"
 
-    used: tuple[Need, ...]
+    used: tuple[Permission, ...]
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """The check is the whole effect: a token can only report what it could do itself."""
         if len(self.used) > REPORTED_MAX:
             raise Rejected(f"a report may have {REPORTED_MAX} entries at most")
-        rights.record(self.used)
+        permissions.record(self.used)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,8 +80,8 @@ class UsageHandlers:
     consensus: ClusterConsensus
     members: Members
     peers: Peers
-    #: None unless this server records the use of rights.
-    observer: RightsObserver | None
+    #: None unless this server records the use of permissions.
+    observer: PermissionsObserver | None
 
     def handlers(self) -> CallHandlers:
         return {
@@ -91,7 +91,7 @@ class UsageHandlers:
         }
 
     async def _acknowledge(self, call: ReportUsageCall) -> None:
-        """The gate has already recorded the report."""
+        """The authorizer has already recorded the report."""
 
     async def _own_usage(self, call: UsageCall) -> TokenUsage:
         if self.observer is None:

@@ -1,11 +1,11 @@
-"""Reports the rights that tokens use on this agent to a server, for `registry acl suggest`."""
+"""Reports the permissions that tokens use on this agent to a server, for `registry acl suggest`."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 
-from registry.agent.access.used_rights import UsedRights
+from registry.agent.access.used_permissions import UsedPermissions
 from registry.agent.protocols import Backend
 from registry.errors import RegistryError, Unavailable
 from registry.features.acl.usage import REPORTED_MAX, ReportUsageCall
@@ -16,7 +16,7 @@ logger = logging.getLogger("registry.agent.acl")
 PAUSE_S, RETRY_S = 0.1, 1.0
 
 
-async def report_usage(uses: UsedRights) -> None:
+async def report_usage(uses: UsedPermissions) -> None:
     """Report until cancelled. Each report is sent with the token that it is about."""
     while True:
         for token, used in (await uses.take()).items():

@@ -17,7 +17,7 @@ from registry.http.operations import valid_text
 from registry.http.query_string import Parameters
 from registry.http.routing import Match
 from registry.http.subjects import Subject
-from registry.urls import with_shown_urls
+from registry.redaction import redact_urls
 from registry.values.acl import HIDDEN
 from registry.values.limits import QUOTED, escaped_json
 
@@ -77,7 +77,7 @@ def cleaned(fields: Mapping[str, Any], token: str) -> dict[str, Any]:
             text = text.replace(token, HIDDEN)
         share = min(QUOTED.maximum, _LIST_CHARACTERS // count)
         # A client that joins or escapes a URL wrongly moves its token into the path or a value.
-        shown = with_shown_urls(text[:share], HIDDEN)
+        shown = redact_urls(text[:share], HIDDEN)
         if len(text) > share:
             shown += f"…({len(text)} characters)"
         return valid_text(shown)

@@ -53,9 +53,9 @@ class AuditLog:
         for name, sink in self._agent.config.audit.sink.items():
             try:
                 file = await asyncio.to_thread(AuditFile, sink)
-            except OSError as problem:
-                reason = f"cannot write {sink.path}: {problem.strerror}"
-                raise ConfigError(reason, field=f"audit.sink[{name}].path") from problem
+            except OSError as error:
+                reason = f"cannot write {sink.path}: {error.strerror}"
+                raise ConfigError(reason, field=f"audit.sink[{name}].path") from error
             self._sinks += (AuditWriter(sink.name or name, sink, file, self._agent.metrics),)
 
     async def close(self) -> None:
@@ -123,15 +123,17 @@ class AuditLog:
             return {"accessor_id": ""}
         try:
             async with asyncio.timeout(ACCESSOR_TIMEOUT_S):
-                rights = await self._agent.acting_as(token or self._agent.tokens.default).rights()
+                permissions = await self._agent.acting_as(
+                    token or self._agent.tokens.default
+                ).permissions()
         except TokenNotFound:
             return {"accessor_id": "", "error": "unknown token"}
         except (RegistryError, TimeoutError):
             return _UNRESOLVED
-        if rights.accessor:
-            return {"accessor_id": rights.accessor}
+        if permissions.accessor:
+            return {"accessor_id": permissions.accessor}
         # Only the agent master token has rules but no accessor. A down policy has neither.
-        return {"accessor_id": "agent-master"} if rights.rules else _UNRESOLVED
+        return {"accessor_id": "agent-master"} if permissions.rules else _UNRESOLVED
 
     def _request(
         self, incoming: IncomingRequest, path: str, match: Match | None, query: Parameters

@@ -74,9 +74,9 @@ class ActionRunner:
             await self._apply(action)
         except NotFound:
             logger.info("action ignored, service is gone: action=%s service=%s", action.kind, where)
-        except RegistryError as problem:
+        except RegistryError as error:
             message = "action failed: action=%s service=%s error=%s"
-            logger.warning(message, action.kind, where, problem)
+            logger.warning(message, action.kind, where, error)
             return False
         else:
             logger.info("action executed: action=%s service=%s", action.kind, where)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from typing import Any
 
-from registry.http.shapes.views import View
+from registry.http.schemas.views import View
 
 #: Styles of all pages. All colours have a contrast of at least 4.5 to 1.
 _COLOURS = """

@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.agent.facade import AgentFacade
 from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui, ui_path
@@ -22,8 +22,8 @@ from registry.features.console.panel_page import PanelObject
 from registry.hooks import PanelRequest
 from registry.http import subjects
 from registry.http.api import HTML_TYPE, ApiRequest, ApiResponse, HttpError, Routes
-from registry.http.operations import ARGUMENT, EACH, OPEN, OWN_NODE, Guard
-from registry.plugins.guards import GuardedPanel
+from registry.http.operations import ARGUMENT, EACH, OPEN, OWN_NODE, Requires
+from registry.plugins.isolation import IsolatedPanel
 
 routes = Routes(is_namespaced=True)
 
@@ -35,14 +35,16 @@ async def panels(request: ApiRequest) -> list[PanelObject]:
     Empty if this agent does not serve the UI. Panels that the token can never see are left out.
     """
     found = _panels(request.agent) if serves_ui(request.agent.config) else ()
-    rights = await request.agent.rights()
-    return [shown for shown, panel in found if _may_show(panel, rights, request.agent.node_name)]
+    permissions = await request.agent.permissions()
+    return [
+        shown for shown, panel in found if _may_show(panel, permissions, request.agent.node_name)
+    ]
 
 
-def _may_show(panel: GuardedPanel, rights: Rights, node: str) -> bool:
+def _may_show(panel: IsolatedPanel, permissions: Permissions, node: str) -> bool:
     resource, name, access = panel.needs
     named = node if name == OWN_NODE else name
-    return name in (ARGUMENT, EACH) or rights.allows(resource, named, access)
+    return name in (ARGUMENT, EACH) or permissions.allows(resource, named, access)
 
 
 def pages_of(config: AgentConfig) -> Routes:
@@ -56,7 +58,7 @@ def _base(config: AgentConfig) -> str:
     return f"{ui_path(config)}panels/"
 
 
-def _panels(agent: AgentFacade) -> Iterator[tuple[PanelObject, GuardedPanel]]:
+def _panels(agent: AgentFacade) -> Iterator[tuple[PanelObject, IsolatedPanel]]:
     for panel in agent.plugins.ui_panels():
         plugin = panel.record.name
         path = f"{_base(agent.config)}{quote(plugin, safe='')}/{panel.slug}"
@@ -69,7 +71,7 @@ async def _page(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     found = list(_panels(agent))
     if not request.argument:
-        await request.authorize(Guard("agent", OWN_NODE, "read"))  # it reports on the plugins
+        await request.authorize(Requires("agent", OWN_NODE, "read"))  # it reports on the plugins
         # Relative links stay under the prefix of a proxy.
         base = _base(agent.config)
         shown = [replace(each, path=each.path.removeprefix(base)) for each, _ in found]
@@ -81,7 +83,7 @@ async def _page(request: ApiRequest) -> ApiResponse:
     raise HttpError(404, f"there is no panel {request.argument}")
 
 
-async def _render(request: ApiRequest, shown: PanelObject, panel: GuardedPanel) -> ApiResponse:
+async def _render(request: ApiRequest, shown: PanelObject, panel: IsolatedPanel) -> ApiResponse:
     query: dict[str, str] = {}
     for name, value in request.query.pairs():
         query.setdefault(name, value)
@@ -89,14 +91,14 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: GuardedPanel) 
     if panel.page != "overview" and not subject:
         raise HttpError(400, f"this panel needs the name of a {panel.page} in ?subject=")
     query.pop("token", None)
-    guard = Guard(*panel.needs)
+    guard = Requires(*panel.needs)
     shown_objects = subjects.of_right(guard, subject)  # a panel cannot declare single objects
     request.declare(each._replace(is_prefix=guard.name == EACH) for each in shown_objects)
-    rights = await replace(request, argument=subject).authorize(guard)
+    permissions = await replace(request, argument=subject).authorize(guard)
     try:
-        html = await panel.draw(PanelRequest(subject=subject, query=query, rights=rights))
-    except RegistryError as problem:
-        failed = panel_page.failed(shown, str(problem), theme)
+        html = await panel.draw(PanelRequest(subject=subject, query=query, permissions=permissions))
+    except RegistryError as error:
+        failed = panel_page.failed(shown, str(error), theme)
         return _answer(failed, panel_page.FRAME_POLICY, 500)
     return _answer(panel_page.framed(shown.title, html, theme), panel_page.FRAME_POLICY)
 

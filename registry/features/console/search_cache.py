@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.features.console.state.search import (
     KEY_KINDS,
     UNREAD,
@@ -16,7 +16,7 @@ from registry.features.console.state.search import (
     read_missing,
     search,
 )
-from registry.server.reading.long_reads import PacedReader, read_on_snapshot
+from registry.server.reading.long_reads import ThrottledReader, read_on_snapshot
 from registry.server.reading.query_cache import QueryCache
 from registry.state.kv import table_index
 from registry.state.machine import StateMachine
@@ -53,7 +53,9 @@ class SearchCache(QueryCache):
         self._since = self._changed_bytes = 0
         machine.topics.listen(self._record_changes)
 
-    async def find(self, query: KvSearch, rights: Rights = ALL_RIGHTS) -> tuple[int, SearchHits]:
+    async def find(
+        self, query: KvSearch, permissions: Permissions = ALL_PERMISSIONS
+    ) -> tuple[int, SearchHits]:
         """Return the index and the matches, no older than this call."""
         async with self._reading:
             try:
@@ -62,9 +64,9 @@ class SearchCache(QueryCache):
                 self._restart_expiry()
         _, parts = self._known
 
-        def find(reader: PacedReader) -> tuple[int, SearchHits]:
-            paced = reader.pace.through(parts, items_per_look=_PARTS_PER_LOOK)
-            return table_index(reader), search(query, paced, reader, rights)
+        def find(reader: ThrottledReader) -> tuple[int, SearchHits]:
+            paced = reader.throttle.through(parts, items_per_look=_PARTS_PER_LOOK)
+            return table_index(reader), search(query, paced, reader, permissions)
 
         return await read_on_snapshot(self._machine.snapshot(), find)
 
@@ -89,7 +91,7 @@ class SearchCache(QueryCache):
             # This runs in another thread, perhaps after a cancelled search: so set both at once.
             self._known = (now, parts)
 
-        def read(reader: PacedReader) -> None:
+        def read(reader: ThrottledReader) -> None:
             read_missing(forget_changed(parts, changed), reader, know)
 
         await read_on_snapshot(self._machine.snapshot(), read)

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
-from registry.acl.rights import ALL_RIGHTS, Rights
-from registry.server.reading.long_reads import PacedReader, read_on_snapshot
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.server.reading.long_reads import ThrottledReader, read_on_snapshot
 from registry.server.reading.query_cache import QueryCache
 from registry.state.access.catalog import reads_whole_catalog
 from registry.state.catalog.health import AllHealth
@@ -45,14 +45,16 @@ class SummaryCache(QueryCache):
         self._reading = asyncio.Lock()
         self._known: _Known | None = None
 
-    def covers(self, query: SumUpServices, rights: Rights) -> bool:
-        return not query.name and reads_whole_catalog(rights)
+    def covers(self, query: SumUpServices, permissions: Permissions) -> bool:
+        return not query.name and reads_whole_catalog(permissions)
 
     async def warm_up(self) -> None:
         if self._warms_up:
             await self.find(SumUpServices())
 
-    async def find(self, query: SumUpServices, rights: Rights = ALL_RIGHTS) -> tuple[int, Pages]:
+    async def find(
+        self, query: SumUpServices, permissions: Permissions = ALL_PERMISSIONS
+    ) -> tuple[int, Pages]:
         """Return the index and the summaries, no older than this call."""
         async with self._reading:
             # Read all of these in one turn of the event loop, so that no change is missed.
@@ -72,11 +74,13 @@ class SummaryCache(QueryCache):
         return answer_index, Pages(SumUpServices, known.pieces)
 
 
-def _read_all(reader: PacedReader, index: int) -> _Known:
+def _read_all(reader: ThrottledReader, index: int) -> _Known:
     return _known(reader, index, {fold(row.name): row for row in SumUpServices().rows(reader)})
 
 
-def _read_changed(reader: PacedReader, known: _Known, names: Iterable[bytes], index: int) -> _Known:
+def _read_changed(
+    reader: ThrottledReader, known: _Known, names: Iterable[bytes], index: int
+) -> _Known:
     rows = dict(known.rows)
     for name in map(bytes.decode, names):
         rows.pop(name, None)
@@ -85,6 +89,6 @@ def _read_changed(reader: PacedReader, known: _Known, names: Iterable[bytes], in
     return _known(reader, index, rows)
 
 
-def _known(reader: PacedReader, index: int, rows: dict[str, ServiceSummary]) -> _Known:
+def _known(reader: ThrottledReader, index: int, rows: dict[str, ServiceSummary]) -> _Known:
     pieces = encode_pages(rows[name] for name in sorted(rows))
-    return _Known(index, rows, list(reader.pace.through(pieces, items_per_look=1)))
+    return _Known(index, rows, list(reader.throttle.through(pieces, items_per_look=1)))

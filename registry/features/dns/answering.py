@@ -37,9 +37,9 @@ from registry.features.dns.resolver import (
 )
 from registry.features.dns.rules import Rules
 from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
-from registry.log_limiter import LogLimiter
 from registry.membership.addresses import format_address
-from registry.shares import Budget, current_caller
+from registry.runtime.log_limiter import LogLimiter
+from registry.runtime.shares import Budget, current_caller
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import NodeServices
 from registry.values.catalog import InstanceHealth
@@ -64,7 +64,7 @@ class Answerer:
 
     def __init__(self, agent: AgentFacade) -> None:
         """Raise `ConfigError` if a configured domain name is invalid."""
-        self._chance = random.Random()
+        self._rng = random.Random()
         self._log_limiter = LogLimiter(period_s=1.0)
         self._recursing = Budget(RECURSING_MAX, "questions to recursors")
         agent.metrics.declare(["dns.stale_queries"])
@@ -76,8 +76,8 @@ class Answerer:
         filters = agent.plugins.dns_filters() if agent.plugins is not None else []
         try:
             rules = Rules.from_config(agent.config, filtering=bool(filters))
-        except ValueError as problem:
-            raise ConfigError(str(problem), field="domain") from problem
+        except ValueError as error:
+            raise ConfigError(str(error), field="domain") from error
         # `use_cache` has no effect: every read returns data at least as fresh as a cache.
         given = agent.config.dns_config
         self.agent, self.rules = agent, rules
@@ -104,13 +104,13 @@ class Answerer:
             request = messages.read_question(packet, client[0], over_tcp=over_tcp)
         except messages.Unanswerable:
             return None
-        except messages.Malformed as problem:
-            return problem.answer
+        except messages.Malformed as error:
+            return error.answer
         rules = self.rules
         try:
             answer = await self._resolve(request, rules)
-        except (RegistryError, TimeoutError) as problem:
-            self._log_failure(request, str(problem) or "no answer in time")
+        except (RegistryError, TimeoutError) as error:
+            self._log_failure(request, str(error) or "no answer in time")
             answer = encode_error(request, Rcode.SERVFAIL, rules)
         except Exception:
             logger.exception("question failed: name=%s", request.question.name.to_text())
@@ -133,7 +133,7 @@ class Answerer:
         if request.rdclass not in (RdataClass.IN, RdataClass.ANY):
             return encode_error(request, Rcode.REFUSED, rules)
         question = replace(request.question, records_max=messages.records_max(request, rules))
-        steps = resolve(question, rules, self._chance, int(time.time()))
+        steps = resolve(question, rules, self._rng, int(time.time()))
         reply = await self._run_steps(steps, rules)
         if reply is not None:
             return messages.encode_reply(request, reply, rules)
@@ -162,12 +162,10 @@ class Answerer:
             while True:
                 try:
                     result = await self._perform(step, rules)
-                except NoPath as problem:
+                except NoPath as error:
                     if getattr(step, "datacenter", "") == self.agent.config.primary_datacenter:
-                        raise Unavailable(
-                            "no server of the primary datacenter is known"
-                        ) from problem
-                    step = steps.throw(problem)
+                        raise Unavailable("no server of the primary datacenter is known") from error
+                    step = steps.throw(error)
                 else:
                     step = steps.send(result)
         except StopIteration as end:

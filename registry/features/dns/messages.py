@@ -93,9 +93,9 @@ def read_question(packet: bytes, client: str, *, over_tcp: bool) -> DnsRequest:
         raise Malformed(packet, Rcode.FORMERR)
     try:
         message = dns.message.from_wire(packet, keyring=False, ignore_trailing=True)
-    except Exception as problem:
+    except Exception as error:
         # Every decoding error is caused by the client's packet.
-        raise Malformed(packet, Rcode.FORMERR) from problem
+        raise Malformed(packet, Rcode.FORMERR) from error
     entry = message.question[0]
     subnet = _subnet(message)
     network = subnet.address if subnet is not None else ""

@@ -53,8 +53,8 @@ def domain_name(text: str) -> Name:
     """Parse a configured domain name. Raise `ValueError` if it is invalid."""
     try:
         return dns.name.from_text(text or ".")
-    except dns.exception.DNSException as problem:
-        raise ValueError(f'"{text}" is no domain name') from problem
+    except dns.exception.DNSException as error:
+        raise ValueError(f'"{text}" is no domain name') from error
 
 
 def labels_of(text: str) -> tuple[bytes, ...] | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.access import any_token, unfiltered
 from registry.state.access.catalog import may_read_node, may_read_service
 from registry.state.base import Query, max_index
@@ -25,21 +25,21 @@ class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
     visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, bool]:
-        return self.run_as(ALL_RIGHTS, reader)
+        return self.run_as(ALL_PERMISSIONS, reader)
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, bool]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, bool]:
         ending = f".{fold(self.name)}"
         if self.kind == "node":
             nodes = (each for each in NODES.scan(reader) if fold(each.node).endswith(ending))
-            found = any(may_read_node(rights, each) for each in nodes)
+            found = any(may_read_node(permissions, each) for each in nodes)
         else:
             found = any(
-                self._holds(each.address) and may_read_node(rights, each)
+                self._holds(each.address) and may_read_node(permissions, each)
                 for each in NODES.scan(reader)
             ) or any(
                 self._holds(each.address)
-                and may_read_service(rights, each)
-                and may_read_node(rights, each)
+                and may_read_service(permissions, each)
+                and may_read_node(permissions, each)
                 for each in SERVICES.scan(reader)
             )
         return max_index(reader, "nodes", "services"), found

@@ -25,7 +25,7 @@ from dns.rrset import RRset
 from registry.features.dns.records import AnswerRecord, Record
 from registry.features.dns.resolver import Reply
 from registry.features.dns.rules import Rules
-from registry.shares import outgoing_slots
+from registry.runtime.shares import outgoing_slots
 
 logger = logging.getLogger("registry.agent.dns")
 
@@ -100,8 +100,8 @@ async def _first_answer(
                     await held.enter_async_context(outgoing_slots("recursors"))
                     host, port = await _address(recursor)
                 answer = await ask(query, host, rules.recursor_timeout_s, port)
-        except (dns.exception.DNSException, OSError, EOFError, ValueError) as problem:
-            reason = " ".join(str(problem).split()) or type(problem).__name__
+        except (dns.exception.DNSException, OSError, EOFError, ValueError) as error:
+            reason = " ".join(str(error).split()) or type(error).__name__
             logger.debug('recursor failed: recursor=%s error="%s"', recursor, reason)
             continue
         if answer.rcode() in _FINAL:

@@ -146,7 +146,7 @@ Steps = Generator[Step, Any, T]
 
 
 def resolve(
-    question: Question, rules: Rules, chance: random.Random, now_s: int
+    question: Question, rules: Rules, rng: random.Random, now_s: int
 ) -> Steps[Reply | None]:
     """Answer a question by the DNS configuration of one agent."""
     may_be_reverse = question.rdtype in (RdataType.PTR, RdataType.ANY)
@@ -155,7 +155,7 @@ def resolve(
     zone = zone_of(question.name, rules.domains)
     if zone is None:
         return None
-    return (yield from _Search(question, zone, rules, chance, now_s).reply())
+    return (yield from _Search(question, zone, rules, rng, now_s).reply())
 
 
 def resolve_unknown(question: Question, rules: Rules, now_s: int) -> Steps[Reply | None]:
@@ -188,7 +188,7 @@ class _Search:
     question: Question
     zone: Name
     rules: Rules
-    chance: random.Random
+    rng: random.Random
     now_s: int
     depth: int = 0  # number of aliases followed so far
 
@@ -260,7 +260,7 @@ class _Search:
         nodes = {each.node.node: each.node for each in found if not records.is_critical(each)}
         glue = [
             address
-            for node in self.chance.sample(list(nodes.values()), len(nodes))
+            for node in self.rng.sample(list(nodes.values()), len(nodes))
             if (name := self._name_of(node))
             and (address := records.address_record(name, self.ttl, node.address))
         ][:NAME_SERVERS_MAX]
@@ -306,7 +306,7 @@ class _Search:
             return self._no_such_name(has_names_below=(yield from self._has_names_below(lookup)))
         if lookup.is_srv_only:
             return self._no_data()
-        self.chance.shuffle(healthy)
+        self.rng.shuffle(healthy)
         self.ttl = self.rules.service_ttl(lookup.name)
         return (yield from self._instances(healthy, lookup.port))
 
@@ -332,7 +332,7 @@ class _Search:
             return self._no_such_name(has_names_below=found.has_names_below)
         instances = list(found.instances)
         if not found.is_sorted:
-            self.chance.shuffle(instances)
+            self.rng.shuffle(instances)
         if found.ttl_ns is None:
             self.ttl = self.rules.service_ttl(found.service)
         else:

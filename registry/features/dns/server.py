@@ -17,10 +17,10 @@ from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress, bound_socket, configured_listeners
 from registry.features.dns.answering import Answerer
 from registry.features.dns.messages import QUESTION_BYTES_MAX
-from registry.listener import Accepted, Listener, StreamProtocol
 from registry.membership.addresses import format_address
-from registry.open_files import BACKLOG
-from registry.shares import caller_at, current_caller
+from registry.runtime.listener import Accepted, Listener, StreamProtocol
+from registry.runtime.open_files import BACKLOG
+from registry.runtime.shares import caller_at, current_caller
 
 logger = logging.getLogger("registry.agent.dns")
 
@@ -149,9 +149,9 @@ class DnsServer:
             if answer is not None:
                 ancillary = list(map(_reply_ancillary, datagram.ancillary))
                 datagram.listener.sendmsg([answer], ancillary, 0, datagram.client)
-        except Exception as problem:
+        except Exception as error:
             # The client is unreachable, or the kernel's buffer is full. Only this answer is lost.
-            logger.debug("answer was not sent: error=%s", problem)
+            logger.debug("answer was not sent: error=%s", error)
         finally:
             self._in_progress -= 1
 

@@ -201,8 +201,8 @@ async def _run(job: RemoteCommand, output: Output) -> int:
                 return await run_process([path], output, is_handler=True)
         shell = os.environ.get("SHELL") or "/bin/sh"
         return await run_process(job.args or [shell, "-c", job.command], output, is_handler=True)
-    except CannotStart as problem:
-        output.write(f"{problem}\n".encode())
+    except CannotStart as error:
+        output.write(f"{error}\n".encode())
         return CANNOT_START_STATUS
 
 

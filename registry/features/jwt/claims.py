@@ -31,8 +31,8 @@ def accepted_claims(payload: bytes, settings: JwtSettings, now_s: float) -> Logi
     try:
         claims = msgspec.json.decode(payload)
         registered = msgspec.json.decode(payload, type=_Registered)
-    except (msgspec.MsgspecError, ValueError, RecursionError) as problem:
-        raise LoginRefused(f"error parsing token: {problem}") from None
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise LoginRefused(f"error parsing token: {error}") from None
     if registered.iat is None and registered.nbf is None and registered.exp is None:
         raise LoginRefused("no issue time, notbefore, or expiration time encoded in token")
     if reason := _time_error(registered, settings, now_s) or _party_error(registered, settings):

@@ -16,8 +16,8 @@ import msgspec
 
 from registry.features.jwt.keys import IssuerKey, keys_of_jwks
 from registry.hooks import LoginRefused
-from registry.tasks import shielded
-from registry.urls import INVALID_URL, shown_url
+from registry.redaction import INVALID_URL, redact_url
+from registry.runtime.tasks import shielded
 
 if TYPE_CHECKING:
     import httpx
@@ -72,10 +72,8 @@ class RemoteKeySet:
         try:
             self._keys = keys_of_jwks(asyncio.run(self._fetch_keys()))
             self._fetched_s = self._clock()
-        except ValueError as problem:
-            logger.warning(
-                "cannot fetch the JWKSURL url=%s error=%s", shown_url(self._url), problem
-            )
+        except ValueError as error:
+            logger.warning("cannot fetch the JWKSURL url=%s error=%s", redact_url(self._url), error)
         finally:
             self._tried_s = self._clock()
 
@@ -96,8 +94,8 @@ class RemoteKeySet:
                 return await _document(answer)
         except httpx.InvalidURL:
             raise ValueError(INVALID_URL) from None
-        except (httpx.HTTPError, OSError) as problem:
-            raise ValueError(str(problem) or type(problem).__name__) from problem
+        except (httpx.HTTPError, OSError) as error:
+            raise ValueError(str(error) or type(error).__name__) from error
 
 
 class _Provider(msgspec.Struct):

@@ -36,9 +36,9 @@ def keys_of_pems(texts: Sequence[str]) -> list[IssuerKey]:
         try:
             key = _load_pem(text.encode())
             keys.append(IssuerKey(key, _algorithms_of(key)))
-        except ValueError as problem:
+        except ValueError as error:
             place = f"JWTValidationPubKeys[{len(keys)}]"
-            raise ValueError(f"error parsing public key {place}: {problem}") from None
+            raise ValueError(f"error parsing public key {place}: {error}") from None
     return keys
 
 
@@ -83,8 +83,8 @@ def keys_of_jwks(document: bytes) -> list[IssuerKey]:
 
     try:
         entries = msgspec.json.decode(document, type=_KeySet).keys
-    except (msgspec.MsgspecError, RecursionError) as problem:
-        raise ValueError(f"not a key set: {problem}") from None
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise ValueError(f"not a key set: {error}") from None
     if len(entries) > KEYS_MAX:
         raise ValueError(f"the key set has more than {KEYS_MAX} keys")
     keys = []

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 from msgspec import field
 
-from registry.urls import INVALID_URL
+from registry.redaction import INVALID_URL
 from registry.values.durations import parse_duration
 from registry.values.quote import quote
 
@@ -60,8 +60,8 @@ def read_settings(config: Mapping[str, Any]) -> JwtSettings:
         settings = msgspec.convert(given, JwtSettings)
         for name in ("expiration_leeway", "not_before_leeway", "clock_skew_leeway"):
             leeway_s(getattr(settings, name), 0)
-    except (msgspec.ValidationError, ValueError, OverflowError) as problem:
-        raise ValueError(f"error decoding config: {problem}") from None
+    except (msgspec.ValidationError, ValueError, OverflowError) as error:
+        raise ValueError(f"error decoding config: {error}") from None
     _validate_key_source(settings)
     for algorithm in settings.algorithms:
         if algorithm not in ALGORITHMS:

@@ -1,6 +1,7 @@
 """Verifies the token of a service account: the API of its Kubernetes cluster reviews it.
 
-Source: https://kubernetes.io/docs/reference/kubernetes-api/authentication-resources/token-review-v1/
+Source:
+https://kubernetes.io/docs/reference/kubernetes-api/authentication-resources/token-review-v1/
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ from urllib.parse import quote, urlsplit
 import msgspec
 
 from registry.hooks import LoginClaims, LoginRefused
-from registry.tasks import import_in_thread
-from registry.urls import shown_url
+from registry.redaction import redact_url
+from registry.runtime.tasks import import_in_thread
 
 logger = logging.getLogger("registry.server")
 
@@ -126,6 +127,6 @@ async def _request(settings: _Settings, path: str, body: object = None) -> _ApiO
     except (httpx.HTTPError, httpx.InvalidURL, OSError, msgspec.MsgspecError) as error:
         reason = str(error) or type(error).__name__
     logger.warning(
-        "cannot ask Kubernetes about a login: url=%s error=%s", shown_url(settings.host), reason
+        "cannot ask Kubernetes about a login: url=%s error=%s", redact_url(settings.host), reason
     )
     raise LoginRefused("the Kubernetes API gave no usable answer; see the log of the leader")

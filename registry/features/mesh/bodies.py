@@ -16,9 +16,9 @@ from math import isfinite
 from typing import Any, Final
 
 from registry.features.mesh.settings import SETTINGS
-from registry.goflags import BOOLEANS
 from registry.values.absent_features import is_absent
 from registry.values.durations import DURATION, format_duration, parse_duration
+from registry.values.goflags import BOOLEANS
 from registry.values.proxy_settings import Setting, folded
 from registry.values.quote import quote
 
@@ -236,7 +236,7 @@ def _unset(field: Setting) -> Any:
     return None if field.many else _read_one(field.kind, None, "")
 
 
-def shown_settings(kind: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+def redacted_settings(kind: str, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a stored entry in order.
 
     Entries from snapshots of 0.x lack some fields that are always shown, and have durations in

@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import TypedDict
 
 from registry.http.api import ApiRequest, ApiResponse, Parts, Routes, index_headers
-from registry.http.operations import OPEN, TEXT, QueryFlag, Refusal, indexed, rejections
+from registry.http.operations import OPEN, TEXT, ErrorResponse, QueryFlag, indexed, rejections
 from registry.http.params import READ
 from registry.http.reads import ask, read_response
-from registry.server.rpc.calls import NO_ISSUER, AuthorityCall
+from registry.server.peers.calls import NO_ISSUER, AuthorityCall
 from registry.state.authority import GetAuthorityCertificate
 
 routes = Routes()
 
 _PEM_MEDIA = "application/pem-certificate-chain"
 _PEM = QueryFlag("pem", "Return only the certificate, in PEM form.")
-_NOT_IN_USE = Refusal(404)
+_NOT_IN_USE = ErrorResponse(404)
 _TIME = "%Y-%m-%dT%H:%M:%SZ"
 
 

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.acl.rights import Need, Rights
-from registry.features.mesh.bodies import read_settings, schema_of, shown_settings
+from registry.acl.permissions import Permission, Permissions
+from registry.features.mesh.bodies import read_settings, redacted_settings, schema_of
 from registry.features.mesh.discovery_chain import (
     ChainError,
     destination_services,
@@ -108,29 +108,32 @@ def entry_topic(kind: str, name: str) -> Topic:
     return ("config-entry", kind, fold(name))
 
 
-def write_need(kind: str, name: str) -> Need:
-    """The right to write an entry. Gateways and proxy defaults concern more than one service."""
+def write_need(kind: str, name: str) -> Permission:
+    """The permission to write an entry. Gateways and proxy defaults concern more than one
+    service."""
     if kind.startswith("service-"):
-        return Need("service", name, "write")
-    return Need("mesh", "", "write")
+        return Permission("service", name, "write")
+    return Permission("mesh", "", "write")
 
 
-def _validate_write(rights: Rights, reader: Reader, kind: str, name: str) -> None:
+def _validate_write(permissions: Permissions, reader: Reader, kind: str, name: str) -> None:
     if (need := write_need(kind, name)).resource == "service":
-        _validate_service(rights, reader, kind, name, "write")
+        _validate_service(permissions, reader, kind, name, "write")
     else:
-        rights.validate(*need)
+        permissions.validate(*need)
 
 
-def _validate_service(rights: Rights, reader: Reader, kind: str, name: str, access: str) -> None:
-    rights.validate("service", name, access)
+def _validate_service(
+    permissions: Permissions, reader: Reader, kind: str, name: str, access: str
+) -> None:
+    permissions.validate("service", name, access)
     if (stored := ENTRIES.get(reader, kind, fold(name))) is not None and stored.name != name:
-        validate_stored(rights, "service", stored.name, access)
+        validate_stored(permissions, "service", stored.name, access)
 
 
-def _without_other_services(self: Command, rights: Rights, value: Any) -> Any:
+def _without_other_services(self: Command, permissions: Permissions, value: Any) -> Any:
     """Hide the text of a contradiction: it may name any service of a discovery chain."""
-    if isinstance(value, Refused) and not rights.allows_all("service", "read"):
+    if isinstance(value, Refused) and not permissions.allows_all("service", "read"):
         return Refused(_HIDDEN_CONFLICT)
     return value
 
@@ -150,10 +153,10 @@ class SetConfigEntry(Command, tag="config-set", frozen=True, kw_only=True):
     rpc_name, timer = "ConfigEntry.Apply", "config_entry.apply"
     visible = _without_other_services
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        _validate_write(rights, reader, self.kind, self.name)
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        _validate_write(permissions, reader, self.kind, self.name)
         for name in sorted(destination_services(self.kind, self.name, self.settings)):
-            rights.validate("service", name, "read")
+            permissions.validate("service", name, "read")
 
     def apply(self, tx: Transaction) -> bool | Refused:
         existing = ENTRIES.get(tx, self.kind, fold(self.name))
@@ -196,7 +199,7 @@ def entry_view(entry: ConfigEntry) -> dict[str, Any]:
     return {
         "Kind": entry.kind,
         "Name": entry.name,
-        **shown_settings(entry.kind, entry.settings),
+        **redacted_settings(entry.kind, entry.settings),
         "CreateIndex": entry.create_index,
         "ModifyIndex": entry.modify_index,
     }
@@ -230,8 +233,8 @@ class DeleteConfigEntry(Command, tag="config-delete", frozen=True, kw_only=True)
     has_size_limits = False
     visible = _without_other_services
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        _validate_write(rights, reader, self.kind, self.name)
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        _validate_write(permissions, reader, self.kind, self.name)
 
     def apply(self, tx: Transaction) -> bool | Refused:
         existing = ENTRIES.get(tx, self.kind, fold(self.name))
@@ -276,8 +279,8 @@ def _consistency_error(
             validate_listeners(lookup, settings or {})
         for service in _affected_services(reader, kind, name):
             validate_chain(lookup, service)
-    except ChainError as problem:
-        return str(problem)
+    except ChainError as error:
+        return str(error)
     return None
 
 
@@ -310,9 +313,9 @@ class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
     uses_subject_index = True
     visible = unfiltered
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.kind != "proxy-defaults":
-            _validate_service(rights, reader, self.kind, self.name, "read")
+            _validate_service(permissions, reader, self.kind, self.name, "read")
 
     def run(self, reader: Reader) -> tuple[int, ConfigEntry | None]:
         return max_index(reader, _INDEX), ENTRIES.get(reader, self.kind, fold(self.name))
@@ -330,8 +333,8 @@ class ListConfigEntries(Query, tag="config-list", frozen=True, kw_only=True):
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(
-        lambda rights, row: (
-            row.kind == "proxy-defaults" or rights.allows("service", row.name, "read")
+        lambda permissions, row: (
+            row.kind == "proxy-defaults" or permissions.allows("service", row.name, "read")
         )
     )
 
@@ -365,8 +368,8 @@ class GatewayServices(Query, tag="config-gateway-services", frozen=True, kw_only
     uses_subject_index = True
     authorize = needs("service", "read", "gateway")
     visible = rows_where(
-        lambda rights, row: all(
-            rights.allows("service", name, "read") for name in (row.gateway, row.service)
+        lambda permissions, row: all(
+            permissions.allows("service", name, "read") for name in (row.gateway, row.service)
         )
     )
 
@@ -424,10 +427,12 @@ class IngressHealth(DiscoveryQuery, tag="health-ingress", frozen=True, kw_only=T
     uses_subject_index = True
     authorize = any_token
 
-    def visible(self, rights: Rights, value: list[InstanceHealth]) -> list[InstanceHealth]:
-        if not rights.allows("service", self.service, "read"):
+    def visible(
+        self, permissions: Permissions, value: list[InstanceHealth]
+    ) -> list[InstanceHealth]:
+        if not permissions.allows("service", self.service, "read"):
             return []
-        return [each for each in value if may_read_instance(rights, each)]
+        return [each for each in value if may_read_instance(permissions, each)]
 
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         return _health_by_entries(reader, self._gateways(reader))

@@ -9,7 +9,14 @@ from registry.features.mesh.settings import SETTINGS
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, index_headers
 from registry.http.bodies import json_body, read_json
 from registry.http.errors import accepted
-from registry.http.operations import Refusal, argument, indexed, one_of, rejections, valid_text
+from registry.http.operations import (
+    ErrorResponse,
+    argument,
+    indexed,
+    one_of,
+    rejections,
+    valid_text,
+)
 from registry.http.params import CAS, FILTER, KNOWN_DATACENTER, READ, WRITTEN
 from registry.http.reads import answer, ask, read_response
 from registry.http.targets import denial_first, write
@@ -29,10 +36,10 @@ class EntryObject(TypedDict):
 _KIND = argument("kind", "The kind of entry.", schema=one_of(*entries.ENTRY_KINDS))
 _NAME = argument("name", "The name of the entry.")
 _ENTRY = (_KIND, "/", _NAME)
-_UNKNOWN_KIND = Refusal(400, "invalid config entry kind: …")
-_UNREADABLE_KIND = Refusal(500, _UNKNOWN_KIND.text)
-_NOT_FOUND = Refusal(404, 'Config entry not found for "…" / "…"')
-_BAD_BODY = Refusal(400, "Bad request: Request decoding failed: …")
+_UNKNOWN_KIND = ErrorResponse(400, "invalid config entry kind: …")
+_UNREADABLE_KIND = ErrorResponse(500, _UNKNOWN_KIND.text)
+_NOT_FOUND = ErrorResponse(404, 'Config entry not found for "…" / "…"')
+_BAD_BODY = ErrorResponse(400, "Bad request: Request decoding failed: …")
 
 
 @routes.put(
@@ -49,8 +56,8 @@ async def put(request: ApiRequest) -> bool:
     body = await read_json(request, _BAD_BODY)
     try:
         entry = entries.read_entry(body)
-    except ValueError as problem:
-        raise _BAD_BODY.error(problem) from None
+    except ValueError as error:
+        raise _BAD_BODY.error(error) from None
     cas_index = CAS.of(request) if CAS.text_of(request) else None
     async with denial_first(request, *entries.write_need(entry.kind, entry.name)):
         command = accepted(entries.new_entry(entry, cas_index))

@@ -19,9 +19,9 @@ from registry.http.endpoints.health import PASSING
 from registry.http.operations import argument
 from registry.http.params import CACHED, FILTER, NODE_META, READ
 from registry.http.reads import answer, ask, node_meta, read_response
-from registry.http.shapes.catalog_views import InstanceView, instance_view
-from registry.http.shapes.overviews import SUMMARIES, encode_summaries
-from registry.http.shapes.views import View
+from registry.http.schemas.catalog_views import InstanceView, instance_view
+from registry.http.schemas.overviews import SUMMARIES, encode_summaries
+from registry.http.schemas.views import View
 from registry.state.catalog.summaries import sum_up
 
 routes = Routes(is_namespaced=True)

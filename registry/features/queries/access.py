@@ -1,4 +1,5 @@
-"""The rights for prepared queries. A query without a name is protected only by its secret id."""
+"""The permissions for prepared queries. A query without a name is protected only by its secret
+id."""
 
 from __future__ import annotations
 
@@ -6,9 +7,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.features.queries.definitions import PreparedQuery
-from registry.state.access import has_right, validate_stored
+from registry.state.access import has_permission, validate_stored
 
 #: Shown instead of a token.
 HIDDEN_TOKEN = "<hidden>"
@@ -19,26 +20,30 @@ def has_name(query: PreparedQuery) -> bool:
     return bool(query.name or query.template.type)
 
 
-def validate_query_write(rights: Rights, new: PreparedQuery | None, stored: object = None) -> None:
+def validate_query_write(
+    permissions: Permissions, new: PreparedQuery | None, stored: object = None
+) -> None:
     if new is not None and has_name(new):
-        rights.validate("query", new.name, "write")
+        permissions.validate("query", new.name, "write")
     if isinstance(stored, PreparedQuery) and has_name(stored):
-        validate_stored(rights, "query", stored.name, "write")
+        validate_stored(permissions, "query", stored.name, "write")
 
 
-def one_query(self: Any, rights: Rights, value: PreparedQuery) -> PreparedQuery:
+def one_query(self: Any, permissions: Permissions, value: PreparedQuery) -> PreparedQuery:
     """A declaration of `visible`. Raises `PermissionDenied` if the query may not be read."""
     if has_name(value):
-        validate_stored(rights, "query", value.name, "read")
-    return value if has_right(rights, "acl", "", "write") else without_token(value)
+        validate_stored(permissions, "query", value.name, "read")
+    return value if has_permission(permissions, "acl", "", "write") else without_token(value)
 
 
-def listed_queries(self: Any, rights: Rights, value: list[PreparedQuery]) -> list[PreparedQuery]:
+def listed_queries(
+    self: Any, permissions: Permissions, value: list[PreparedQuery]
+) -> list[PreparedQuery]:
     """A declaration of `visible`. Only acl write shows tokens, and queries without a name."""
-    if has_right(rights, "acl", "", "write"):
+    if has_permission(permissions, "acl", "", "write"):
         return value
     named = filter(has_name, value)
-    return [without_token(each) for each in named if rights.allows("query", each.name, "read")]
+    return [without_token(each) for each in named if permissions.allows("query", each.name, "read")]
 
 
 def without_token(query: PreparedQuery) -> PreparedQuery:

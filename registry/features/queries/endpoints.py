@@ -47,8 +47,8 @@ from registry.http.endpoints.session import CreatedObject
 from registry.http.errors import accepted, to_error
 from registry.http.operations import (
     BOOLEAN,
+    ErrorResponse,
     Parsed,
-    Refusal,
     argument,
     indexed,
     parse_bool,
@@ -71,7 +71,7 @@ from registry.http.reads import (
     read_response,
     refused_read,
 )
-from registry.http.shapes.body_readers import (
+from registry.http.schemas.body_readers import (
     fields,
     fields_of,
     object_schema,
@@ -81,7 +81,7 @@ from registry.http.shapes.body_readers import (
     text,
     unless_empty,
 )
-from registry.http.shapes.catalog_views import (
+from registry.http.schemas.catalog_views import (
     CheckView,
     NodeServiceView,
     NodeView,
@@ -89,7 +89,7 @@ from registry.http.shapes.catalog_views import (
     node_view,
     service_view,
 )
-from registry.http.shapes.views import View, derived_from
+from registry.http.schemas.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.state.base import ReadResult, Refused
 from registry.values.catalog import InstanceHealth
@@ -115,18 +115,18 @@ _LIMIT = Parsed(
     "Return at most this many instances.",
     {"type": "integer", "minimum": 0},
     parse=_parse_limit,
-    invalid=Refusal(500, f"Bad limit: {NO_INT}"),
+    invalid=ErrorResponse(500, f"Bad limit: {NO_INT}"),
 )
 _CONNECT = Parsed(
     "connect",
     "Return only instances that support the service mesh.",
     BOOLEAN,
     parse=parse_bool,
-    invalid=Refusal(500, f"Error parsing 'connect' value: {NO_BOOL}"),
+    invalid=ErrorResponse(500, f"Error parsing 'connect' value: {NO_BOOL}"),
 )
 
-_NOT_FOUND = Refusal(404, "Query not found")
-_HAS_ID = Refusal(500, "ID must be empty when creating a new prepared query")
+_NOT_FOUND = ErrorResponse(404, "Query not found")
+_HAS_ID = ErrorResponse(500, "ID must be empty when creating a new prepared query")
 _INVALID_DEFINITION = rejections(
     "Invalid prepared query: …",
     "failed compiling template: …",
@@ -134,10 +134,10 @@ _INVALID_DEFINITION = rejections(
     "name '…' aliases an existing query …",
     "a query template with an empty name already exists",
 )
-_NO_UUID = Refusal(500, "failed prepared query lookup: index error: …")
+_NO_UUID = ErrorResponse(500, "failed prepared query lookup: index error: …")
 _UNKNOWN = (
-    Refusal(500, "Cannot modify non-existent prepared query: '…'"),
-    Refusal(500, "Prepared Query lookup failed: …"),
+    ErrorResponse(500, "Cannot modify non-existent prepared query: '…'"),
+    ErrorResponse(500, "Prepared Query lookup failed: …"),
 )
 _UNRUNNABLE = rejections(
     "Missing Query ID",
@@ -249,7 +249,7 @@ async def create(request: ApiRequest) -> CreatedObject:
     if query.id:
         raise _HAS_ID.error()
     if error := query_error(query):
-        validate_query_write(await request.agent.rights(), query)  # a denial comes first
+        validate_query_write(await request.agent.permissions(), query)  # a denial comes first
         raise HttpError(500, error)
     return {"ID": await write(request, CreateQuery(query=query))}
 
@@ -357,8 +357,8 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     forwarded = request.headers.get("x-forwarded-for", "").partition(",")[0].strip()
     try:
         ran = await execute(request.agent, query, options, forwarded or request.client[0])
-    except NoPath as problem:
-        raise refused_read(NO_PATH.error()) from problem
+    except NoPath as error:
+        raise refused_read(NO_PATH.error()) from error
     meta = ran.meta
     execution: Execution = _found(request, meta)
     request.declare(subjects.of_service(execution.query.service.service))

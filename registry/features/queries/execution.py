@@ -23,7 +23,7 @@ from registry.features.queries.access import HIDDEN_TOKEN, without_token
 from registry.features.queries.definitions import Failover, PreparedQuery
 from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, resolve
 from registry.server.host import ReplicatedState
-from registry.server.rpc.calls import LeaderCall
+from registry.server.peers.calls import LeaderCall
 from registry.state.access import any_token
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import FindAddress
@@ -90,13 +90,13 @@ async def _execute_with_failover(
                 )
             filtered = max(ran.meta.filtered, meta.filtered)
             ran = QueryResult(msgspec.structs.replace(meta, filtered=filtered), datacenter)
-        except RegistryError as problem:
+        except RegistryError as error:
             logger.warning(
                 "prepared query: no answer from failover datacenter:"
                 " query=%s datacenter=%s error=%s",
                 definition.name,
                 datacenter,
-                problem,
+                error,
             )
             has_failed = True
             continue

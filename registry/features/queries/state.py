@@ -17,7 +17,7 @@ import uuid
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.features.queries.access import (
     listed_queries,
     one_query,
@@ -75,8 +75,8 @@ class CreateQuery(Command, tag="query-create", frozen=True, kw_only=True):
 
     rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        validate_query_write(rights, self.query)
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_query_write(permissions, self.query)
 
     def stamped(self, now_ms: int) -> CreateQuery:
         query = msgspec.structs.replace(self.query, id=str(uuid.uuid4()))
@@ -94,8 +94,8 @@ class UpdateQuery(Command, tag="query-update", frozen=True, kw_only=True):
     is_contested = True
     rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        validate_query_write(rights, self.query, _find_query(reader, self.query.id))
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_query_write(permissions, self.query, _find_query(reader, self.query.id))
 
     def apply(self, tx: Transaction) -> str | Refused:
         existing = modifiable(self.query.id, _find_query(tx, self.query.id))
@@ -112,8 +112,8 @@ class DeleteQuery(Command, tag="query-delete", frozen=True, kw_only=True):
     is_contested = True
     rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        validate_query_write(rights, None, _find_query(reader, self.id))
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_query_write(permissions, None, _find_query(reader, self.id))
 
     def apply(self, tx: Transaction) -> bool | Refused:
         existing = modifiable(self.id, _find_query(tx, self.id))
@@ -265,9 +265,11 @@ class Execution(msgspec.Struct, frozen=True):
     is_filtered: bool = False  # only in the answer to a `FailoverCall`, which has no `ReadResult`
 
 
-def _visible_execution(self: Query, rights: Rights, value: Execution) -> Execution:
+def _visible_execution(self: Query, permissions: Permissions, value: Execution) -> Execution:
     query = msgspec.structs.replace(without_token(value.query), session="")
-    return Execution(query, [each for each in value.instances if may_read_instance(rights, each)])
+    return Execution(
+        query, [each for each in value.instances if may_read_instance(permissions, each)]
+    )
 
 
 class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=True):
@@ -372,8 +374,8 @@ def resolve(reader: Reader, name_or_id: str, segment: str) -> PreparedQuery | Re
         return query
     try:
         return render_template(query, name_or_id, segment)
-    except ValueError as problem:
-        return Refused(f"failed to render template: {problem}")
+    except ValueError as error:
+        return Refused(f"failed to render template: {error}")
 
 
 #: The `near` node is put first if it is among this number of first instances after sorting.

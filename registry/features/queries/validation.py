@@ -43,8 +43,8 @@ def _dns_error(ttl: str) -> str | None:
         return None
     try:
         ttl_ns = parse_duration(ttl)
-    except ValueError as problem:
-        return f"Bad DNS TTL '{ttl}': {problem}"
+    except ValueError as error:
+        return f"Bad DNS TTL '{ttl}': {error}"
     return f"DNS TTL '{ttl_ns}', must be >=0" if ttl_ns < 0 else None
 
 
@@ -57,10 +57,10 @@ def _template_error(query: PreparedQuery) -> str | None:
     try:
         if template.regexp:
             compile_pattern(template.regexp)
-    except PatternError as problem:
-        return f"Bad Regexp: error parsing regexp: {problem}"
+    except PatternError as error:
+        return f"Bad Regexp: error parsing regexp: {error}"
     try:
         render_template(query, query.name)
-    except ValueError as problem:
-        return str(problem)
+    except ValueError as error:
+        return str(error)
     return None

@@ -6,8 +6,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from registry.acl.filtering import FilteringRights
-from registry.agent.access.local_rights import LocalRights
+from registry.acl.filtering import FilteringPermissions
+from registry.agent.access.local_permissions import LocalPermissions
 from registry.config.definition_reader import read_check
 from registry.config.definition_rules import STATUSES, validate_check
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
@@ -17,7 +17,7 @@ from registry.http.endpoints.agent_services import (
     READ_EACH,
     WRITE_EACH,
     agent_check_view,
-    local_rights,
+    local_permissions,
     read_definition,
     sync_token,
 )
@@ -25,24 +25,24 @@ from registry.http.operations import (
     ACL_HEADERS,
     TEXT,
     Answer,
+    ErrorResponse,
     Parameter,
-    Refusal,
     argument,
     one_of,
 )
 from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
-from registry.http.shapes.catalog_views import CheckView
-from registry.http.shapes.definition_schemas import check_schema
+from registry.http.schemas.catalog_views import CheckView
+from registry.http.schemas.definition_schemas import check_schema
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 
 routes = Routes(is_namespaced=True)
 
 _CHECK = argument("check", "The id of the check.")
 _NOTE = Parameter("note", "Text to show as the check's output.")
-_BAD_STATUS = Refusal(400, "Invalid check status: '…'")
-_UNKNOWN = Refusal(500, 'Unknown check "…"')
-_NO_TTL = Refusal(500, 'CheckID "…" does not have associated TTL')
+_BAD_STATUS = ErrorResponse(400, "Invalid check status: '…'")
+_UNKNOWN = ErrorResponse(500, 'Unknown check "…"')
+_NO_TTL = ErrorResponse(500, 'CheckID "…" does not have associated TTL')
 
 
 _REPORT_SCHEMA = {
@@ -58,39 +58,46 @@ _REPORT_SCHEMA = {
 )
 async def checks(request: ApiRequest) -> ApiResponse:
     """Return the checks of this agent by id."""
-    local, rights = request.agent.local, FilteringRights(await request.agent.rights())
+    local, permissions = (
+        request.agent.local,
+        FilteringPermissions(await request.agent.permissions()),
+    )
     found = (local.checks[key] for key in sorted(local.checks))
-    readable = filter(LocalRights(local, rights).shows, found)
+    readable = filter(LocalPermissions(local, permissions).shows, found)
     views = [agent_check_view(check, local.node_name) for check in readable]
     fits = await filter_of(request, CheckView)
     response = json_response({view.check_id: view for view in apply_filter(fits, views)})
-    response.headers += filter_headers(request, rights, "node", "service")
+    response.headers += filter_headers(request, permissions, "node", "service")
     return response
 
 
 @routes.put(
     "/v1/agent/check/register",
     json_body(check_schema()),
-    Refusal(500, 'ServiceID "…" does not exist'),
+    ErrorResponse(500, 'ServiceID "…" does not exist'),
     NO_SCRIPTS,
     WRITE_EACH,
 )
 async def register(request: ApiRequest) -> None:
     """Register a check with this agent."""
     definition = read_definition(request, await read_json(request), read_check, validate_check)
-    local, rights = request.agent.local, await local_rights(request)
-    authorize = partial(rights.validate_new_check, definition)
+    local, permissions = request.agent.local, await local_permissions(request)
+    authorize = partial(permissions.validate_new_check, definition)
     await local.add_check(replace(definition, token=sync_token(request)), authorize)
     await request.agent.sync_local()
 
 
 @routes.put(
-    "/v1/agent/check/deregister/", _CHECK, Refusal(500, "CheckID missing"), _UNKNOWN, WRITE_EACH
+    "/v1/agent/check/deregister/",
+    _CHECK,
+    ErrorResponse(500, "CheckID missing"),
+    _UNKNOWN,
+    WRITE_EACH,
 )
 async def deregister(request: ApiRequest) -> None:
     """Deregister a check; succeeds if it does not exist."""
-    local, rights = request.agent.local, await local_rights(request)
-    authorize = partial(rights.validate_check_change, request.argument)
+    local, permissions = request.agent.local, await local_permissions(request)
+    authorize = partial(permissions.validate_check_change, request.argument)
     await local.remove_check(request.argument, sync_token(request), authorize)
     await request.agent.sync_local()
 
@@ -147,6 +154,6 @@ def _read_update(body: object) -> tuple[str, str]:
 
 async def _report(request: ApiRequest, status: str, output: str) -> None:
     local = request.agent.local
-    (await local_rights(request)).validate_check_change(request.argument)
+    (await local_permissions(request)).validate_check_change(request.argument)
     local.update_ttl(request.argument, status, output)
     await request.agent.sync_local()

@@ -17,7 +17,7 @@ from typing import Any, TypedDict
 import msgspec
 
 from registry import REVISION
-from registry.acl.filtering import FilteringRights
+from registry.acl.filtering import FilteringPermissions
 from registry.agent.access.tokens import KINDS, OLD_KINDS
 from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
@@ -44,34 +44,34 @@ from registry.http.operations import (
     PLAIN_TEXT,
     TEXT,
     Answer,
-    Guard,
+    ErrorResponse,
     Parameter,
     QueryFlag,
-    Refusal,
+    Requires,
     argument,
     one_of,
     rejections,
 )
 from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
-from registry.http.shapes.body_readers import fields, read_body, text
-from registry.http.shapes.debug_config import debug_config, shown_config
-from registry.http.shapes.host_facts import host_facts
-from registry.http.shapes.views import View, derived_from
-from registry.plugins.shown_settings import shown_unread
+from registry.http.schemas.body_readers import fields, read_body, text
+from registry.http.schemas.debug_config import debug_config, shown_config
+from registry.http.schemas.host_facts import host_facts
+from registry.http.schemas.views import View, derived_from
+from registry.plugins.redacted_settings import shown_unread
 from registry.values.members import Member
 from registry.values.quote import listed
 
 routes = Routes()
 
-AGENT_READ = Guard("agent", OWN_NODE, "read")
-AGENT_WRITE = Guard("agent", OWN_NODE, "write")
+AGENT_READ = Requires("agent", OWN_NODE, "read")
+AGENT_WRITE = Requires("agent", OWN_NODE, "write")
 
-_NO_SEGMENTS = Refusal(500, "Network segments are not supported in this version of Consul")
-_WAN_SEGMENT = Refusal(400, "Cannot provide a segment with wan=true")
-_NO_SERVER = Refusal(500, "Must be a server to join WAN cluster")
-_NO_NODE = Refusal(500, "agent: No node found with name '…'")
-_NO_WAN = Refusal(400, "Only servers are in the WAN pool: send this request to a server")
+_NO_SEGMENTS = ErrorResponse(500, "Network segments are not supported in this version of Consul")
+_WAN_SEGMENT = ErrorResponse(400, "Cannot provide a segment with wan=true")
+_NO_SERVER = ErrorResponse(500, "Must be a server to join WAN cluster")
+_NO_NODE = ErrorResponse(500, "agent: No node found with name '…'")
+_NO_WAN = ErrorResponse(400, "Only servers are in the WAN pool: send this request to a server")
 
 _LIST_WAN = QueryFlag("wan", "List the WAN pool, which spans all datacenters.")
 _JOIN_WAN = QueryFlag("wan", "Join the WAN pool, which spans all datacenters.", is_strict=True)
@@ -83,7 +83,7 @@ _LOG_LEVEL = Parameter(
     "loglevel",
     "The lowest level to send.",
     one_of("trace", "debug", "info", "warn", "error"),
-    refusals=(Refusal(400, "Bad request: Unknown log level: …"),),
+    refusals=(ErrorResponse(400, "Bad request: Unknown log level: …"),),
 )
 
 #: Go's zero time.
@@ -198,7 +198,7 @@ def _shown_plugins(agent: AgentFacade) -> dict[str, Any]:
     """
     section = agent.config.plugins
     unread = {name: shown_unread(given) for name, given in section.settings.items()}
-    in_force = agent.plugins.shown_settings()
+    in_force = agent.plugins.redacted_settings()
     return {**shown_config(section), "Settings": {**unread, **in_force}}
 
 
@@ -253,7 +253,7 @@ def _local_statistics(agent: AgentFacade) -> dict[str, str]:
     Answer(list[MemberObject] | None, headers=ACL_HEADERS),
     _NO_SEGMENTS,
     _WAN_SEGMENT,
-    Guard("node", EACH, "read"),
+    Requires("node", EACH, "read"),
     is_namespaced=True,
 )
 async def members(request: ApiRequest) -> ApiResponse:
@@ -262,12 +262,14 @@ async def members(request: ApiRequest) -> ApiResponse:
     if _SEGMENT.of(request) not in ("", "_all"):
         raise (_WAN_SEGMENT if wan else _NO_SEGMENTS).error()
     fits = await filter_of(request, MemberObject)
-    rights = FilteringRights(await request.agent.rights())
+    permissions = FilteringPermissions(await request.agent.permissions())
     found = request.agent.membership.members(wan=wan)
-    shown = [member for member in found if rights.allows("node", _node_of(member, wan), "read")]
+    shown = [
+        member for member in found if permissions.allows("node", _node_of(member, wan), "read")
+    ]
     # Null if the agent is not in this pool. The form must not show what a filter would match.
     response = json_response(apply_filter(fits, shown) or ([] if found and not shown else None))
-    response.headers += filter_headers(request, rights, "node")
+    response.headers += filter_headers(request, permissions, "node")
     return response
 
 
@@ -291,12 +293,12 @@ async def join(request: ApiRequest) -> None:
         raise _NO_SERVER.error()
     try:
         await request.agent.membership.join(request.argument, wan=wan)
-    except RegistryError as problem:
+    except RegistryError as error:
         host = request.argument.rpartition(":")[0] or request.argument
-        reasons = _NEXT_REASON.split(str(problem))
+        reasons = _NEXT_REASON.split(str(error))
         if not reasons[0].startswith(("Failed to join", "Failed to resolve")):
-            reasons = [f"Failed to join {host}: {problem}"]
-        raise HttpError(500, listed(reasons)) from problem
+            reasons = [f"Failed to join {host}: {error}"]
+        raise HttpError(500, listed(reasons)) from error
 
 
 @routes.put(
@@ -306,7 +308,7 @@ async def join(request: ApiRequest) -> None:
     _LEAVE_WAN,
     _NO_NODE,
     _NO_WAN,
-    Guard("operator", "", "write"),
+    Requires("operator", "", "write"),
     is_namespaced=True,
 )
 async def force_leave(request: ApiRequest) -> None:
@@ -316,8 +318,8 @@ async def force_leave(request: ApiRequest) -> None:
         raise _NO_WAN.error()
     try:
         await request.agent.membership.force_leave(request.argument, prune=prune, wan=wan)
-    except NotFound as problem:
-        raise _NO_NODE.error(request.argument) from problem
+    except NotFound as error:
+        raise _NO_NODE.error(request.argument) from error
 
 
 @routes.put("/v1/agent/leave", AGENT_WRITE)
@@ -330,15 +332,15 @@ async def leave(request: ApiRequest) -> None:
     "/v1/agent/reload",
     Answer(about="Nothing changed"),
     Answer(ReloadObject, "The changed items and the outcome for each"),
-    Refusal(500, "…"),
+    ErrorResponse(500, "…"),
     AGENT_WRITE,
 )
 async def reload(request: ApiRequest) -> ApiResponse:
     """Read the configuration files again."""
     try:
         report = await request.agent.reload()
-    except ConfigError as problem:
-        raise HttpError(500, str(problem)) from problem
+    except ConfigError as error:
+        raise HttpError(500, str(error)) from error
     return json_response(report.plain()) if report.items else ApiResponse()
 
 
@@ -353,7 +355,7 @@ async def plugins(request: ApiRequest) -> list[dict[str, Any]]:
 _TOKEN_KINDS = {kind: kind for kind in KINDS} | OLD_KINDS
 _KIND = argument("kind", "The kind of token.", schema=one_of(*_TOKEN_KINDS))
 _TOKEN = json_body({"type": "object", "properties": {"Token": TEXT}})
-_UNKNOWN_KIND = Refusal(404, 'Token "…" is unknown')
+_UNKNOWN_KIND = ErrorResponse(404, 'Token "…" is unknown')
 
 
 @routes.put(
@@ -363,7 +365,7 @@ async def set_token(request: ApiRequest) -> None:
     """Replace one of the agent's own tokens."""
     if not request.agent.config.acl.enabled:
         raise ACL_DISABLED.error()
-    (await request.agent.rights()).enforced.validate("agent", request.agent.node_name, "write")
+    (await request.agent.permissions()).enforced.validate("agent", request.agent.node_name, "write")
     given = await read_body(request, fields(token=text), "api.AgentToken")
     if (kind := _TOKEN_KINDS.get(request.argument)) is None:
         raise _UNKNOWN_KIND.error(_KIND.of(request))
@@ -381,8 +383,8 @@ async def monitor(request: ApiRequest) -> ApiResponse:
     """
     try:
         level = level_of(_LOG_LEVEL.of(request) or "INFO")
-    except ValueError as problem:
-        raise HttpError(400, f"Bad request: {problem}") from problem
+    except ValueError as error:
+        raise HttpError(400, f"Bad request: {error}") from error
     is_bare = not await _reads_all_names(request)
     lines = _lines(request.agent.log_tap, level, as_json=_LOG_JSON.of(request), is_bare=is_bare)
     return ApiResponse(200, content_type=TEXT_TYPE, stream=lines, is_feed=True)
@@ -391,9 +393,9 @@ async def monitor(request: ApiRequest) -> ApiResponse:
 async def _reads_all_names(request: ApiRequest) -> bool:
     if request.token and request.token == request.agent.tokens.agent_recovery:
         return True  # this token is for repairs while no server answers
-    rights = await request.agent.rights()
+    permissions = await request.agent.permissions()
     named = ("key", "service", "node", "session", "event", "query")
-    return rights.allows("acl", "", "read") and all(map(rights.reads_all, named))
+    return permissions.allows("acl", "", "read") and all(map(permissions.reads_all, named))
 
 
 async def _lines(tap: LogTap, level: int, *, as_json: bool, is_bare: bool) -> AsyncIterator[bytes]:
@@ -406,7 +408,7 @@ async def _lines(tap: LogTap, level: int, *, as_json: bool, is_bare: bool) -> As
 # The host
 
 
-@routes.get("/v1/agent/host", Answer(HostObject), Guard("operator", "", "read"))
+@routes.get("/v1/agent/host", Answer(HostObject), Requires("operator", "", "read"))
 async def host(request: ApiRequest) -> dict[str, Any]:
     """Return facts about the agent's host."""
     path = request.agent.config.data_dir or "/"

@@ -6,14 +6,14 @@ from registry.http.api import ApiRequest, Routes
 from registry.http.endpoints.agent_services import (
     UNKNOWN_SERVICE,
     WRITE_EACH,
-    local_rights,
+    local_permissions,
     sync_token,
 )
 from registry.http.operations import (
     OWN_NODE,
-    Guard,
+    ErrorResponse,
     Parameter,
-    Refusal,
+    Requires,
     argument,
 )
 from registry.http.params import ENABLE
@@ -23,10 +23,10 @@ routes = Routes(is_namespaced=True)
 
 _SERVICE = argument("service", "The id of the service.", "Missing service ID")
 _REASON = Parameter("reason", "The reason, shown with the check.")
-_UNKNOWN = Refusal(404, 'No service registered with ID "…"')
+_UNKNOWN = ErrorResponse(404, 'No service registered with ID "…"')
 
 
-@routes.put("/v1/agent/maintenance", ENABLE, _REASON, Guard("node", OWN_NODE, "write"))
+@routes.put("/v1/agent/maintenance", ENABLE, _REASON, Requires("node", OWN_NODE, "write"))
 async def node_maintenance(request: ApiRequest) -> None:
     """Switch maintenance mode of this node on or off."""
     await _switch(request, service_id="")
@@ -48,11 +48,11 @@ async def service_maintenance(request: ApiRequest) -> None:
 
 async def _switch(request: ApiRequest, service_id: str) -> None:
     local, enable, token = request.agent.local, ENABLE.of(request), sync_token(request)
-    rights = await local_rights(request)
+    permissions = await local_permissions(request)
 
     def authorize() -> None:
         if service_id:
-            rights.validate_service(service_id, "write")
+            permissions.validate_service(service_id, "write")
 
     if enable:
         await local.enter_maintenance(service_id, _REASON.of(request), token, authorize)

@@ -18,9 +18,9 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.acl.filtering import FilteringRights
-from registry.agent.access.local_rights import LocalRights
-from registry.agent.access.revocation import until_rights_change
+from registry.acl.filtering import FilteringPermissions
+from registry.agent.access.local_permissions import LocalPermissions
+from registry.agent.access.revocation import until_permissions_change
 from registry.agent.local.maintenance import is_maintenance_id
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
@@ -40,16 +40,16 @@ from registry.http.operations import (
     TEXT,
     TEXT_MEDIA,
     Answer,
-    Guard,
+    ErrorResponse,
     Parameter,
     QueryFlag,
-    Refusal,
+    Requires,
     argument,
     one_of,
 )
 from registry.http.params import BLOCKING, FILTER, WAIT
 from registry.http.reads import apply_filter, filter_of
-from registry.http.shapes.catalog_views import (
+from registry.http.schemas.catalog_views import (
     AddressView,
     CheckView,
     LocalityView,
@@ -59,13 +59,13 @@ from registry.http.shapes.catalog_views import (
     locality_view,
     ports_view,
 )
-from registry.http.shapes.definition_schemas import service_schema
-from registry.http.shapes.mesh_settings import proxy_view
-from registry.http.shapes.views import View
+from registry.http.schemas.definition_schemas import service_schema
+from registry.http.schemas.mesh_settings import proxy_view
+from registry.http.schemas.views import View
 from registry.http.targets import blocking_ms
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold
 from registry.values.limits import printable
-from registry.watch_views import NO_DEFINITION
+from registry.values.watch_views import NO_DEFINITION
 
 #: The logger of `registry.agent`, which also logs warnings about definitions from files.
 logger = logging.getLogger("registry.agent")
@@ -83,13 +83,13 @@ _REPLACE = QueryFlag(
     is_strict=True,
 )
 
-READ_EACH, WRITE_EACH = Guard("service", EACH, "read"), Guard("service", EACH, "write")
+READ_EACH, WRITE_EACH = Requires("service", EACH, "read"), Requires("service", EACH, "write")
 
-UNKNOWN_SERVICE = Refusal(500, "Unknown service …")
-NO_SCRIPTS = Refusal(500, "Scripts are disabled on this agent…")
-_UNKNOWN = Refusal(404, "unknown service ID: …")
-_NO_ID = Refusal(500, "Bad request: Missing serviceID")
-_NO_NAME = Refusal(500, "Bad request: Missing service Name")
+UNKNOWN_SERVICE = ErrorResponse(500, "Unknown service …")
+NO_SCRIPTS = ErrorResponse(500, "Scripts are disabled on this agent…")
+_UNKNOWN = ErrorResponse(404, "unknown service ID: …")
+_NO_ID = ErrorResponse(500, "Bad request: Missing serviceID")
+_NO_NAME = ErrorResponse(500, "Bad request: Missing service Name")
 
 #: Reading this many checks takes about a millisecond.
 _FEW_CHECKS = 32
@@ -184,11 +184,11 @@ def content_hash(view: AgentServiceView) -> str:
     return hashlib.blake2b(_encode_sorted(view), digest_size=8).hexdigest()
 
 
-# Rights
+# Permissions
 
 
-async def local_rights(request: ApiRequest) -> LocalRights:
-    return LocalRights(request.agent.local, await request.agent.rights())
+async def local_permissions(request: ApiRequest) -> LocalPermissions:
+    return LocalPermissions(request.agent.local, await request.agent.permissions())
 
 
 def sync_token(request: ApiRequest) -> str:
@@ -214,12 +214,15 @@ def sync_token(request: ApiRequest) -> str:
 )
 async def services(request: ApiRequest) -> ApiResponse:
     """Return the services of this agent by id."""
-    rights, found = FilteringRights(await request.agent.rights()), request.agent.local.services
+    permissions, found = (
+        FilteringPermissions(await request.agent.permissions()),
+        request.agent.local.services,
+    )
     views = [agent_service_view(found[key], request.agent.datacenter) for key in sorted(found)]
-    views = [view for view in views if rights.allows("service", view.service, "read")]
+    views = [view for view in views if permissions.allows("service", view.service, "read")]
     fits = await filter_of(request, NodeServiceView)
     response = json_response({view.id: view for view in apply_filter(fits, views)})
-    response.headers += filter_headers(request, rights, "service")
+    response.headers += filter_headers(request, permissions, "service")
     return response
 
 
@@ -237,11 +240,11 @@ async def service(request: ApiRequest) -> ApiResponse:
     local, known_hash = request.agent.local, _HASH.of(request)
     deadline = time.monotonic() + blocking_ms(request, WAIT.of(request)) / 1000
     while True:
-        rights = await request.agent.rights()
+        permissions = await request.agent.permissions()
         with local.waiting_for_service(request.argument) as waiter:
             if (found := local.service(request.argument)) is None:
                 raise _UNKNOWN.error(request.argument)
-            LocalRights(local, rights).validate_service(request.argument, "read")
+            LocalPermissions(local, permissions).validate_service(request.argument, "read")
             view = agent_service_view(found, request.agent.datacenter)
             found_hash = content_hash(view)
             left = deadline - time.monotonic()
@@ -251,7 +254,10 @@ async def service(request: ApiRequest) -> ApiResponse:
                 response.headers.append(("X-Consul-Contenthash", found_hash))
                 return response
             with suppress(TimeoutError):  # the next round returns the unchanged content
-                async with asyncio.timeout(left), until_rights_change(request.agent, rights):
+                async with (
+                    asyncio.timeout(left),
+                    until_permissions_change(request.agent, permissions),
+                ):
                     await waiter.event.wait()
 
 
@@ -271,17 +277,20 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     service_id = request.argument
     if not service_id:
         raise _NO_ID.error()
-    local, rights = request.agent.local, FilteringRights(await request.agent.rights())
+    local, permissions = (
+        request.agent.local,
+        FilteringPermissions(await request.agent.permissions()),
+    )
     found = local.service(service_id)
     if found is None:
         reason = f"ServiceId {_SERVICE.of(request)} not found"
         if _wants_text(request):  # Consul sends this text as JSON
             return _with_reason(json_response(reason, status=404), reason)
         return _health_response(request, reason, ServiceHealthView(CRITICAL, None, None))
-    LocalRights(local, rights).validate_service(service_id, "read")
-    health = service_health(local, found, LocalRights(local, rights))
+    LocalPermissions(local, permissions).validate_service(service_id, "read")
+    health = service_health(local, found, LocalPermissions(local, permissions))
     response = _health_response(request, health.aggregated_status, health)
-    response.headers += filter_headers(request, rights, "node")
+    response.headers += filter_headers(request, permissions, "node")
     return response
 
 
@@ -291,35 +300,38 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     _FORMAT,
     *_health_answers(list[ServiceHealthView]),
     _NO_NAME,
-    Guard("service", ARGUMENT, "read"),
+    Requires("service", ARGUMENT, "read"),
 )
 async def health_by_name(request: ApiRequest) -> ApiResponse:
     """Return the health of this agent's instances of a service, the worst as status."""
     name = request.argument
     if not name:
         raise _NO_NAME.error()
-    local, rights = request.agent.local, FilteringRights(await request.agent.rights())
-    allowed = await request.agent.rights()  # rules tell spellings apart
+    local, permissions = (
+        request.agent.local,
+        FilteringPermissions(await request.agent.permissions()),
+    )
+    allowed = await request.agent.permissions()  # rules tell spellings apart
     named = (each for each in local.services.values() if fold(each.definition.name) == fold(name))
     found = [each for each in named if allowed.allows("service", each.definition.name, "read")]
     if not found:
         return _health_response(request, f"ServiceName {name} Not Found", [])
     found.sort(key=lambda each: each.definition.id)
-    healths = [service_health(local, each, LocalRights(local, rights)) for each in found]
+    healths = [service_health(local, each, LocalPermissions(local, permissions)) for each in found]
     response = _health_response(request, worst(each.aggregated_status for each in healths), healths)
-    response.headers += filter_headers(request, rights, "node")
+    response.headers += filter_headers(request, permissions, "node")
     return response
 
 
 def service_health(
-    local: LocalState, found: LocalService, rights: LocalRights
+    local: LocalState, found: LocalService, permissions: LocalPermissions
 ) -> ServiceHealthView:
     """Return the health by the service's own checks and the node's. Hidden checks count too."""
     checks = local.checks_of(found.definition.id, with_node=True)
     status = worst(
         MAINTENANCE if is_maintenance_id(check.check_id) else check.status for check in checks
     )
-    shown = [_health_check(check, local.node_name) for check in checks if rights.shows(check)]
+    shown = [_health_check(check, local.node_name) for check in checks if permissions.shows(check)]
     return ServiceHealthView(status, agent_service_view(found, local.config.datacenter), shown)
 
 
@@ -378,7 +390,7 @@ def _with_reason(response: ApiResponse, reason: str) -> ApiResponse:
     _REPLACE,
     json_body(service_schema()),
     NO_SCRIPTS,
-    Refusal(500, "ServiceTaggedAddresses['…'] …"),
+    ErrorResponse(500, "ServiceTaggedAddresses['…'] …"),
     WRITE_EACH,
 )
 async def register(request: ApiRequest) -> None:
@@ -386,7 +398,7 @@ async def register(request: ApiRequest) -> None:
     definition = await _read_definition(request)
     replace = _REPLACE.of(request)
     local, client = request.agent.local, _remote_client(request.client[0])
-    authorize = partial((await local_rights(request)).validate_new_service, definition)
+    authorize = partial((await local_permissions(request)).validate_new_service, definition)
     await local.add_service(definition, client=client, replace_checks=replace, authorize=authorize)
     for warning in warning_lines(map(of_warning, service_warnings(definition))):
         logger.warning("%s", warning)
@@ -405,7 +417,7 @@ def _remote_client(address: str) -> str:
 async def _read_definition(request: ApiRequest) -> ServiceDefinition:
     body, transforms = await read_json(request), request.agent.plugins.service_transforms()
     if not transforms and (name := _name_if_large(body)) is not None:  # a transform may rename it
-        (await request.agent.rights()).validate("service", name, "write")
+        (await request.agent.permissions()).validate("service", name, "write")
     definition = read_definition(request, body, read_service, validate_service)
     if transforms:
         check_types = request.agent.plugins.check_types()
@@ -431,8 +443,8 @@ def read_definition(
     """Return the valid definition in the body. Raise `HttpError` or `DefinitionRefused`."""
     try:
         definition = read(body, source="http", check_types=request.agent.plugins.check_types())
-    except ConfigError as problem:
-        raise UNDECODABLE.error(problem.reason) from None
+    except ConfigError as error:
+        raise UNDECODABLE.error(error.reason) from None
     validate(definition)
     return definition
 
@@ -440,13 +452,13 @@ def read_definition(
 @routes.put(
     "/v1/agent/service/deregister/",
     _SERVICE,
-    Refusal(500, "ServiceID missing"),
+    ErrorResponse(500, "ServiceID missing"),
     UNKNOWN_SERVICE,
     WRITE_EACH,
 )
 async def deregister(request: ApiRequest) -> None:
     """Deregister a service and its checks; succeeds if it does not exist."""
-    local, rights = request.agent.local, await local_rights(request)
-    authorize = partial(rights.validate_service, request.argument, "write")
+    local, permissions = request.agent.local, await local_permissions(request)
+    authorize = partial(permissions.validate_service, request.argument, "write")
     await local.remove_service(request.argument, sync_token(request), authorize)
     await request.agent.sync_local()

@@ -11,14 +11,14 @@ from msgspec.structs import replace
 from registry.agent.autopilot import configured_autopilot
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.bodies import json_body, read_json
-from registry.http.operations import Answer, Refusal
+from registry.http.operations import Answer, ErrorResponse
 from registry.http.params import DATACENTER, NO_UINT, READ, uint_parameter
-from registry.http.shapes.body_readers import json_kind
-from registry.http.shapes.log_status import WithLogStatus, log_field
-from registry.http.shapes.views import View, derived_from
+from registry.http.schemas.body_readers import json_kind
+from registry.http.schemas.log_status import WithLogStatus, log_field
+from registry.http.schemas.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.server.autopilot import ServerHealth
-from registry.server.rpc.calls import AutopilotCall, FactsCall
+from registry.server.peers.calls import AutopilotCall, FactsCall
 from registry.state.operator import (
     NO_MIN_QUORUM,
     UNSET_INDEX,
@@ -39,9 +39,9 @@ _FIRST_INDEX = 2
 _CAS = uint_parameter(
     "cas",
     "Write only if this is the index of the last change.",
-    Refusal(400, f"Bad request: Error parsing cas value: {NO_UINT}"),
+    ErrorResponse(400, f"Bad request: Error parsing cas value: {NO_UINT}"),
 )
-_BAD_BODY = Refusal(400, "Bad request: Error parsing autopilot config: …")
+_BAD_BODY = ErrorResponse(400, "Bad request: Error parsing autopilot config: …")
 
 #: The API's name of a setting -> its field. The API shows a field in nanoseconds as a duration.
 _SETTINGS = {spelled(field.name): field for field in msgspec.structs.fields(AutopilotSettings)}
@@ -125,8 +125,8 @@ async def set_settings(request: ApiRequest) -> bool:
     """Replace the autopilot settings."""
     try:
         settings = _read_settings(await read_json(request, _BAD_BODY))
-    except ValueError as problem:
-        raise _BAD_BODY.error(problem) from problem
+    except ValueError as error:
+        raise _BAD_BODY.error(error) from error
     cas_index = _CAS.of(request)
     validate_datacenter(request)
     if cas_index is not None and cas_index <= _FIRST_INDEX:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from registry.background import Pace, in_background
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.bodies import json_body
-from registry.http.operations import Answer, Refusal, argument, rejections
+from registry.http.operations import Answer, ErrorResponse, argument, rejections
 from registry.http.params import (
     CACHED,
     CONSISTENCY,
@@ -28,14 +27,14 @@ from registry.http.reads import (
     read_response,
     shared_answer,
 )
-from registry.http.shapes.body_readers import object_schema
-from registry.http.shapes.catalog_bodies import (
+from registry.http.schemas.body_readers import object_schema
+from registry.http.schemas.catalog_bodies import (
     DEREGISTER_FIELDS,
     REGISTER_FIELDS,
     read_deregistration,
     read_registration,
 )
-from registry.http.shapes.catalog_views import (
+from registry.http.schemas.catalog_views import (
     NodeServiceListView,
     NodeServicesView,
     NodeServiceView,
@@ -46,6 +45,7 @@ from registry.http.shapes.catalog_views import (
     service_view,
 )
 from registry.http.targets import in_datacenter, with_origin, write
+from registry.runtime.background import Throttle, in_background
 from registry.server.reading.filters import Predicate
 from registry.state.base import ReadResult
 from registry.state.catalog.queries import (
@@ -101,7 +101,7 @@ async def register(request: ApiRequest) -> bool:
     REASON,
     DATACENTER,
     json_body(object_schema(DEREGISTER_FIELDS)),
-    Refusal(500, "Must provide node"),
+    ErrorResponse(500, "Must provide node"),
 )
 async def deregister(request: ApiRequest) -> bool:
     """Deregister a node, or one of its services or checks."""
@@ -149,9 +149,9 @@ async def tags_by_name(
 ) -> dict[str, list[str]]:
     """Return the names of the services, each with the tags of its instances that match."""
 
-    def names(pace: Pace) -> dict[str, list[str]]:
+    def names(throttle: Throttle) -> dict[str, list[str]]:
         tags: dict[str, set[str]] = {}
-        for instance in pace.through(instances):
+        for instance in throttle.through(instances):
             for shown in apply_filter(fits, (service_node_view(instance),)):
                 tags.setdefault(shown.service_name, set()).update(shown.service_tags)
         return {name: sorted(tags[name]) for name in sorted(tags)}

@@ -9,10 +9,10 @@ import msgspec
 
 from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes, index_headers
 from registry.http.bodies import json_body
-from registry.http.operations import Parameter, Refusal, argument
+from registry.http.operations import ErrorResponse, Parameter, argument
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
-from registry.http.shapes.body_readers import (
+from registry.http.schemas.body_readers import (
     fields,
     many,
     number,
@@ -21,7 +21,7 @@ from registry.http.shapes.body_readers import (
     struct,
     text,
 )
-from registry.http.shapes.views import View
+from registry.http.schemas.views import View
 from registry.http.targets import in_datacenter, validate_datacenter, write
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import (
@@ -34,7 +34,7 @@ from registry.values.coordinates import DIMENSIONS, Coordinate
 
 routes = Routes(is_namespaced=True)
 
-_INCOMPATIBLE = Refusal(500, "incompatible coordinate")
+_INCOMPATIBLE = ErrorResponse(500, "incompatible coordinate")
 _NODE = argument("node", "The name of the node.")
 _SEGMENT = Parameter("segment", "Return only the coordinates of this network segment.")
 
@@ -116,7 +116,7 @@ async def nodes(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
     return read_response(query, meta, _shown(request, meta.value))
 
 
-@routes.get("/v1/coordinate/node/", _NODE, *READ, _SEGMENT, Refusal(404))
+@routes.get("/v1/coordinate/node/", _NODE, *READ, _SEGMENT, ErrorResponse(404))
 async def node(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
     """Show the coordinates of a node."""
     query = GetCoordinates(node=_NODE.of(request))

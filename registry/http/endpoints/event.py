@@ -6,8 +6,8 @@ import time
 
 import msgspec
 
-from registry.acl.filtering import FilteringRights
-from registry.agent.access.revocation import until_rights_change
+from registry.acl.filtering import FilteringPermissions
+from registry.agent.access.revocation import until_permissions_change
 from registry.agent.gossip.events import AgentEvent
 from registry.errors import TooLarge
 from registry.http.api import (
@@ -27,14 +27,14 @@ from registry.http.operations import (
     EACH,
     Answer,
     Body,
-    Guard,
     Parameter,
+    Requires,
     argument,
     rejections,
 )
 from registry.http.params import BLOCKING, DATACENTER
-from registry.http.shapes.views import View, derived_from
-from registry.watch_views import event_index
+from registry.http.schemas.views import View, derived_from
+from registry.values.watch_views import event_index
 
 routes = Routes()
 
@@ -72,7 +72,7 @@ _UNSENT = '1 error occurred:\n\t* error broadcasting event to segment "": {}\n\n
     _TAG,
     _PAYLOAD,
     *_UNSENDABLE,
-    Guard("event", ARGUMENT, "write"),
+    Requires("event", ARGUMENT, "write"),
 )
 async def fire(request: ApiRequest) -> EventObject:
     """Fire an event."""
@@ -86,8 +86,8 @@ async def fire(request: ApiRequest) -> EventObject:
     )
     try:
         fired = await request.agent.events.fire(event)
-    except TooLarge as problem:
-        raise HttpError(500, _UNSENT.format(problem)) from problem
+    except TooLarge as error:
+        raise HttpError(500, _UNSENT.format(error)) from error
     return msgspec.convert(fired.to_api(), EventObject)
 
 
@@ -96,7 +96,7 @@ async def fire(request: ApiRequest) -> EventObject:
     *BLOCKING,
     _NAME,
     Answer(list[EventObject], headers=("X-Consul-Index", *ACL_HEADERS)),
-    Guard("event", EACH, "read"),
+    Requires("event", EACH, "read"),
 )
 async def list_events(request: ApiRequest) -> ApiResponse:
     """List the latest events that this agent has received."""
@@ -104,8 +104,8 @@ async def list_events(request: ApiRequest) -> ApiResponse:
     deadline = time.monotonic() + request.options.wait_ms / 1000
     has_waited = False
     while True:
-        rights = await request.agent.rights()
-        shown = FilteringRights(rights)
+        permissions = await request.agent.permissions()
+        shown = FilteringPermissions(permissions)
         if name:  # the header must not tell whether an event with a hidden name exists
             shown.allows("event", name, "read")
         found = [each for each in events.list(name) if shown.allows("event", each.name, "read")]
@@ -119,6 +119,6 @@ async def list_events(request: ApiRequest) -> ApiResponse:
             response.headers.append(("X-Consul-Index", str(index)))
             response.headers += filter_headers(request, shown, "event")
             return response
-        async with until_rights_change(request.agent, rights):
+        async with until_permissions_change(request.agent, permissions):
             await events.wait(left)
         has_waited = True

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
-from registry.http.operations import FLAG, Parsed, Refusal, argument, parse_bool
+from registry.http.operations import FLAG, ErrorResponse, Parsed, argument, parse_bool
 from registry.http.params import CACHED, FILTER, NEAR, NODE_META, READ, TAG
 from registry.http.reads import answer, node_choice
-from registry.http.shapes.catalog_views import CheckView, InstanceView, check_view, instance_view
+from registry.http.schemas.catalog_views import CheckView, InstanceView, check_view, instance_view
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 
 routes = Routes(is_namespaced=True)
@@ -18,7 +18,7 @@ PASSING = Parsed(
     FLAG,
     parse=lambda text: parse_bool(text or "true"),
     parses_empty=True,
-    invalid=Refusal(400, "Invalid value for ?passing"),
+    invalid=ErrorResponse(400, "Invalid value for ?passing"),
 )
 STATE = argument(
     "state",

@@ -11,15 +11,15 @@ from registry.http.bodies import json_body
 from registry.http.operations import (
     BOOLEAN,
     TEXT,
-    Guard,
+    ErrorResponse,
     Parsed,
-    Refusal,
+    Requires,
     parse_bool,
     rejections,
 )
 from registry.http.params import NO_BOOL, NO_INT
-from registry.http.shapes.body_readers import fields, read_body, text
-from registry.http.shapes.views import View
+from registry.http.schemas.body_readers import fields, read_body, text
+from registry.http.schemas.views import View
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.quote import listed
 
@@ -32,22 +32,24 @@ _RELAY_FACTOR = Parsed(
     "Number of other nodes that relay each response.",
     {"type": "integer", "minimum": 0, "maximum": RELAY_FACTOR_MAX},
     parse=int,
-    invalid=Refusal(400, f"Bad request: Error parsing relay factor: {NO_INT}"),
+    invalid=ErrorResponse(400, f"Bad request: Error parsing relay factor: {NO_INT}"),
 )
 _LOCAL_ONLY = Parsed(
     "local-only",
     "Do not query other datacenters; only allowed when listing keys.",
     BOOLEAN,
     parse=parse_bool,
-    invalid=Refusal(400, f"Bad request: Error parsing local-only: {NO_BOOL}"),
+    invalid=ErrorResponse(400, f"Bad request: Error parsing local-only: {NO_BOOL}"),
 )
-_NO_KEYS = Refusal(
+_NO_KEYS = ErrorResponse(
     500, "no gossip encryption is in use on this agent: Keyring is empty (encryption not enabled)"
 )
 _FAILURES = rejections("… error occurred:…", "… errors occurred:…")
 
-_READ = Guard("keyring", "", "read", Refusal(500, "Reading keyring denied by ACLs"))
-_WRITE = Guard("keyring", "", "write", Refusal(500, "Modifying keyring denied due to ACLs"))
+_READ = Requires("keyring", "", "read", ErrorResponse(500, "Reading keyring denied by ACLs"))
+_WRITE = Requires(
+    "keyring", "", "write", ErrorResponse(500, "Modifying keyring denied due to ACLs")
+)
 
 _KEYRING: Parts = (_RELAY_FACTOR, _LOCAL_ONLY, _NO_KEYS, *_FAILURES)
 _KEY = json_body({"type": "object", "properties": {"Key": TEXT}, "required": ["Key"]})
@@ -102,8 +104,8 @@ async def _key(request: ApiRequest) -> bytes:
     try:
         given = await read_body(request, fields(key=text), "keyringArgs")
         return b64decode(given.get("key", ""), validate=True)
-    except HttpError as problem:
-        raise HttpError(problem.status, f"Bad request: {problem.text}") from problem
+    except HttpError as error:
+        raise HttpError(error.status, f"Bad request: {error.text}") from error
     except ValueError:
         return b""
 

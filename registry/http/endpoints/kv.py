@@ -16,7 +16,7 @@ from urllib.parse import urlencode
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.errors import Need, PermissionDenied
+from registry.errors import Permission, PermissionDenied
 from registry.http import subjects
 from registry.http.api import (
     JSON_TYPE,
@@ -37,16 +37,16 @@ from registry.http.operations import (
     TEXT_MEDIA,
     Answer,
     Body,
+    ErrorResponse,
     Parameter,
     QueryFlag,
-    Refusal,
     argument,
     indexed,
     rejections,
 )
 from registry.http.params import CAS, DRY_RUN, READ, REASON, WOULD_WRITE, WRITTEN, uint_parameter
 from registry.http.routing import location, redirection
-from registry.http.shapes.views import View
+from registry.http.schemas.views import View
 from registry.http.targets import with_origin, write, write_or_try
 from registry.state.base import Command, Query, ReadResult
 from registry.state.key_listings import KvKeys, KvList
@@ -80,7 +80,7 @@ class KvEntryObject(TypedDict):
     ModifyIndex: int
 
 
-_NO_KEY = Refusal(400, "Missing key name")
+_NO_KEY = ErrorResponse(400, "Missing key name")
 _KEY = argument("key", "The key; it may hold slashes.", _NO_KEY.text)
 _RECURSE = QueryFlag("recurse", "All keys with this prefix.")
 _TREE = msgspec.structs.replace(_RECURSE, is_strict=True)
@@ -89,17 +89,17 @@ _SEPARATOR = Parameter(
     "separator", "With `keys`: cut names after this text, if it follows the prefix."
 )
 _MISSPELLED = Parameter("seperator", "The old spelling of `separator`.")
-_LISTING = (*READ, _RECURSE, _KEYS, _SEPARATOR, _MISSPELLED, Refusal(404))
+_LISTING = (*READ, _RECURSE, _KEYS, _SEPARATOR, _MISSPELLED, ErrorResponse(404))
 _RAW = QueryFlag("raw", "Return only the bytes of the value.")
-_HIDDEN = Refusal(403, 'Permission denied: key "…" holds a secret, which needs read-secret')
+_HIDDEN = ErrorResponse(403, 'Permission denied: key "…" holds a secret, which needs read-secret')
 SECRET_REFUSALS = (
-    Refusal(500, "secret values need access control: set acl.enabled"),
-    Refusal(400, 'the secret for key "…" is empty'),
-    Refusal(403, 'Permission denied: key "…" holds a secret that this token cannot read: …'),
-    Refusal(409, 'key "…" holds a secret: …'),
-    Refusal(500, 'cannot encrypt "…": …'),
+    ErrorResponse(500, "secret values need access control: set acl.enabled"),
+    ErrorResponse(400, 'the secret for key "…" is empty'),
+    ErrorResponse(403, 'Permission denied: key "…" holds a secret that this token cannot read: …'),
+    ErrorResponse(409, 'key "…" holds a secret: …'),
+    ErrorResponse(500, 'cannot encrypt "…": …'),
 )
-UNDECRYPTABLE = Refusal(500, 'cannot decrypt "…": …')
+UNDECRYPTABLE = ErrorResponse(500, 'cannot decrypt "…": …')
 _SECRET = QueryFlag(
     "secret",
     "Store the value encrypted, and show it only with the right `read-secret`.",
@@ -107,9 +107,11 @@ _SECRET = QueryFlag(
     is_strict=True,
 )
 _NO_DRY_RUN = QueryFlag(
-    "dry-run", "Refused.", refusals=(Refusal(400, "a delete has no dry run: use a transaction"),)
+    "dry-run",
+    "Refused.",
+    refusals=(ErrorResponse(400, "a delete has no dry run: use a transaction"),),
 )
-_CONFLICT = Refusal(400, "Conflicting flags: …")
+_CONFLICT = ErrorResponse(400, "Conflicting flags: …")
 _BAD_SESSION = rejections(
     "missing session",
     'invalid session "…"',
@@ -123,7 +125,7 @@ _WRITE = (*READ, CAS, REASON, _CONFLICT)
 _ENTRIES = indexed(list[KvEntryObject], "The entries, values in base64")
 _NAMES = indexed(list[str])  # with `keys`
 _PLAIN = indexed(TEXT, media=TEXT_MEDIA)  # with `raw`
-OVER_LIMIT = Refusal(413, "Request body(… bytes) too large, max size: … bytes. See ….")
+OVER_LIMIT = ErrorResponse(413, "Request body(… bytes) too large, max size: … bytes. See ….")
 _VALUE = Body(BYTES, "The value, any bytes.", BYTES_MEDIA, required=False, refusals=(OVER_LIMIT,))
 
 _VALUE_LIMIT_HELP = "https://www.consul.io/docs/agent/options.html#kv_max_value_size"
@@ -237,8 +239,8 @@ async def _entry(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiRespon
     if entry is None:
         return empty_response(404, meta)
     if isinstance(entry.value, SecretValue) and not entry.value.plain and _RAW.of(request):
-        rights = await request.agent.rights()
-        decision = rights.explain(Need("key", request.argument, "read-secret"))
+        permissions = await request.agent.permissions()
+        decision = permissions.explain(Permission("key", request.argument, "read-secret"))
         raise _HIDDEN.error(key) from PermissionDenied(decision=decision)
     if _RAW.of(request):
         value = plain_value(entry.value)

@@ -12,15 +12,25 @@ from registry.agent.telemetry.host import measure_process
 from registry.agent.telemetry.metrics import INTERVAL_S, Metrics
 from registry.agent.telemetry.prometheus import CONTENT_TYPE, render, render_process
 from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Routes, json_response
-from registry.http.operations import OWN_NODE, PLAIN_TEXT, Answer, Guard, Parameter, Refusal, one_of
+from registry.http.operations import (
+    OWN_NODE,
+    PLAIN_TEXT,
+    Answer,
+    ErrorResponse,
+    Parameter,
+    Requires,
+    one_of,
+)
 from registry.http.subjects import of_paths
 
 routes = Routes()
 
 _PATH = "/v1/agent/metrics"
-_AGENT_READ = Guard("agent", OWN_NODE, "read")
+_AGENT_READ = Requires("agent", OWN_NODE, "read")
 _FORMAT = Parameter("format", "`prometheus` for Prometheus's text format.", one_of("prometheus"))
-_NO_PROMETHEUS = Refusal(415, "Prometheus is not enabled since its retention time is not positive")
+_NO_PROMETHEUS = ErrorResponse(
+    415, "Prometheus is not enabled since its retention time is not positive"
+)
 
 PROMETHEUS_TYPES = ("application/openmetrics-text", "text/plain; version=0.0.4")
 

@@ -7,13 +7,13 @@ from typing import TypedDict
 
 from registry.errors import NoPath, Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
-from registry.http.operations import Answer, Parameter, Refusal
+from registry.http.operations import Answer, ErrorResponse, Parameter
 from registry.http.params import DATACENTER
 from registry.http.targets import validate_datacenter
 from registry.server.autopilot import AutopilotReport
 from registry.server.members import server_of
+from registry.server.peers.calls import AutopilotCall
 from registry.server.readiness import Verdict, judge
-from registry.server.rpc.calls import AutopilotCall
 from registry.values.certificate_expiry import announced_expiries
 from registry.values.members import Member
 
@@ -25,10 +25,12 @@ _EXPIRIES_MAX = 10
 _NODE = Parameter(
     "node",
     "The name or the id of the agent.",
-    missing=Refusal(400, "Bad request: Must specify ?node with the name of an agent"),
+    missing=ErrorResponse(400, "Bad request: Must specify ?node with the name of an agent"),
 )
-_UNKNOWN = Refusal(404, 'Unknown node "…": `registry members` lists the agents')
-_UNKNOWN_THERE = Refusal(404, 'No server is named "…": for a client agent, ask in its datacenter')
+_UNKNOWN = ErrorResponse(404, 'Unknown node "…": `registry members` lists the agents')
+_UNKNOWN_THERE = ErrorResponse(
+    404, 'No server is named "…": for a client agent, ask in its datacenter'
+)
 
 
 class VerdictObject(TypedDict):
@@ -59,7 +61,7 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     except Unavailable as error:
         verdict = Verdict(False, (f"The cluster accepts no writes now: {error}",))
         try:
-            (await agent.rights()).validate("operator", "", "read")
+            (await agent.permissions()).validate("operator", "", "read")
         except Unavailable:
             members = []  # no server can check the token
     else:

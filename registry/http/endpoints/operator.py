@@ -6,12 +6,12 @@ from typing import Any, TypedDict
 
 from registry.errors import NotFound, PermissionDenied, Rejected
 from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes
-from registry.http.operations import BOOLEAN, Answer, Parameter, Refusal
+from registry.http.operations import BOOLEAN, Answer, ErrorResponse, Parameter
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
-from registry.http.shapes.log_status import LogStatusObject
+from registry.http.schemas.log_status import LogStatusObject
 from registry.http.targets import denial_first
-from registry.server.rpc.calls import FactsCall, MigrateCall, RemoveCall, TransferCall
+from registry.server.peers.calls import FactsCall, MigrateCall, RemoveCall, TransferCall
 from registry.state.catalog.queries import CountUsage, Usage
 
 routes = Routes()
@@ -22,11 +22,13 @@ _NEW_LEADER = Parameter("id", "The id of the new leader, by default the most up-
 _TO = Parameter(
     "to",
     "`raft`, or the name of a log engine such as `postgres` or `etcd`.",
-    missing=Refusal(400, "Bad request: Must specify ?to with raft or the name of a log engine"),
+    missing=ErrorResponse(
+        400, "Bad request: Must specify ?to with raft or the name of a log engine"
+    ),
 )
 _GLOBAL = Parameter("global", "Accepted, but only this datacenter is counted.", BOOLEAN)
 _NO_PEER = {
-    given: Refusal(500, f'{given.name} "…" was not found in the Raft configuration')
+    given: ErrorResponse(500, f'{given.name} "…" was not found in the Raft configuration')
     for given in (_ID, _ADDRESS)
 }
 
@@ -85,7 +87,7 @@ async def raft_configuration(request: ApiRequest) -> dict[str, Any]:
     """List the servers that take part in consensus."""
     facts = await request.agent.backend.ask(FactsCall())
     # The server also shows the configuration to the tokens for snapshots, and omits it for others.
-    (await request.agent.rights()).validate("operator", "", "read")
+    (await request.agent.permissions()).validate("operator", "", "read")
     # Consul shows 0 for the configuration with which a cluster starts; here that is entry 1.
     index = facts.configuration_index
     return {"Servers": facts.configuration, "Index": index if index > 1 else 0}
@@ -112,9 +114,9 @@ async def remove_peer(request: ApiRequest) -> None:
     "/v1/operator/raft/transfer-leader",
     DATACENTER,
     _NEW_LEADER,
-    Refusal(500, "there is no other voter to hand leadership to"),
-    Refusal(500, "… can not lead: it is not another voter of this cluster"),
-    Refusal(500, "leadership was not taken over within …"),
+    ErrorResponse(500, "there is no other voter to hand leadership to"),
+    ErrorResponse(500, "… can not lead: it is not another voter of this cluster"),
+    ErrorResponse(500, "leadership was not taken over within …"),
 )
 async def transfer_leader(request: ApiRequest) -> TransferObject:
     """Transfer leadership to another server."""
@@ -126,7 +128,7 @@ async def transfer_leader(request: ApiRequest) -> TransferObject:
 async def log_status(request: ApiRequest) -> LogStatusObject:
     """Return the log engine and its state as one server sees it, also without a leader."""
     facts = await request.agent.backend.ask(FactsCall())
-    (await request.agent.rights()).validate("operator", "", "read")
+    (await request.agent.permissions()).validate("operator", "", "read")
     return LogStatusObject.of(facts.log)
 
 
@@ -134,22 +136,22 @@ async def log_status(request: ApiRequest) -> LogStatusObject:
     "/v1/operator/migrate",
     DATACENTER,
     _TO,
-    Refusal(500, "cannot migrate to …: …"),
-    Refusal(400, "cannot migrate to …: …"),
-    Refusal(400, "a migration to … is in progress"),
+    ErrorResponse(500, "cannot migrate to …: …"),
+    ErrorResponse(400, "cannot migrate to …: …"),
+    ErrorResponse(400, "a migration to … is in progress"),
 )
 async def migrate(request: ApiRequest) -> MigrationObject:
     """Move the replicated log to another engine. A repeated request changes nothing."""
     to = _TO.of(request)
     try:
         report = await request.agent.backend.ask(MigrateCall(to=to))
-    except NotFound as problem:
+    except NotFound as error:
         reason = "a server's version has no log engines, so upgrade all servers first"
-        raise HttpError(400, f"cannot migrate to {to}: {reason}") from problem
+        raise HttpError(400, f"cannot migrate to {to}: {reason}") from error
     except PermissionDenied:
         raise
-    except Rejected as problem:
-        raise HttpError(400, str(problem)) from problem
+    except Rejected as error:
+        raise HttpError(400, str(error)) from error
     return {
         "Engine": report.segment.engine or "raft",
         "Name": report.segment.name,

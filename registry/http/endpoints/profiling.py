@@ -10,13 +10,13 @@ import re
 import sys
 
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
-from registry.http.operations import ACL_DISABLED, PLAIN_TEXT, Guard, Refusal, argument
+from registry.http.operations import ACL_DISABLED, PLAIN_TEXT, ErrorResponse, Requires, argument
 
 routes = Routes()
 
-UNKNOWN_PROFILE = Refusal(404, "Unknown profile")
+UNKNOWN_PROFILE = ErrorResponse(404, "Unknown profile")
 PROFILE = argument("profile", "The name of the profile.")
-_GUARD = Guard("operator", "", "read", Refusal(403))
+_GUARD = Requires("operator", "", "read", ErrorResponse(403))
 
 #: The flags whose values can contain a gossip key or tokens.
 _SECRET_FLAGS = re.compile("(\0--?(?:encrypt|hcl)[=\0])[^\0]*")

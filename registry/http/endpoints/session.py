@@ -12,10 +12,10 @@ from msgspec import UNSET, UnsetType
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.endpoints.catalog import NODE_NAME
-from registry.http.operations import Refusal, argument, rejections
+from registry.http.operations import ErrorResponse, argument, rejections
 from registry.http.params import DATACENTER, READ, REASON
 from registry.http.reads import answer
-from registry.http.shapes.body_readers import (
+from registry.http.schemas.body_readers import (
     anything,
     fields_of,
     many,
@@ -23,7 +23,7 @@ from registry.http.shapes.body_readers import (
     read_fields,
     struct,
 )
-from registry.http.shapes.views import View, derived_from
+from registry.http.schemas.views import View, derived_from
 from registry.http.targets import denial_first, validate_datacenter, with_origin, write
 from registry.state.sessions import (
     SessionCreate,
@@ -47,12 +47,12 @@ _SECONDS_BELOW: Final = 1000
 _INT64_HALF: Final = 1 << 63
 
 _SESSION: Final = argument("session", "The id of the session.", "Missing session")
-_NO_UUID: Final = Refusal(500, "failed session lookup: index error: …")
-_NOT_FOUND: Final = Refusal(404, "Session id '…' not found")
-_NO_NODE: Final = Refusal(500, "Must provide Node")
-_BAD_BEHAVIOR: Final = Refusal(500, "Invalid Behavior setting '…'")
-_BAD_TTL: Final = Refusal(500, "Session TTL '…' invalid: …")
-_TTL_RANGE: Final = Refusal(500, "Invalid Session TTL '…', must be between […]")
+_NO_UUID: Final = ErrorResponse(500, "failed session lookup: index error: …")
+_NOT_FOUND: Final = ErrorResponse(404, "Session id '…' not found")
+_NO_NODE: Final = ErrorResponse(500, "Must provide Node")
+_BAD_BEHAVIOR: Final = ErrorResponse(500, "Invalid Behavior setting '…'")
+_BAD_TTL: Final = ErrorResponse(500, "Session TTL '…' invalid: …")
+_TTL_RANGE: Final = ErrorResponse(500, "Invalid Session TTL '…', must be between […]")
 _UNHEALTHY: Final = rejections(
     "Missing node registration", "Missing check '…' registration", "Check '…' is in … state"
 )
@@ -101,8 +101,8 @@ async def create(request: ApiRequest) -> CreatedObject:
     try:
         found = read_fields(given, _CREATE_FIELDS, "Session", lenient=True)
         command = _create_command(request, {**_null_lists(given), **found})
-    except ValueError as problem:
-        raise UNDECODABLE.error(problem) from None
+    except ValueError as error:
+        raise UNDECODABLE.error(error) from None
     validate_datacenter(request)
     async with denial_first(request, "session", command.node, "write"):
         command = _with_ttl(request, command)
@@ -177,8 +177,8 @@ def _with_ttl(request: ApiRequest, command: SessionCreate) -> SessionCreate:
         raise _BAD_BEHAVIOR.error(command.behavior)
     try:
         ttl_ns = parse_duration(command.ttl) if command.ttl else 0
-    except ValueError as problem:
-        raise _BAD_TTL.error(command.ttl, problem) from None
+    except ValueError as error:
+        raise _BAD_TTL.error(command.ttl, error) from None
     least_ns = request.agent.config.session_ttl_min_ns
     if ttl_ns and not least_ns <= ttl_ns <= TTL_NS_MAX:
         raise _TTL_RANGE.error(ttl_ns, f"{format_duration(least_ns)}={format_duration(TTL_NS_MAX)}")

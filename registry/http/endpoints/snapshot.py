@@ -7,16 +7,16 @@ from collections.abc import AsyncIterator
 from typing import IO
 
 from registry.agent.snapshot_file import STATE_BYTES_MAX, read_archive, spool, write_archive
-from registry.background import in_background
 from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
 from registry.http.bodies import BODY_TOO_LARGE
 from registry.http.errors import accepted
-from registry.http.operations import BYTES, Body, QueryFlag, Refusal, indexed
+from registry.http.operations import BYTES, Body, ErrorResponse, QueryFlag, indexed
 from registry.http.params import DATACENTER, STALE
 from registry.http.targets import validate_datacenter
+from registry.runtime.background import in_background
+from registry.server.peers.calls import DumpCall, FactsCall
 from registry.server.restores import replace_state
-from registry.server.rpc.calls import DumpCall, FactsCall
 from registry.state.backup.rows import BadRow
 from registry.state.base import ReadResult
 
@@ -24,10 +24,10 @@ routes = Routes()
 
 CONTENT_TYPE = "application/x-gzip"
 
-_STALE_RESTORE = Refusal(500, "stale not allowed for restore")
-_BAD_ROW = Refusal(400, "the snapshot cannot be restored: …")
-_CORRUPT = Refusal(500, "failed to restore snapshot: …")
-_OVERTAKEN = Refusal(409, "another restore came in between; nothing was restored")
+_STALE_RESTORE = ErrorResponse(500, "stale not allowed for restore")
+_BAD_ROW = ErrorResponse(400, "the snapshot cannot be restored: …")
+_CORRUPT = ErrorResponse(500, "failed to restore snapshot: …")
+_OVERTAKEN = ErrorResponse(409, "another restore came in between; nothing was restored")
 _STALE = QueryFlag("stale", "Not allowed: only the leader can restore.", refusals=(_STALE_RESTORE,))
 _FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, refusals=(BODY_TOO_LARGE,))
 
@@ -40,7 +40,7 @@ async def save(request: ApiRequest) -> ApiResponse:
     """Return a snapshot of the replicated state."""
     dump = await request.agent.backend.ask(DumpCall())
     servers = (await request.agent.backend.ask(FactsCall())).configuration
-    file = await in_background(lambda pace: write_archive(dump, servers, pace))
+    file = await in_background(lambda throttle: write_archive(dump, servers, throttle))
     headers = index_headers(ReadResult(index=dump.index, value=None))
     return ApiResponse(200, content_type=CONTENT_TYPE, headers=headers, stream=_read_parts(file))
 
@@ -60,16 +60,16 @@ async def restore(request: ApiRequest) -> None:
     if _STALE.of(request):
         raise _STALE_RESTORE.error()
     # The leader checks each piece. This only keeps strangers from filling the agent's disk.
-    (await request.agent.rights()).validate("acl", "", "write")
+    (await request.agent.permissions()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
     archive = spool()
     try:
         await _receive(request, archive)
-        state = await in_background(lambda pace: read_archive(archive, pace))
-    except BadRow as problem:
-        raise _BAD_ROW.error(problem) from problem
-    except Corrupt as problem:
-        raise _CORRUPT.error(problem) from problem
+        state = await in_background(lambda throttle: read_archive(archive, throttle))
+    except BadRow as error:
+        raise _BAD_ROW.error(error) from error
+    except Corrupt as error:
+        raise _CORRUPT.error(error) from error
     finally:
         await asyncio.to_thread(archive.close)  # deleting a large file takes time
     try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from registry.http.api import ApiRequest, Routes
 from registry.http.params import READ
-from registry.server.rpc.calls import FactsCall
+from registry.server.peers.calls import FactsCall
 
 routes = Routes()
 

@@ -18,7 +18,8 @@ The server reports which items have changed (`registry.state.recent`), and the s
 Changes in quick succession are merged: only the latest value is sent. So a slow client gets fewer
 events, and nothing is queued for it.
 
-With access control, a change of the token's rights resets all topics, and its end ends the stream.
+With access control, a change of the token's permissions resets all topics, and its end ends the
+stream.
 """
 
 from __future__ import annotations
@@ -30,20 +31,20 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from registry.background import in_background
 from registry.errors import PermissionDenied, RegistryError, TokenNotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
 from registry.http.endpoints.kv import key_json
 from registry.http.endpoints.stream_topics import FollowedTopic, Item
 from registry.http.long_answers import batches
-from registry.http.operations import TEXT, Answer, Parameter, Refusal
+from registry.http.operations import TEXT, Answer, ErrorResponse, Parameter
 from registry.http.params import DATACENTER, INDEX
 from registry.http.targets import validate_datacenter
+from registry.runtime.background import in_background
+from registry.runtime.tasks import task_group
 from registry.state.base import Query
 from registry.state.kv import KvGet
 from registry.state.pages import Pages
 from registry.state.recent_queries import Changed, ChangedAfter
-from registry.tasks import task_group
 from registry.values import limits
 
 routes = Routes(is_namespaced=True)
@@ -79,14 +80,14 @@ _TOPICS: Final = (
 )
 
 
-_UNKNOWN_TOPIC: Final = Refusal(400, f"Unknown topic …: it has to be {_TOPICS}")
-_TOO_MANY: Final = Refusal(400, f"Too many topics: {TOPICS_MAX} at most")
+_UNKNOWN_TOPIC: Final = ErrorResponse(400, f"Unknown topic …: it has to be {_TOPICS}")
+_TOO_MANY: Final = ErrorResponse(400, f"Too many topics: {TOPICS_MAX} at most")
 _TOPIC: Final = Parameter(
     "topic",
     f"What to watch: {_TOPICS}.",
     {"type": "string", "examples": ["services", "prefix:app/"]},
     repeated=True,
-    missing=Refusal(400, f"Missing topic: {_TOPICS}"),
+    missing=ErrorResponse(400, f"Missing topic: {_TOPICS}"),
     refusals=(_UNKNOWN_TOPIC, _TOO_MANY),
 )
 _SEEN: Final = Parameter(
@@ -106,7 +107,7 @@ async def stream(request: ApiRequest) -> ApiResponse:
 
     Server-sent events. `reset`: the topic's items follow; forget all others. `change`: the value of
     an item, null if deleted. `ready`: the client is up to date with this index; the event's id is
-    for `Last-Event-ID`. `problem`: why reading fails.
+    for `Last-Event-ID`. `error`: why reading fails.
     """
     validate_datacenter(request)
     topics = [_topic(text) for text in dict.fromkeys(_TOPIC.of(request))]
@@ -190,9 +191,9 @@ class _Follower:
                 yield unsent + _ready(found)
                 long_s = min(PAUSE_MAX_S, PAUSE_FACTOR * (loop.time() - began_s))
                 waits, pause_s = True, max(MERGED_S, long_s)
-            except RegistryError as problem:
-                yield _event("problem", encode_json({"Text": str(problem)}))
-                if isinstance(problem, PermissionDenied):
+            except RegistryError as error:
+                yield _event("problem", encode_json({"Text": str(error)}))
+                if isinstance(error, PermissionDenied):
                     return
                 waits, pause_s = False, RETRY_S  # "ready" reports the end of the problem
             found = None
@@ -258,7 +259,7 @@ class _Follower:
         if isinstance(found, Pages) or (isinstance(found, list) and len(found) > _LOOP_ROWS_MAX):
             rows = found.rows() if isinstance(found, Pages) else found
             return await in_background(
-                lambda pace: show(pace.through(topic.kind.show(pace.through(rows))))
+                lambda throttle: show(throttle.through(topic.kind.show(throttle.through(rows))))
             )
         if isinstance(query, KvGet):
             found = [] if found is None else [(query.key, found)]

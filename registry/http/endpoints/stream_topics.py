@@ -15,8 +15,8 @@ from registry.http import subjects
 from registry.http.api import encode_json
 from registry.http.endpoints.kv import entry_json, key_json
 from registry.http.endpoints.session import session_view
-from registry.http.shapes.catalog_views import check_view, instance_view
-from registry.http.shapes.overviews import node_view, summary_json
+from registry.http.schemas.catalog_views import check_view, instance_view
+from registry.http.schemas.overviews import node_view, summary_json
 from registry.state import recent
 from registry.state.base import Query
 from registry.state.catalog.health import (

@@ -7,7 +7,6 @@ from typing import Any, Final, NotRequired, TypedDict
 
 import msgspec
 
-from registry.background import Pace, in_background
 from registry.errors import OperationsDenied
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
@@ -21,9 +20,9 @@ from registry.http.endpoints.kv import (
     entry_view,
 )
 from registry.http.errors import denial_headers
-from registry.http.operations import Answer, Refusal
+from registry.http.operations import Answer, ErrorResponse
 from registry.http.params import BLOCKING, CONSISTENCY, DATACENTER, DRY_RUN, REASON, WOULD_WRITE
-from registry.http.shapes.body_readers import (
+from registry.http.schemas.body_readers import (
     BodyError,
     Fields,
     JsonReader,
@@ -37,8 +36,8 @@ from registry.http.shapes.body_readers import (
     struct,
     text,
 )
-from registry.http.shapes.catalog_bodies import read_check, read_node, read_service
-from registry.http.shapes.catalog_views import (
+from registry.http.schemas.catalog_bodies import read_check, read_node, read_service
+from registry.http.schemas.catalog_views import (
     CheckView,
     NodeServiceView,
     NodeView,
@@ -46,8 +45,9 @@ from registry.http.shapes.catalog_views import (
     node_view,
     service_view,
 )
-from registry.http.shapes.views import View, derived_from
+from registry.http.schemas.views import View, derived_from
 from registry.http.targets import parse_options, write_or_try
+from registry.runtime.background import Throttle, in_background
 from registry.state.base import ReadResult
 from registry.state.kv import SecretValue, plain_value
 from registry.state.txn import (
@@ -71,9 +71,9 @@ from registry.values.durations import MILLISECOND
 
 routes = Routes(is_namespaced=True)
 
-_UNREADABLE: Final = Refusal(400, "Failed to parse body: …")
-_TOO_MANY: Final = Refusal(413, f"{TOO_MANY} (… > …)")
-_LARGE_VALUE: Final = Refusal(413, 'Value for key "…" is too large (… > … bytes)')
+_UNREADABLE: Final = ErrorResponse(400, "Failed to parse body: …")
+_TOO_MANY: Final = ErrorResponse(413, f"{TOO_MANY} (… > …)")
+_LARGE_VALUE: Final = ErrorResponse(413, 'Value for key "…" is too large (… > … bytes)')
 
 #: Most results to show on the event loop. A tree may have any number; more are shown in a thread.
 _ROWS_MAX = 500
@@ -218,7 +218,7 @@ async def _response(outcome: TxnOutcome, **more: Any) -> ApiResponse:
         errors = list(map(TxnErrorObject.of, outcome.errors))
         return json_response({"Results": None, "Errors": errors, **more}, status=409)
 
-    def show(pace: Pace | None = None) -> ApiResponse:
+    def show(throttle: Throttle | None = None) -> ApiResponse:
         results = list(map(_result_json, outcome.results))
         return json_response({"Results": results, "Errors": None, **more})
 
@@ -254,8 +254,8 @@ def _operations(request: ApiRequest, items: Sequence[Any]) -> tuple[TxnOperation
         given = [
             read_fields({} if item is None else item, _OPERATION_FIELDS, "TxnOp") for item in items
         ]
-    except BodyError as problem:
-        raise _UNREADABLE.error(str(problem)) from None
+    except BodyError as error:
+        raise _UNREADABLE.error(str(error)) from None
     if any(len(each) > 1 for each in given):
         raise _UNREADABLE.error("an operation has only one of KV, Node, Service and Check")
     return tuple(_completed(request, operation) for each in given for operation in each.values())

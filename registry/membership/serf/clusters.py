@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections.abc import Container, Sequence
 
-from registry.log_limiter import LogLimiter
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import (
     cluster_of,
@@ -27,6 +26,7 @@ from registry.membership.agent_tags import (
 from registry.membership.serf.context import SerfContext
 from registry.membership.serf.gone_members import GoneMembers
 from registry.membership.serf.messages import encode_tags
+from registry.runtime.log_limiter import LogLimiter
 from registry.values.members import Member, MemberStatus
 
 #: After its start, a client agent has this time to find a live server of its own cluster.

@@ -98,7 +98,7 @@ class SerfContext:
     def note(self, text: str, *, is_warning: bool = True) -> None:
         self.outputs.append(LogNotice(text, is_warning))
 
-    def refuse(self, problem: Exception) -> None:
+    def refuse(self, error: Exception) -> None:
         """Count a dropped message, and log the reason at debug level."""
         self.refused += 1
-        self.note(f"message dropped: {problem}", is_warning=False)
+        self.note(f"message dropped: {error}", is_warning=False)

@@ -209,8 +209,8 @@ class SerfCore:
     def ping_completed(self, name: str, rtt_ms: float, payload: bytes) -> None:
         try:
             coordinate = decode_coordinate(payload)
-        except RemoteProtocolError as problem:
-            self._context.refuse(problem)
+        except RemoteProtocolError as error:
+            self._context.refuse(error)
             return
         if coordinate and not self._coordinates.update(name, coordinate, rtt_ms / 1000.0):
             self._context.refused += 1
@@ -232,8 +232,8 @@ class SerfCore:
         """Handle a Serf message that came by gossip or directly."""
         try:
             self._handle(decode(data), data)
-        except (RemoteProtocolError, TooLarge) as problem:
-            self._context.refuse(problem)
+        except (RemoteProtocolError, TooLarge) as error:
+            self._context.refuse(error)
 
     def _handle(self, message: SerfMessage, data: bytes) -> None:
         """Pass the message to its part. If it is news, its bytes are gossiped on."""
@@ -278,8 +278,8 @@ class SerfCore:
             state = decode(data)
             if not isinstance(state, State):
                 raise RemoteProtocolError("the Serf part of the push/pull is not a state")
-        except RemoteProtocolError as problem:
-            self._context.refuse(problem)
+        except RemoteProtocolError as error:
+            self._context.refuse(error)
             return
         # The sender's clocks have the next time to be used; the last one used is one less.
         self._catch_up(state.l_time - 1, state.event_l_time - 1, state.query_l_time - 1)

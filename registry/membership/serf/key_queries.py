@@ -49,8 +49,8 @@ def execute(name: str, payload: bytes, ring: Keyring | None) -> KeyResponse:
             return KeyResponse(result=True, keys=keys, primary_key=keys[0])
         changes = {INSTALL: ring.install, USE: ring.use, REMOVE: ring.remove}
         changes[name](request.key)
-    except (Rejected, RemoteProtocolError) as problem:
-        return KeyResponse(result=False, message=str(problem))
+    except (Rejected, RemoteProtocolError) as error:
+        return KeyResponse(result=False, message=str(error))
     return KeyResponse(result=True)
 
 
@@ -84,8 +84,8 @@ def tally(nodes: int, answers: dict[str, bytes], *, wan: bool = False) -> PoolKe
 def _response(payload: bytes) -> KeyResponse:
     try:
         response = decode(payload)
-    except RemoteProtocolError as problem:
-        return KeyResponse(result=False, message=f"unreadable answer: {problem}")
+    except RemoteProtocolError as error:
+        return KeyResponse(result=False, message=f"unreadable answer: {error}")
     if isinstance(response, KeyResponse):
         return response
     return KeyResponse(result=False, message="unreadable answer: not a key response")

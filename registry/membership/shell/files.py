@@ -16,13 +16,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from registry.errors import ConfigError, Rejected
-from registry.guarded_files import read_guarded, write_guarded
 from registry.membership.serf.snapshot import SnapshotLog, SnapshotState, SnapshotWrite, replay
 from registry.membership.serf.values import PersistKeyring
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.swim.crypto import KEY_SIZES, Keyring
-from registry.private_files import make_private_directory
+from registry.runtime.checksummed_files import read_checksummed, write_checksummed
+from registry.runtime.private_files import make_private_directory
 
 _REMEDY = "set `encrypt` to the gossip key that the cluster uses now, then start the agent"
 _RESET = (
@@ -77,8 +77,8 @@ class PoolFiles:
         assert path is not None, "the core has no snapshot without a file"
         try:
             write_snapshot(path, write)
-        except OSError as problem:
-            self._live.log.error("could not write the snapshot: file=%s reason=%s", path, problem)
+        except OSError as error:
+            self._live.log.error("could not write the snapshot: file=%s reason=%s", path, error)
 
     def close(self) -> None:
         self._disk.shutdown(wait=False)
@@ -101,25 +101,25 @@ def open_keyring(settings: PoolSettings, log: logging.Logger) -> Keyring | None:
             make_private_directory(path.parent)  # a copied keyring may be readable by all users
             if ring.keys != stored:
                 write_keyring(path, ring.keys)
-    except (Rejected, OSError) as problem:
+    except (Rejected, OSError) as error:
         where = str(path) if path else None
-        raise ConfigError(f"the gossip keyring: {problem}", file=where) from problem
+        raise ConfigError(f"the gossip keyring: {error}", file=where) from error
     return ring
 
 
 def load_keyring(path: Path, reset: str = "") -> tuple[bytes, ...]:
     """Return the keys in the file, or none without a file. Raises `ConfigError`, `Corrupt`."""
     try:
-        return read_guarded(path, lambda raw: _parse_keyring(raw, path), _REMEDY, reset) or ()
-    except OSError as problem:
-        raise ConfigError(f"the keyring cannot be read: {problem}", file=str(path)) from problem
+        return read_checksummed(path, lambda raw: _parse_keyring(raw, path), _REMEDY, reset) or ()
+    except OSError as error:
+        raise ConfigError(f"the keyring cannot be read: {error}", file=str(path)) from error
 
 
 def _parse_keyring(raw: bytes, path: Path) -> tuple[bytes, ...]:
     try:
         keys = json.loads(raw)
-    except ValueError as problem:
-        raise ConfigError(f"the keyring is not valid JSON: {problem}", file=str(path)) from problem
+    except ValueError as error:
+        raise ConfigError(f"the keyring is not valid JSON: {error}", file=str(path)) from error
     if not isinstance(keys, list) or not keys or not all(isinstance(key, str) for key in keys):
         raise ConfigError("the keyring must be a list of base64 keys", file=str(path))
     return tuple(_decode_key(key, file=str(path)) for key in keys)
@@ -129,8 +129,8 @@ def _decode_key(text: str, file: str) -> bytes:
     """Decode a key from base64, as operators write it. Raises `ConfigError`."""
     try:
         key = b64decode(text, validate=True)
-    except ValueError as problem:
-        raise ConfigError(f"a gossip key must be base64: {problem}", file=file) from problem
+    except ValueError as error:
+        raise ConfigError(f"a gossip key must be base64: {error}", file=file) from error
     if len(key) not in KEY_SIZES:
         raise ConfigError("a gossip key must be 16, 24 or 32 bytes", file=file)
     return key
@@ -140,7 +140,7 @@ def write_keyring(path: Path, keys: Sequence[bytes]) -> None:
     """Replace the keys in the file. The file is never incomplete or readable by other users."""
     path.parent.mkdir(parents=True, exist_ok=True)
     text = json.dumps([b64encode(key).decode() for key in keys], indent=2)
-    write_guarded(path, f"{text}\n".encode())
+    write_checksummed(path, f"{text}\n".encode())
 
 
 def load_snapshot(path: Path, *, rejoin_after_leave: bool) -> tuple[SnapshotState, int, list[str]]:
@@ -153,8 +153,8 @@ def load_snapshot(path: Path, *, rejoin_after_leave: bool) -> tuple[SnapshotStat
         raw = path.read_bytes()
     except FileNotFoundError:
         return SnapshotState(), 0, []
-    except OSError as problem:
-        raise ConfigError(f"the snapshot cannot be read: {problem}", file=str(path)) from problem
+    except OSError as error:
+        raise ConfigError(f"the snapshot cannot be read: {error}", file=str(path)) from error
     *lines, torn = raw.decode(errors="replace").split("\n")
     state, strange = replay(lines, rejoin_after_leave=rejoin_after_leave)
     return state, len(raw), [*strange, torn] if torn else strange

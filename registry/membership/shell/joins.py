@@ -46,8 +46,8 @@ class Joins:
         """Join through each address of a host. Returns the result of each."""
         try:
             found = await resolve(text, default_port)
-        except (OSError, ValueError) as problem:
-            return [f"Failed to resolve {text}: {problem}"]
+        except (OSError, ValueError) as error:
+            return [f"Failed to resolve {text}: {error}"]
         return [await self._join_address(address) for address in found]
 
     async def _join_address(self, address: Address) -> str | None:

@@ -25,7 +25,7 @@ class EventStream(AbstractContextManager["EventStream"], AsyncIterator[SerfEvent
         self._wake = asyncio.Event()
         self.dropped = 0
 
-    def __exit__(self, *problem: object) -> None:
+    def __exit__(self, *error: object) -> None:
         self.close()
 
     def put(self, event: SerfEvent) -> None:

@@ -32,7 +32,8 @@ class PoolMetrics:
             self.sample(measured.name, measured.took_ms)
 
     def count_event(self, event: SerfEvent) -> None:
-        """Events and queries are counted without their names, which need a right to be read."""
+        """Events and queries are counted without their names, which need a permission to be
+        read."""
         if not isinstance(event, MemberEvent):
             self.count("serf.events" if isinstance(event, UserEvent) else "serf.queries")
             return

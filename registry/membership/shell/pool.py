@@ -13,7 +13,6 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 
 from registry.errors import NotFound, Rejected
-from registry.listener import Listener
 from registry.membership.addresses import Address, format_address
 from registry.membership.interfaces import (
     JoinFinished,
@@ -45,6 +44,7 @@ from registry.membership.shell.live_core import LiveCore, now_ms
 from registry.membership.shell.sockets import PacketInbox, bind
 from registry.membership.shell.streams import Streams
 from registry.membership.swim.crypto import Keyring
+from registry.runtime.listener import Listener
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus

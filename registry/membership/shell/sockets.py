@@ -53,20 +53,20 @@ def _bound_socket(address: Address, kind: socket.SocketKind) -> socket.socket:
         made.bind(address)
         if kind is socket.SOCK_STREAM:
             made.listen(128)
-    except OSError as problem:
+    except OSError as error:
         made.close()
-        raise _bind_error(address, kind, problem) from problem
+        raise _bind_error(address, kind, error) from error
     return made
 
 
-def _bind_error(address: Address, kind: socket.SocketKind, problem: OSError) -> ConfigError:
+def _bind_error(address: Address, kind: socket.SocketKind, error: OSError) -> ConfigError:
     name = "TCP" if kind is socket.SOCK_STREAM else "UDP"
     where = f"{name} {format_address(address)}"
-    if problem.errno == errno.EADDRINUSE:
+    if error.errno == errno.EADDRINUSE:
         return ConfigError(
             f"gossip cannot listen on {where}: the port is in use by another process"
         )
-    return ConfigError(f"gossip cannot listen on {where}: {problem.strerror}")
+    return ConfigError(f"gossip cannot listen on {where}: {error.strerror}")
 
 
 class PacketInbox(asyncio.DatagramProtocol):

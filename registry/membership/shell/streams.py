@@ -18,13 +18,13 @@ from functools import partial
 from typing import Any, Final
 
 from registry.errors import RemoteProtocolError
-from registry.listener import Accepted, Listener, StreamProtocol
 from registry.membership.addresses import format_address
 from registry.membership.interfaces import STREAMS_MAX, OpenStream, StreamContent
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.shell.measuring import PoolMetrics
 from registry.membership.swim.stream_reading import NoReply, StreamBuffer, StreamResult, read_stream
-from registry.shares import Budget, Claim, expire, outgoing_slots
+from registry.runtime.listener import Accepted, Listener, StreamProtocol
+from registry.runtime.shares import Budget, Claim, expire, outgoing_slots
 from registry.values.source_address import source_address
 
 #: Longer messages are decoded in the thread. Decompressed they may be a hundred times as long.
@@ -79,9 +79,9 @@ class Streams:
                         await self._answer(request, writer)
                 writer.close()
                 await writer.wait_closed()
-        except (OSError, TimeoutError, RemoteProtocolError) as problem:
+        except (OSError, TimeoutError, RemoteProtocolError) as error:
             self._live.metrics.count("memberlist.tcp.failed")
-            log.debug("a stream failed: peer=%s reason=%s", format_address(accepted.peer), problem)
+            log.debug("a stream failed: peer=%s reason=%s", format_address(accepted.peer), error)
 
     async def _answer(self, request: bytes, writer: asyncio.StreamWriter) -> None:
         if self._serving >= STREAMS_MAX:
@@ -107,9 +107,9 @@ class Streams:
                 reply = await exchange_message(
                     request, self._live.settings.bind[0], self._live.metrics
                 )
-        except (OSError, RemoteProtocolError) as problem:
+        except (OSError, RemoteProtocolError) as error:
             address = format_address(request.address)
-            result: StreamResult = NoReply(f"dial tcp {address}: {dial_error(problem)}")
+            result: StreamResult = NoReply(f"dial tcp {address}: {dial_error(error)}")
         else:
             result = await self._decode(reply)
         await self._run_steps(self._live.running.swim.handle_reply(request.token, result))
@@ -182,15 +182,15 @@ async def exchange_message(request: OpenStream, bind_ip: str, metrics: PoolMetri
         writer.transport.abort()
 
 
-def dial_error(problem: Exception) -> str:
+def dial_error(error: Exception) -> str:
     """Return why an address could not be reached, in the words of the API."""
-    if isinstance(problem, TimeoutError):
+    if isinstance(error, TimeoutError):
         return "i/o timeout"
-    if isinstance(problem, ConnectionRefusedError):
+    if isinstance(error, ConnectionRefusedError):
         return "connect: connection refused"
-    if isinstance(problem, OSError):
-        return problem.strerror or str(problem)
-    return f"the peer speaks another protocol, use the port serf_lan or serf_wan: {problem}"
+    if isinstance(error, OSError):
+        return error.strerror or str(error)
+    return f"the peer speaks another protocol, use the port serf_lan or serf_wan: {error}"
 
 
 def count_received(memory: Claim) -> Callable[[int], None]:

@@ -160,15 +160,15 @@ class SwimCore:
         try:
             for message in self.envelope.open_packet(data):
                 self._receive_message(message, source)
-        except RemoteProtocolError as problem:
-            self._context.drop("packet", f"source={source[0]}:{source[1]} {problem}")
+        except RemoteProtocolError as error:
+            self._context.drop("packet", f"source={source[0]}:{source[1]} {error}")
 
     def _receive_message(self, data: bytes, source: Address) -> None:
         """Handle one message of a packet. If it is invalid, the others still count."""
         try:
             message = decode_packet_message(data)
-        except RemoteProtocolError as problem:
-            self._context.drop("message", f"source={source[0]}:{source[1]} {problem}")
+        except RemoteProtocolError as error:
+            self._context.drop("message", f"source={source[0]}:{source[1]} {error}")
             return
         match message:
             case Alive():

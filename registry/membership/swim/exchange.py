@@ -165,8 +165,8 @@ class Exchange:
             try:
                 reply = _validate_reply(result)
                 yield from self._merge(reply, join=join)
-            except RemoteProtocolError as problem:
-                finished(problem)
+            except RemoteProtocolError as error:
+                finished(error)
             else:
                 finished(reply)
             context.measured.append(Measured("memberlist.pushPullNode", context.now_ms - began_ms))
@@ -205,8 +205,8 @@ class Exchange:
         reply = self._local_state(join=message.join)
         try:
             yield from self._merge(message, join=message.join)
-        except RemoteProtocolError as problem:
-            self._context.drop("merge", str(problem))
+        except RemoteProtocolError as error:
+            self._context.drop("merge", str(error))
         return reply
 
     def _local_state(self, *, join: bool) -> StreamContent:

@@ -151,8 +151,8 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
                 data = self.keyring.decrypt(data[5:], associated=data[:5])
             if data[:1] == bytes([MessageType.COMPRESS]):
                 data = _decompress(data, STREAM_BYTES_MAX)
-        except RemoteProtocolError as problem:
-            raise OuterLayerError(str(problem)) from problem
+        except RemoteProtocolError as error:
+            raise OuterLayerError(str(error)) from error
         return data
 
 

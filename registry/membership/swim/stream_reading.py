@@ -123,5 +123,5 @@ def read_stream(envelope: GossipEnvelope, data: bytes | None) -> StreamResult:
         return NoReply("the peer closed without an answer; is that its port serf_lan or serf_wan?")
     try:
         return decode_stream_message(envelope.open_stream(data))
-    except RemoteProtocolError as problem:
-        return problem
+    except RemoteProtocolError as error:
+        return error

@@ -6,13 +6,13 @@ import asyncio
 import time
 from collections.abc import Sequence
 
-from registry.background import in_background
 from registry.raft.messages import Entry
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.measuring import RaftMetrics, elapsed_ms
 from registry.raft.shell.parts import Machine
 from registry.raft.shell.requests import Proposals, WaitingReads
 from registry.raft.shell.state import ShellState
+from registry.runtime.background import in_background
 
 
 class Applier:

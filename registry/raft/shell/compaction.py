@@ -41,8 +41,8 @@ from registry.raft.shell.measuring import elapsed_ms
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.state import ShellState
 from registry.raft.shell.streaming import Receiving
+from registry.runtime.tasks import wait_despite_cancellation
 from registry.storage.store import Staged
-from registry.tasks import wait_despite_cancellation
 from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.raft")

@@ -77,7 +77,7 @@ class TrustedStart(msgspec.Struct, frozen=True, array_like=True):
     """The directory's birth time at the last trusted start, and a bound for forgotten votes.
 
     `born_at` is the birth time (see `registry.storage.birth`), 0 if unknown. This server votes only
-    for candidates whose log reaches `vote_floor` (`RaftCore.take_part`).
+    for candidates whose log reaches `vote_floor` (`RaftCore.resume`).
     """
 
     born_at: int = 0

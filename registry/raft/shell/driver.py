@@ -243,12 +243,12 @@ class RaftDriver:
         if cluster_id != self.cluster_id or self.is_silent:
             await self._replace_core(lambda: self._startup.adopt(cluster_id))
 
-    async def take_part(self, term: int, position: LogPosition) -> None:
-        """End the silence of a server with data; see `RaftCore.take_part`."""
+    async def resume(self, term: int, position: LogPosition) -> None:
+        """End the silence of a server with data; see `RaftCore.resume`."""
 
         def begin(future: asyncio.Future[Any]) -> None:
             self._startup.trust_copy(position)
-            self._state.core.take_part(term, position)
+            self._state.core.resume(term, position)
             future.set_result(None)
 
         await self._request(begin)
@@ -368,7 +368,7 @@ class RaftDriver:
 
     @property
     def is_silent(self) -> bool:
-        """Whether this server ignores all messages until `take_part` is called."""
+        """Whether this server ignores all messages until `resume` is called."""
         return self._state.core.is_silent
 
     @property

@@ -26,7 +26,7 @@ from registry.raft.ready import Ready
 from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.measuring import elapsed_ms
 from registry.raft.shell.parts import ShellParts
-from registry.tasks import wait_despite_cancellation
+from registry.runtime.tasks import wait_despite_cancellation
 
 
 def must_sync(ready: Ready) -> bool:

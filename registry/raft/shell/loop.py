@@ -10,9 +10,9 @@ Life of a write on the leader:
 Input waits in `inbox` and `requests` for the next step. `group_commit` syncs the log; `disk`
 explains why the state needs no sync of its own (R-7).
 
-On a log engine the core is a `LoggedConsensus` (`registry.raft.logged`), which has the same inputs
-and the same `Ready`. `segments` runs the calls to the engine, and `segment_switch` replaces the
-core after a migration.
+On a log engine the core is a `LoggedConsensus` (`registry.raft.external_log`), which has the same
+inputs and the same `Ready`. `segments` runs the calls to the engine, and `segment_switch` replaces
+the core after a migration.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from registry.raft.shell.segment_switch import SegmentSwitch
 from registry.raft.shell.segments import SegmentWork
 from registry.raft.shell.state import ShellState
 from registry.raft.shell.transitions import Transitions
-from registry.tasks import task_group
+from registry.runtime.tasks import task_group
 
 #: A step executes further `Ready`s only while it has written or applied fewer entries than this.
 #: That is one or two milliseconds of work. A request takes several iterations of the event loop,

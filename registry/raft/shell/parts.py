@@ -8,13 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from registry.background import Pace
 from registry.errors import Rejected
 from registry.hooks import ExternalLog
 from registry.raft.messages import AnyMessage, Configuration, Entry
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import SnapshotStore
+from registry.runtime.background import Throttle
 from registry.storage.store import Snapshot, Staged, Store
 from registry.values.recorder import NullRecorder, Recorder
 
@@ -35,7 +35,7 @@ class Machine(Protocol):
         """Position of the first entry that must be prepared; `len(entries)` if there is none."""
         ...
 
-    def preparation(self, entry: Entry) -> Callable[[Pace], object] | None:
+    def preparation(self, entry: Entry) -> Callable[[Throttle], object] | None:
         """A function to run in the background before `entry` is applied, so that applying takes
         only milliseconds; None if not needed. All entries before it must be applied already."""
         ...

@@ -47,7 +47,7 @@ class LogStatus(msgspec.Struct, frozen=True):
     available: bool = True
     name: str = ""  # of the log in the engine
     epoch: int = 0  # of the latest claim that the server knows
-    problem: str = ""
+    error: str = ""
     failures: int = 0  # failed calls since the server's start
 
     @property
@@ -69,13 +69,13 @@ class EngineHealth:
     """Whether this server's calls to the log engine succeed. Logs each change once."""
 
     def __init__(self) -> None:
-        self.problem = ""  # why the last call failed; "" if it succeeded
+        self.error = ""  # why the last call failed; "" if it succeeded
         self.failures = 0
         self._logged: set[str] = set()
         self._ended_at_s: float | None = None  # set if the last line said that the outage is over
 
     def failed(self, error: EngineUnavailable) -> None:
-        self.problem = error.reason
+        self.error = error.reason
         self.failures += 1
         if self._ended_at_s is not None and time.monotonic() >= self._ended_at_s + _QUIET_S:
             self._logged.clear()
@@ -85,10 +85,10 @@ class EngineHealth:
             logger.warning("%s", error)
 
     def succeeded(self) -> None:
-        if self.problem and self._ended_at_s is None:
+        if self.error and self._ended_at_s is None:
             logger.info("the log engine is available again")
             self._ended_at_s = time.monotonic()
-        self.problem = ""
+        self.error = ""
 
 
 def follower_views(core: RaftCore, log: DiskLog, tick_ms: float) -> dict[str, FollowerView]:

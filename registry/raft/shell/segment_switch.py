@@ -2,7 +2,7 @@
 
 There are three ways there: the server applies the seal of its segment, it receives a snapshot of a
 later segment, or it meets another survivor of a manual recovery. Each waits until all writes of the
-old core are durable. See `registry/raft/logged/DESIGN.md`.
+old core are durable. See `registry/raft/external_log/DESIGN.md`.
 """
 
 from __future__ import annotations

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
 from registry.raft.core import RaftCore
-from registry.raft.logged.calls import EngineCalls
-from registry.raft.logged.core import LoggedConsensus
-from registry.raft.logged.migration import create_log, found_on_engine, validate_log
+from registry.raft.external_log.calls import EngineCalls
+from registry.raft.external_log.core import LoggedConsensus
+from registry.raft.external_log.migration import create_log, found_on_engine, validate_log
 from registry.raft.membership import Seal
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
@@ -36,7 +36,7 @@ class SegmentWork:
 
     @property
     def outage(self) -> str:
-        if self.is_founding or self.health.problem:
+        if self.is_founding or self.health.error:
             log = self._parts.log
             engine = log.segment.engine or log.configuration.segment.engine
             return f"the log engine {engine} is unavailable"

@@ -34,8 +34,8 @@ from typing import BinaryIO
 import msgspec
 
 from registry.errors import Corrupt, DamagedStore, DiskFull, RemoteProtocolError, StorageError
-from registry.private_files import make_private_directory, remove_tree
 from registry.raft.messages import SnapshotMeta
+from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.storage.wal import sync_directory
 
 #: How many finished snapshots are kept (section 17).

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from registry.errors import DamagedStore
 from registry.raft.config import RaftConfig
 from registry.raft.core import RaftCore
-from registry.raft.logged.core import LoggedConsensus
+from registry.raft.external_log.core import LoggedConsensus
 from registry.raft.membership import new_cluster_id, voter_ids
 from registry.raft.messages import (
     TERMS_PER_SEGMENT,

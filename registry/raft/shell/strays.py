@@ -6,7 +6,7 @@ a seal stays a correct member of its old segment, until it moves on in one step:
     from an earlier segment    answer with `Sealed`, which commits the seal if the sender has it
     from a later segment       keep it for the next core; if none comes, ask for a snapshot
 
-See `registry/raft/logged/DESIGN.md`.
+See `registry/raft/external_log/DESIGN.md`.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from registry.errors import RegistryError
 from registry.raft.messages import SnapshotChunk, SnapshotMeta, SnapshotReply
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import IncomingSnapshot, SnapshotStore
-from registry.tasks import is_set_within
+from registry.runtime.tasks import is_set_within
 
 logger = logging.getLogger("registry.raft")
 

@@ -96,8 +96,8 @@ class KeyLayer:
     def _secret(self, public: bytes) -> bytes:
         try:
             return self._private.exchange(X25519PublicKey.from_public_bytes(public))
-        except ValueError as problem:
-            raise RemoteProtocolError("its public key is invalid") from problem
+        except ValueError as error:
+            raise RemoteProtocolError("its public key is invalid") from error
 
     def _next_record(self) -> bytes | None:
         if len(self._received) < _LENGTH_BYTES:
@@ -111,8 +111,8 @@ class KeyLayer:
         nonce = next(self._received_count).to_bytes(_NONCE_BYTES)
         try:
             return self._receiving.decrypt(nonce, self._take(length), None)
-        except InvalidTag as problem:
-            raise RemoteProtocolError("a record was changed or replayed") from problem
+        except InvalidTag as error:
+            raise RemoteProtocolError("a record was changed or replayed") from error
 
     def _take(self, count: int) -> bytes:
         taken = bytes(self._received[:count])

@@ -63,9 +63,9 @@ class TlsLayer:
                 parts.append(part)
         except ssl.SSLWantReadError:
             pass
-        except ssl.SSLError as problem:
+        except ssl.SSLError as error:
             self._is_open = False
-            raise RemoteProtocolError(f"TLS failed: {_reason(problem)}") from problem
+            raise RemoteProtocolError(f"TLS failed: {_reason(error)}") from error
         return b"".join(parts)
 
     def _open(self) -> None:
@@ -79,8 +79,8 @@ class TlsLayer:
         self._is_open = True
 
 
-def _reason(problem: ssl.SSLError) -> str:
-    text = getattr(problem, "verify_message", "") or getattr(problem, "reason", "")
+def _reason(error: ssl.SSLError) -> str:
+    text = getattr(error, "verify_message", "") or getattr(error, "reason", "")
     if text == "certificate has expired":
         return "its certificate has expired, or that of the CA"
     if text and text.endswith("ALERT_CERTIFICATE_EXPIRED"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, Protocol, TypeVar
 
-from registry.server.rpc.calls import Call
+from registry.server.peers.calls import Call
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 
 T = TypeVar("T")

@@ -13,7 +13,7 @@ from registry.storage.store import Reader
 from registry.values.members import Member
 
 
-class OtherGates:
+class AclModeCheck:
     """Which other servers have access control, as their gossip tags say."""
 
     def __init__(self, node: str, reader: Reader) -> None:

@@ -1,4 +1,4 @@
-"""Makes the rights of a gate record their use and, in observe mode, report instead of deny."""
+"""Makes the permissions of a gate record their use and, in observe mode, report instead of deny."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from registry.acl.rights import Decision, Need, Rights
-from registry.acl.usage import NAME_BYTES_MAX, RecordingRights, UsageLog
-from registry.log_limiter import LogLimiter
+from registry.acl.permissions import Decision, Permission, Permissions
+from registry.acl.usage import NAME_BYTES_MAX, RecordingPermissions, UsageLog
+from registry.runtime.log_limiter import LogLimiter
 from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent.acl")
@@ -24,8 +24,9 @@ LINES_MAX, PERIOD_S = 100, 60.0
 METRIC: Final = "acl.would_deny"
 
 
-class RightsObserver:
-    """The record of one gate. Call `watched` on the event loop; its rights work in each thread."""
+class PermissionsObserver:
+    """The record of one gate. Call `watched` on the event loop; its permissions work in each
+    thread."""
 
     def __init__(self, *, observes: bool, count: Callable[..., None]) -> None:
         """`count` is `Metrics.count`."""
@@ -35,11 +36,13 @@ class RightsObserver:
         self._uncounted: Counter[tuple[str, str]] = Counter()
         self._log_limiter = LogLimiter(LINES_MAX, PERIOD_S)
 
-    def watched(self, rights: Rights, on_use: Callable[[Need], None] | None = None) -> Rights:
-        """Return rights that pass each use to `on_use`, or else record it in `usage`."""
-        on_use = on_use or partial(self.usage.add, rights.accessor)
+    def watched(
+        self, permissions: Permissions, on_use: Callable[[Permission], None] | None = None
+    ) -> Permissions:
+        """Return permissions that pass each use to `on_use`, or else record it in `usage`."""
+        on_use = on_use or partial(self.usage.add, permissions.accessor)
         report = partial(self._report, asyncio.get_running_loop()) if self._observes else None
-        return RecordingRights(rights, on_use, report)
+        return RecordingPermissions(permissions, on_use, report)
 
     def _report(self, loop: asyncio.AbstractEventLoop, denial: Decision) -> None:
         resource, name, access = denial.need

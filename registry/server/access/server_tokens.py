@@ -1,4 +1,4 @@
-"""The tokens with which servers act for their own plugins. Such a token has all rights.
+"""The tokens with which servers act for their own plugins. Such a token has all permissions.
 
 A server can write the whole state through Raft, so its plugins need no token from an operator. But
 a follower sends their requests to the leader over the same port as any client agent, and the leader
@@ -18,11 +18,11 @@ from functools import partial
 from typing import Final
 
 from registry.errors import RegistryError, Unavailable
+from registry.runtime.single_flight import SingleFlight
 from registry.server.bootstrap import ANSWER_TIMEOUT_S
 from registry.server.consensus import ClusterConsensus
-from registry.server.rpc.calls import ServerTokenCall
-from registry.server.rpc.peers import Peers
-from registry.single_flight import SingleFlight
+from registry.server.peers.calls import ServerTokenCall
+from registry.server.peers.peers import Peers
 
 _PREFIX: Final = "server:"
 

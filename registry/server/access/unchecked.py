@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from registry.errors import SecretUnavailable
-from registry.server.access.mixed import OtherGates
+from registry.server.access.mixed import AclModeCheck
 from registry.server.consensus import Consensus
-from registry.server.rpc.calls import (
+from registry.server.peers.calls import (
     Call,
     CallHandlers,
 )
@@ -31,7 +31,7 @@ class UncheckedWrites:
     """Implements `registry.server.routing.LocalWrites`."""
 
     consensus: Consensus
-    others: OtherGates
+    others: AclModeCheck
     validators: Validators
     propose: Callable[[Command], Awaitable[Any]]
 
@@ -52,7 +52,7 @@ class UncheckedWrites:
 class UncheckedCalls:
     """Implements `registry.server.routing.LocalCalls`."""
 
-    others: OtherGates
+    others: AclModeCheck
     handlers: CallHandlers
 
     def answer(self, call: Call[T], token: str) -> Awaitable[T]:

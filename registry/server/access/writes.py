@@ -1,4 +1,5 @@
-"""The gate for commands. Only the leader decides, because only its state is certainly current."""
+"""The authorizer for commands. Only the leader decides, because only its state is certainly
+current."""
 
 from __future__ import annotations
 
@@ -9,14 +10,14 @@ from typing import Any, Final, Protocol
 
 from msgspec.structs import replace
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.errors import NotLeader
-from registry.server.access.gate import Clearance, Gate
+from registry.server.access.authorizer import Authorizer, ResolvedToken
 from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState
 from registry.server.proposals import WritePreparation
 from registry.server.validation import Validators, plugin_refusal
-from registry.state.access.rechecked import OVERTAKEN, CheckedRights
+from registry.state.access.rechecked import OVERTAKEN, CheckedPermissions
 from registry.state.base import Command, ReadOptions, Refused
 from registry.state.txn import Txn, TxnOutcome, carries_secret
 
@@ -37,7 +38,7 @@ class CheckedWrites:
 
     consensus: Consensus
     state: ReplicatedState
-    gate: Gate
+    authorizer: Authorizer
     validators: Validators
     preparation: WritePreparation
     #: None in the primary datacenter.
@@ -49,50 +50,53 @@ class CheckedWrites:
 
     async def write(self, command: Command, token: str) -> Any:
         """Propose a command if the token allows it. Raises `PermissionDenied`, `NotLeader`."""
-        gate = self.gate
+        authorizer = self.authorizer
         if not self.consensus.try_lease_read():
             if not self.consensus.is_leader:
                 raise NotLeader(self.consensus.leader_id)
             await self.state.admit(ReadOptions())  # a new leader may not have applied a revocation
         if self.primary is not None and self.primary.is_for_primary(command):
             return await self.primary.write_in_primary(command, token)
-        await gate.prepare(token, command.ignores_token)
-        clearance = gate.clearance(token, command.ignores_token)
-        rights, command = clearance.rights, _with_origin(command, clearance)
+        await authorizer.prepare(token, command.ignores_token)
+        resolved = authorizer.resolved(token, command.ignores_token)
+        permissions, command = resolved.permissions, _with_origin(command, resolved)
         if self.validators.active:
-            if refused := await self._plugin_refusal(command, rights):
+            if refused := await self._plugin_refusal(command, permissions):
                 return refused
-            rights = gate.clearance(token, command.ignores_token).rights
+            permissions = authorizer.resolved(token, command.ignores_token).permissions
         for _ in _ATTEMPTS:
-            result = await self._propose(command, rights)
+            result = await self._propose(command, permissions)
             if result is not OVERTAKEN:
                 break
-        result = command.visible(rights, result)
-        if gate.secrets.is_needed and isinstance(result, TxnOutcome):
-            return await gate.secrets.shown_outcome(result, rights)
+        result = command.visible(permissions, result)
+        if authorizer.secrets.is_needed and isinstance(result, TxnOutcome):
+            return await authorizer.secrets.shown_outcome(result, permissions)
         return result
 
-    async def _plugin_refusal(self, command: Command, rights: Rights) -> Refused | None:
+    async def _plugin_refusal(self, command: Command, permissions: Permissions) -> Refused | None:
         # A plugin must not see or answer a denied write.
-        command.authorize(rights, self.state.machine.reader)
-        secret_keys = self.gate.secrets.secret_keys(command)
+        command.authorize(permissions, self.state.machine.reader)
+        secret_keys = self.authorizer.secrets.secret_keys(command)
         return await plugin_refusal(self.validators.active, command, secret_keys)
 
-    def _propose(self, command: Command, rights: Rights) -> Awaitable[Any]:
+    def _propose(self, command: Command, permissions: Permissions) -> Awaitable[Any]:
         """Authorize a command, encrypt its secrets, and propose it once."""
-        checked = CheckedRights(rights) if command.is_contested else None
-        command.authorize(checked or rights, self.state.machine.reader)
+        checked = CheckedPermissions(permissions) if command.is_contested else None
+        command.authorize(checked or permissions, self.state.machine.reader)
         # A command that needs no right now may need one in `apply`, unless it only writes keys.
         writes = checked.writes if checked else None
         if not writes and type(command) is Txn:
             writes = None
-        secrets, propose = self.gate.secrets, partial(self.preparation.propose, checked=writes)
+        secrets, propose = (
+            self.authorizer.secrets,
+            partial(self.preparation.propose, checked=writes),
+        )
         if (secrets.is_needed or carries_secret(command)) and secrets.secret_keys(command):
-            return secrets.propose(command, rights, propose)
+            return secrets.propose(command, permissions, propose)
         return propose(command)
 
 
-def _with_origin(command: Command, clearance: Clearance) -> Command:
+def _with_origin(command: Command, resolved: ResolvedToken) -> Command:
     """The command with the accessor of its token, whatever accessor the caller has sent."""
-    sent, accessor = command.origin, clearance.rights.accessor
-    return replace(command, origin=replace(sent, accessor=accessor) if sent else clearance.origin)
+    sent, accessor = command.origin, resolved.permissions.accessor
+    return replace(command, origin=replace(sent, accessor=accessor) if sent else resolved.origin)

@@ -4,9 +4,9 @@ The server's own state has local tokens, and with token replication also global 
 token the server asks the primary, and keeps the answer for a TTL. While the primary does not
 answer, `down_policy` decides:
 
-    deny            no rights
+    deny            no permissions
     allow           what `default_policy = "allow"` gives without a token
-    extend-cache    the last answer, however old; no rights without one
+    extend-cache    the last answer, however old; no permissions without one
     async-cache     the same, and an old answer is also used while it is being renewed
 
 A server with replicated tokens needs no down policy: a token that it lacks is unknown.
@@ -21,12 +21,12 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from registry.errors import Overloaded, RegistryError, Unavailable
+from registry.runtime.tasks import shielded
 from registry.server.acl.settings import AclSettings
-from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of
+from registry.state.acl.grants import PERMISSIONS_TOPIC, Grant, grant_of
 from registry.state.acl.tables import token_with_secret
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
-from registry.tasks import shielded
 from registry.values.acl import ANONYMOUS_SECRET
 from registry.values.bounded_dict import BoundedDict
 
@@ -103,20 +103,20 @@ class PrimaryGrants:
         is_silent = policy == "extend-cache" and isinstance(self._failure, TimeoutError)
         if kept is not None and (policy == "async-cache" or is_silent):
             return
-        if waits and (problem := await shielded(self._asked[secret])):
-            raise problem
+        if waits and (error := await shielded(self._asked[secret])):
+            raise error
 
     async def _look_up(self, secret: str) -> None:
         refusal = None
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 self._keep(secret, await self._ask(secret))
-        except (RegistryError, TimeoutError) as problem:
+        except (RegistryError, TimeoutError) as error:
             # A client can cause an overload, so that must not bring the down policy into force.
-            if isinstance(problem, Unavailable) and not isinstance(problem, Overloaded):
-                self._failed(secret, problem)
-            elif isinstance(problem, RegistryError):
-                refusal = problem
+            if isinstance(error, Unavailable) and not isinstance(error, Overloaded):
+                self._failed(secret, error)
+            elif isinstance(error, RegistryError):
+                refusal = error
             else:
                 self._failed(secret, TimeoutError(f"no answer in {TIMEOUT_S:g} s"))
         self._asked.pop(secret).set_result(refusal)
@@ -130,22 +130,22 @@ class PrimaryGrants:
         ttl_s = self._settings.ttl_with_roles_s if grant.has_roles else self._settings.ttl_s
         self._kept[secret] = grant, self._now_s() + ttl_s
 
-    def _failed(self, secret: str, problem: Exception) -> None:
+    def _failed(self, secret: str, error: Exception) -> None:
         policy = self._settings.down_policy
         if self._failure is None:
             logger.warning(
                 "cannot resolve tokens in the primary datacenter: down_policy=%s error=%s",
                 policy,
-                problem,
+                error,
             )
-        self._failure = problem
+        self._failure = error
         if policy in ("allow", "deny"):
             self._kept.pop(secret, None)
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:
-        if RIGHTS_TOPIC in topics or ALL in topics:
+        if PERMISSIONS_TOPIC in topics or ALL in topics:
             self._stored.clear()
             if self._settings.replicates_tokens:
-                # A kept answer would bring a replicated token back after its deletion.
+                # A cached response would bring a replicated token back after its deletion.
                 for secret in list(filter(self.is_stored, self._kept)):
                     del self._kept[secret]

@@ -1,8 +1,9 @@
 """Checks that the primary datacenter still has the data that this datacenter relies on.
 
 A primary that was started blank knows no token, and gives a management token to the first client
-that asks. Its answers must neither delete tokens here nor grant rights. So the leader records the
-origin of the primary's data in the state (`registry.state.cluster`), and all servers compare it.
+that asks. Its answers must neither delete tokens here nor grant permissions. So the leader records
+the origin of the primary's data in the state (`registry.state.cluster`), and all servers compare
+it.
 """
 
 from __future__ import annotations

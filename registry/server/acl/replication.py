@@ -21,8 +21,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from registry.background import Pace, in_background
 from registry.errors import PrimaryChanged, RegistryError, Rejected, TooLarge
+from registry.runtime.background import Throttle, in_background
 from registry.server.acl.primary_identity import PrimaryIdentity, ReadQuery
 from registry.state.acl.replicas import (
     AclVersion,
@@ -90,9 +90,9 @@ class AclReplication:
                     index = there.index
                     self._succeeded(index)
                 pause_s = max(PAUSE_S_MIN, time.monotonic() - began)
-            except RegistryError as problem:
+            except RegistryError as error:
                 # Errors of the primary arrive here too. They must not end this server's duties.
-                self._failed(problem)
+                self._failed(error)
                 index, pause_s = 0, 2 * pause_s
             pause_s = min(pause_s, PAUSE_S_MAX)
             await asyncio.sleep(pause_s)
@@ -176,14 +176,14 @@ class AclReplication:
 
 
 def _differences(
-    here: list[AclVersion], there: list[AclVersion], pace: Pace
+    here: list[AclVersion], there: list[AclVersion], throttle: Throttle
 ) -> tuple[_Hashes, _Hashes]:
     """The records to fetch, and the records to delete."""
     changed: _Hashes = {kind: {} for kind in _BATCH_SIZES}
     only_here: _Hashes = {kind: {} for kind in _BATCH_SIZES}
-    for version in pace.through(here):
+    for version in throttle.through(here):
         only_here[version.kind][version.id] = version.hash
-    for version in pace.through(there):
+    for version in throttle.through(there):
         if only_here[version.kind].pop(version.id, None) != version.hash:
             changed[version.kind][version.id] = version.hash
     return changed, only_here

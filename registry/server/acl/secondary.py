@@ -15,16 +15,16 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from registry.errors import Overloaded, RegistryError, Rejected, Unavailable
-from registry.server.access.gate import Gate
+from registry.server.access.authorizer import Authorizer
 from registry.server.acl.primary_grants import TIMEOUT_S, PrimaryGrants
 from registry.server.acl.primary_identity import PrimaryIdentity
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
+from registry.server.peers.calls import RelayCall
 from registry.server.reading.long_reads import answer_on_snapshot
 from registry.server.reading.reads import Reads
 from registry.server.restores import WriteCommand
-from registry.server.rpc.calls import RelayCall
 from registry.state.acl.grants import Grant, ResolveToken
 from registry.state.acl.tables import AclCommand, AclQuery
 from registry.state.base import Command, Query, ReadOptions, ReadResult
@@ -129,7 +129,7 @@ class SecondaryReads:
     """Implements `registry.server.routing.LocalReads`."""
 
     reads: Reads
-    gate: Gate
+    authorizer: Authorizer
     grants: PrimaryGrants
     primary: RemoteBackend
 
@@ -161,10 +161,10 @@ class SecondaryReads:
     async def _resolve(self, secret: str, options: ReadOptions) -> ReadResult:
         """The answer has no index of this datacenter, so a blocking read returns after the TTL."""
         if options.min_index == 1:
-            await asyncio.sleep(min(options.wait_ms / 1000, self.gate.recheck_s))
+            await asyncio.sleep(min(options.wait_ms / 1000, self.authorizer.recheck_s))
         await self.grants.refresh(secret)
         grant = self.grants.find(secret)
         if grant is not None and grant.down_policy:
             # The agent applies its own down policy, and does not keep that as an answer.
             raise Unavailable("the primary datacenter does not answer")
-        return ReadResult(index=1, value=self.gate.for_agent(grant))
+        return ReadResult(index=1, value=self.authorizer.for_agent(grant))

@@ -24,11 +24,11 @@ from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin, ge
 
 import msgspec
 
-from registry.goflags import BOOLEANS
+from registry.runtime.throttle import take_turn
 from registry.state.regexp import MEMORY_MAX, PatternError, compile_pattern
-from registry.throttle import take_turn
 from registry.values import limits
 from registry.values.bounded_dict import BoundedDict
+from registry.values.goflags import BOOLEANS
 from registry.values.proxy_settings import Setting
 from registry.values.quote import quote
 
@@ -146,14 +146,14 @@ def _parsed(expression: str) -> Tree[Any]:
 
     try:
         return _parser().parse(expression.strip(" \t\r\n"))
-    except LarkError as problem:
-        raise InvalidFilter(_syntax_error(problem)) from None
+    except LarkError as error:
+        raise InvalidFilter(_syntax_error(error)) from None
 
 
-def _syntax_error(problem: Any) -> str:
+def _syntax_error(error: Any) -> str:
     """Return line, column and offset of a syntax error."""
-    line, column = getattr(problem, "line", -1), getattr(problem, "column", -1)
-    position = getattr(problem, "pos_in_stream", None)
+    line, column = getattr(error, "line", -1), getattr(error, "column", -1)
+    position = getattr(error, "pos_in_stream", None)
     if position is None or line is None or line < 0:
         return "unexpected end of the expression"
     return f"{line}:{column} ({position}): no match found"
@@ -350,10 +350,10 @@ def _test(
     if form == "MATCHES":
         try:
             return work.pattern_test(value)
-        except PatternError as problem:
+        except PatternError as error:
             raise InvalidFilter(
                 f"Failed to compile regular expression {quote(value)}: "
-                f"error parsing regexp: {problem}"
+                f"error parsing regexp: {error}"
             ) from None
     wanted = _coerced(field, value, selector)
     return lambda found: bool(found == wanted)

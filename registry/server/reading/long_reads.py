@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from registry.acl.rights import Rights
-from registry.background import Pace, in_background
+from registry.acl.permissions import Permissions
+from registry.runtime.background import Throttle, in_background
 from registry.state.base import Listing, Query, Rows
 from registry.state.pages import Pages, encode_pages
 from registry.storage.store import Reader, Snapshot
@@ -84,16 +84,16 @@ class FirstSlice:
             self._look_s = now_s + left_s
 
 
-class PacedReader:
-    """A snapshot for reads in the background. `pace` lets other work run between the rows."""
+class ThrottledReader:
+    """A snapshot for reads in the background. `throttle` lets other work run between the rows."""
 
-    __slots__ = ("_snapshot", "pace")
+    __slots__ = ("_snapshot", "throttle")
 
-    def __init__(self, snapshot: Snapshot, pace: Pace) -> None:
-        self._snapshot, self.pace = snapshot, pace
+    def __init__(self, snapshot: Snapshot, throttle: Throttle) -> None:
+        self._snapshot, self.throttle = snapshot, throttle
 
     def get(self, key: bytes) -> bytes | None:
-        self.pace.step()
+        self.throttle.step()
         return self._snapshot.get(key)
 
     def scan(
@@ -105,35 +105,39 @@ class PacedReader:
         limit: int | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
         pairs = self._snapshot.scan(start, stop, reverse=reverse, limit=limit)
-        return self.pace.through(pairs)
+        return self.throttle.through(pairs)
 
 
-async def read_on_snapshot(snapshot: Snapshot, read: Callable[[PacedReader], T]) -> T:
+async def read_on_snapshot(snapshot: Snapshot, read: Callable[[ThrottledReader], T]) -> T:
     """Run `read` on a snapshot in the background and return its result. Closes the snapshot."""
     try:
-        return await in_background(lambda pace: read(PacedReader(snapshot, pace)))
+        return await in_background(lambda throttle: read(ThrottledReader(snapshot, throttle)))
     finally:
         snapshot.close()
 
 
 async def answer_on_snapshot(
-    query: Query, snapshot: Snapshot, *, takes_pages: bool, rights: Rights | None = None
+    query: Query, snapshot: Snapshot, *, takes_pages: bool, permissions: Permissions | None = None
 ) -> tuple[int, Any]:
     """Run `query` on a snapshot in the background and return index and value, like `Query.run`.
 
     If `takes_pages`, a list is returned as `Pages`. Closes the snapshot.
     """
 
-    def read(reader: PacedReader) -> tuple[int, Any]:
+    def read(reader: ThrottledReader) -> tuple[int, Any]:
         def paged(rows: Iterable[Any]) -> Pages:
             pieces = encode_pages(rows)
-            return Pages(type(query), reader.pace.through(pieces, items_per_look=1))
+            return Pages(type(query), reader.throttle.through(pieces, items_per_look=1))
 
         if takes_pages and isinstance(query, Listing):
-            rows = Rows(query.rows(reader) if rights is None else query.rows_as(rights, reader))
+            rows = Rows(
+                query.rows(reader) if permissions is None else query.rows_as(permissions, reader)
+            )
             pages = paged(rows)
             return rows.index, pages
-        index, value = query.run(reader) if rights is None else query.run_as(rights, reader)
+        index, value = (
+            query.run(reader) if permissions is None else query.run_as(permissions, reader)
+        )
         if takes_pages and isinstance(value, list):
             return index, paged(_drained(value))
         return index, value

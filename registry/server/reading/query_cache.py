@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Any, ClassVar
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.state.base import Query
 
 
@@ -17,12 +17,12 @@ class QueryCache(ABC):
 
     kind: ClassVar[type[Query]]
 
-    def covers(self, query: Any, rights: Rights) -> bool:
+    def covers(self, query: Any, permissions: Permissions) -> bool:
         """Whether `find` can answer this query. Otherwise it runs on the store."""
         return True
 
     @abstractmethod
-    async def find(self, query: Any, rights: Rights) -> tuple[int, Any]:
+    async def find(self, query: Any, permissions: Permissions) -> tuple[int, Any]:
         """Like `Query.run_as`, on a state no older than this call. A list may be `Pages`."""
 
     async def warm_up(self) -> None:  # noqa: B027 - optional

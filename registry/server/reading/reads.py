@@ -12,19 +12,20 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.acl.filtering import Filtered, FilteringRights
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.filtering import Filtered, FilteringPermissions
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.errors import NoLeader, NotLeader, RegistryError, StorageError, TooLarge
 from registry.raft.shell.reports import NEVER_MS
+from registry.runtime.single_flight import SingleFlight
+from registry.runtime.tasks import is_set_within
+from registry.server.access.authorizer import Authorizer, ResolvedToken
 from registry.server.access.filtering import filtered
-from registry.server.access.gate import Clearance, Gate
-from registry.server.access.mixed import OtherGates
+from registry.server.access.mixed import AclModeCheck
 from registry.server.consensus import Consensus
-from registry.server.reading.kept_lists import KeptLists
+from registry.server.reading.list_cache import ListCache
 from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.query_cache import QueryCache
-from registry.single_flight import SingleFlight
-from registry.state.acl.grants import RIGHTS_TOPIC, ResolveToken
+from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.records import shows_checks
 from registry.state.machine import StateMachine, encode_query
@@ -33,7 +34,6 @@ from registry.state.pages import Pages
 from registry.state.recent import LEADERSHIP
 from registry.state.subjects import subject_index
 from registry.state.topics import Waiter
-from registry.tasks import is_set_within
 from registry.values import limits
 from registry.values.publisher import Publisher
 
@@ -56,21 +56,21 @@ class Reads:
         consensus: Consensus,
         *,
         hold_timeout_s: float,
-        access: Gate | None,
-        other_gates: OtherGates | None,
+        access: Authorizer | None,
+        acl_mode_check: AclModeCheck | None,
         has_own_checks: asyncio.Event | None,
         caches: Iterable[QueryCache] = (),
     ) -> None:
-        """`access` is None while access control is off. Only then `other_gates` matters.
+        """`access` is None while access control is off. Only then `acl_mode_check` matters.
 
         `has_own_checks` is not set while the catalog has states of this node's checks from before a
         reboot. It is None if there is no agent.
         """
         self._access = access
-        self._other_gates = other_gates if access is None else None
+        self._acl_mode_check = acl_mode_check if access is None else None
         self._machine = machine
         self._first_slice = FirstSlice(machine.reader)
-        self._lists = KeptLists(machine)
+        self._lists = ListCache(machine)
         self._caches = {cache.kind: cache for cache in caches}
         self._woken = SingleFlight()
         self._consensus = consensus
@@ -89,7 +89,7 @@ class Reads:
 
         Raises `NotLeader` if another server has to answer, also during the wait. Raises `NoLeader`
         if this server could not confirm its leadership within the hold time. Raises
-        `PermissionDenied`, also as soon as a waiting token loses its right.
+        `PermissionDenied`, also as soon as a waiting token loses its permission.
         """
         if (error := self._acl_mode_error()) is not None:
             raise error
@@ -136,21 +136,21 @@ class Reads:
                 raise  # otherwise that name came with a snapshot of 0.x
 
     async def _sleep(
-        self, access: Gate, query: Query, token: str, data: Waiter, deadline: float
+        self, access: Authorizer, query: Query, token: str, data: Waiter, deadline: float
     ) -> None:
-        """Wait for the query's topics, and check the token when rights change or it expires.
+        """Wait for the query's topics, and check the token when permissions change or it expires.
 
         The query does not run for that: otherwise each login would repeat all blocking reads.
         """
         now_s = asyncio.get_running_loop().time
         first = access.admit(query, token)
-        with self._machine.topics.waiting((*data.topics, RIGHTS_TOPIC)) as either:
+        with self._machine.topics.waiting((*data.topics, PERMISSIONS_TOPIC)) as either:
             while not data.event.is_set() and now_s() < deadline:
-                clearance = access.admit(query, token)
-                if clearance is not first and query.wakes_on_new_rights:
+                resolved = access.admit(query, token)
+                if resolved is not first and query.wakes_on_new_permissions:
                     return
                 either.event.clear()
-                left_s = min(deadline - now_s(), clearance.left_s(), access.recheck_s)
+                left_s = min(deadline - now_s(), resolved.left_s(), access.recheck_s)
                 await is_set_within(either.event, left_s)
                 await access.prepare_read(query, token)
 
@@ -177,22 +177,24 @@ class Reads:
                 await self._access.prepare_read(query, token)
             generation = self._machine.generation
             try:
-                clearance = None if self._access is None else self._access.admit(query, token)
-                rights = None if clearance is None else FilteringRights(clearance.rights)
+                resolved = None if self._access is None else self._access.admit(query, token)
+                permissions = (
+                    None if resolved is None else FilteringPermissions(resolved.permissions)
+                )
                 own_index = subject_index(self._machine.reader, query)  # of the same moment
-                found = await self._run(query, options, clearance, rights)
+                found = await self._run(query, options, resolved, permissions)
                 if self._access is not None and type(query) is ResolveToken:
                     found = found[0], self._access.for_agent(found[1])
-                if clearance and self._access and (secrets := self._access.secrets).is_needed:
-                    found = found[0], await secrets.shown(query, found[1], clearance.rights)
+                if resolved and self._access and (secrets := self._access.secrets).is_needed:
+                    found = found[0], await secrets.shown(query, found[1], resolved.permissions)
             except StorageError as cause:
                 self.failures.publish(cause)
                 raise
             if self._machine.generation == generation:
                 index, value = found
                 hidden = Filtered.NO
-                if rights is not None:
-                    hidden = filtered(query, rights, token, is_empty=not value)
+                if permissions is not None:
+                    hidden = filtered(query, permissions, token, is_empty=not value)
                 # The index of an empty answer must not tell whether a hidden subject exists.
                 if own_index is not None and (value or hidden is Filtered.NO):
                     index = own_index
@@ -200,32 +202,39 @@ class Reads:
             # The whole state was replaced meanwhile, so the indexes read before are meaningless.
 
     async def _run(
-        self, query: Query, options: ReadOptions, clearance: Clearance | None, rights: Rights | None
+        self,
+        query: Query,
+        options: ReadOptions,
+        resolved: ResolvedToken | None,
+        permissions: Permissions | None,
     ) -> tuple[int, Any]:
         """Return index and value, both from the moment of this call."""
         if isinstance(query, MemoryQuery):
-            if clearance is None or rights is None:
+            if resolved is None or permissions is None:
                 return query.find(self._machine, self._consensus.cluster_id)
-            # Other rights show another state, so a client that follows changes has to start again.
-            view_id = self._consensus.cluster_id + clearance.fingerprint()
-            return query.find_as(rights, self._machine, view_id)
+            # Other permissions show another state, so a client that follows changes has to start
+            # again.
+            view_id = self._consensus.cluster_id + resolved.fingerprint()
+            return query.find_as(permissions, self._machine, view_id)
         cache = self._caches.get(type(query))
-        if cache is not None and cache.covers(query, rights or ALL_RIGHTS):
-            index, value = await cache.find(query, rights or ALL_RIGHTS)
+        if cache is not None and cache.covers(query, permissions or ALL_PERMISSIONS):
+            index, value = await cache.find(query, permissions or ALL_PERMISSIONS)
             needs_list = isinstance(value, Pages) and not options.takes_pages
             return index, list(value.rows()) if needs_list else value
         self._first_slice.begin()
         try:
-            if options.takes_pages and (kept := self._lists.run(query, rights, self._first_slice)):
+            if options.takes_pages and (
+                kept := self._lists.run(query, permissions, self._first_slice)
+            ):
                 return kept
-            if rights is None:
+            if permissions is None:
                 return query.run(self._first_slice)
-            return query.run_as(rights, self._first_slice)
+            return query.run_as(permissions, self._first_slice)
         except TakesLong:
             # Taken in the same turn of the event loop as the admission, so it is equally fresh.
             snapshot = self._machine.snapshot()
         return await answer_on_snapshot(
-            query, snapshot, takes_pages=options.takes_pages, rights=rights
+            query, snapshot, takes_pages=options.takes_pages, permissions=permissions
         )
 
     def _result(
@@ -275,7 +284,7 @@ class Reads:
 
     def _acl_mode_error(self) -> RegistryError | None:
         """The error of a server without access control, if others may have it."""
-        if (others := self._other_gates) is None:
+        if (others := self._acl_mode_check) is None:
             return None
         if self._consensus.is_leader:
             return others.denial()

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from registry.acl.rights import Need, Rights
+from registry.acl.permissions import Permission, Permissions
 from registry.errors import SecretUnavailable
 from registry.hooks import KeyService
 from registry.state.base import Command, Query, Refused, max_index
@@ -79,7 +79,7 @@ class SecretKeeper:
 
     def configure(self, settings: SecretSettings) -> None:
         """Drops all data keys, so that a rotated or removed key takes effect."""
-        from registry.server.secrets.sealing import Sealer  # loads cryptography
+        from registry.server.secrets.encryption import Sealer  # loads cryptography
 
         self._sealer = Sealer(settings.services, settings.service, settings.key_file)
         self._prefixes = tuple(prefix.encode() for prefix in settings.prefixes)
@@ -107,12 +107,15 @@ class SecretKeeper:
         return entry is not None and isinstance(entry.value, SecretValue)
 
     async def propose(
-        self, command: Command, rights: Rights, propose: Callable[[Command], Awaitable[Any]]
+        self,
+        command: Command,
+        permissions: Permissions,
+        propose: Callable[[Command], Awaitable[Any]],
     ) -> Any:
         """Seal the secrets of a command and propose it. Raises `SecretUnavailable`."""
         keys = self.secret_keys(command)
         for write in value_writes(command):
-            if refused := self._refusal(write, rights):
+            if refused := self._refusal(write, permissions):
                 return refused
         self.is_needed = True
         self._pending.update(keys)
@@ -124,14 +127,14 @@ class SecretKeeper:
                 if not self._pending[key]:
                     del self._pending[key]
 
-    def _refusal(self, write: ValueWrite, rights: Rights) -> Refused | None:
+    def _refusal(self, write: ValueWrite, permissions: Permissions) -> Refused | None:
         key, value = write.key, write.value
         if isinstance(write, KvOperation) and write.verb not in VALUE_VERBS:
-            return None  # `get` needs no right, so a refusal would tell about a hidden key
+            return None  # `get` needs no permission, so a refusal would tell about a hidden key
         if isinstance(value, SecretValue):
             if not value.plain:  # probably a hidden secret that a client writes back
                 return Refused(f"the secret for key {quote(key)} is empty", "bad-request")
-        elif value and self._holds_secret(key) and not _may_read(rights, key):
+        elif value and self._holds_secret(key) and not _may_read(permissions, key):
             # The client has seen no value, and may have built the new one on that.
             text = f"key {quote(key)} holds a secret that this token cannot read"
             return Refused(f"Permission denied: {text}: to replace it, write a secret", "forbidden")
@@ -150,18 +153,18 @@ class SecretKeeper:
         single: Command = await seal(command)
         return single
 
-    async def shown_outcome(self, outcome: TxnOutcome, rights: Rights) -> TxnOutcome:
+    async def shown_outcome(self, outcome: TxnOutcome, permissions: Permissions) -> TxnOutcome:
         """Like `shown`, for a transaction that has written."""
         try:
-            return await self._outcome(outcome, rights)
-        except SecretUnavailable as problem:
-            raise SecretUnavailable(f"{problem} (the transaction was applied)") from problem
+            return await self._outcome(outcome, permissions)
+        except SecretUnavailable as error:
+            raise SecretUnavailable(f"{error} (the transaction was applied)") from error
 
-    async def shown(self, asked: Query, value: Any, rights: Rights) -> Any:
+    async def shown(self, asked: Query, value: Any, permissions: Permissions) -> Any:
         """An answer with each secret decrypted or hidden. Raises `SecretUnavailable`."""
         if not isinstance(asked, KvGet | KvList | TxnRead) or isinstance(value, Refused):
             return value
-        reader = rights if asked.reveals else None
+        reader = permissions if asked.reveals else None
         if isinstance(asked, KvGet):
             return value and await self._entry(asked.key, value, reader)
         if isinstance(value, TxnOutcome):
@@ -172,32 +175,38 @@ class SecretKeeper:
             return value  # a copy would lose the kept JSON of its rows
         return await self._pairs(value, reader)
 
-    async def _outcome(self, outcome: TxnOutcome, rights: Rights | None) -> TxnOutcome:
+    async def _outcome(self, outcome: TxnOutcome, permissions: Permissions | None) -> TxnOutcome:
         results = list(outcome.results)
         for at, each in enumerate(results):
             if isinstance(each, KvResult) and isinstance(each.entry.value, SecretValue):
-                results[at] = KvResult(each.key, await self._entry(each.key, each.entry, rights))
+                results[at] = KvResult(
+                    each.key, await self._entry(each.key, each.entry, permissions)
+                )
             if not (at + 1) % _RESULTS_PER_TURN:
                 await asyncio.sleep(0)
         return replace(outcome, results=tuple(results))
 
-    async def _pages(self, pages: Pages, rights: Rights | None) -> Pages:
+    async def _pages(self, pages: Pages, permissions: Permissions | None) -> Pages:
         pieces: list[bytes] = []
         for piece in pages.pieces:
             if _MARK in piece:
-                pieces += encode_pages(await self._pairs(Pages(KvList, [piece]).rows(), rights))
+                pieces += encode_pages(
+                    await self._pairs(Pages(KvList, [piece]).rows(), permissions)
+                )
             else:
                 pieces.append(piece)
             await asyncio.sleep(0)
         return Pages(KvList, pieces)
 
-    async def _pairs(self, pairs: Iterable[KvPair], rights: Rights | None) -> list[KvPair]:
-        return [(key, await self._entry(key, entry, rights)) for key, entry in pairs]
+    async def _pairs(
+        self, pairs: Iterable[KvPair], permissions: Permissions | None
+    ) -> list[KvPair]:
+        return [(key, await self._entry(key, entry, permissions)) for key, entry in pairs]
 
-    async def _entry(self, key: bytes, entry: KvEntry, rights: Rights | None) -> KvEntry:
+    async def _entry(self, key: bytes, entry: KvEntry, permissions: Permissions | None) -> KvEntry:
         if not isinstance(entry.value, SecretValue) or not entry.value.sealed:
             return entry
-        if rights is None or not _may_read(rights, key):
+        if permissions is None or not _may_read(permissions, key):
             return replace(entry, value=SecretValue())
         self._opened += 1
         if not self._opened % _OPENED_PER_TURN:
@@ -205,7 +214,7 @@ class SecretKeeper:
         return replace(entry, value=SecretValue(await self._sealer.open(key, entry.value.sealed)))
 
 
-def _may_read(rights: Rights, key: bytes) -> bool:
+def _may_read(permissions: Permissions, key: bytes) -> bool:
     # `explain` decides also in the mode "observe"; `allows` records the use for `acl suggest`.
-    need = Need("key", key.decode("utf-8", "surrogateescape"), "read-secret")
-    return rights.explain(need).allowed and rights.allows(*need)
+    need = Permission("key", key.decode("utf-8", "surrogateescape"), "read-secret")
+    return permissions.explain(need).allowed and permissions.allows(*need)

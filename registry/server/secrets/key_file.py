@@ -25,8 +25,8 @@ def read_keys(path: str) -> dict[bytes, bytes]:
         if Path(path).stat().st_mode & 0o006:
             raise _error(path, "is open to all users; use: chmod 600")
         lines = Path(path).read_bytes().splitlines()
-    except OSError as problem:
-        raise _error(path, f"cannot be read: {problem.strerror}") from problem
+    except OSError as error:
+        raise _error(path, f"cannot be read: {error.strerror}") from error
     keys = {}
     for number, line in enumerate(lines, 1):
         if text := line.partition(b"#")[0].strip():
@@ -64,8 +64,8 @@ def _unwrap(wrapped: bytes, path: str) -> bytes:
         raise _error(path, f"lacks the key whose SHA-256 starts with {key_id.hex()}; add that key")
     try:
         return aes_key_unwrap(key, wrapped[_ID_BYTES:])
-    except InvalidUnwrap as problem:
-        raise SecretUnavailable("its data key is damaged") from problem
+    except InvalidUnwrap as error:
+        raise SecretUnavailable("its data key is damaged") from error
 
 
 def _decoded(text: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""Short declarations of the rights that commands, queries and calls need.
+"""Short declarations of the permissions that commands, queries and calls need.
 
     class ListNodes(Query):
         authorize = any_token
@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from registry.acl.rights import Decision, Need, Rights
+from registry.acl.permissions import Decision, Permission, Permissions
 from registry.errors import PermissionDenied
 from registry.storage.store import Reader
 
@@ -27,56 +27,59 @@ def validate_declared(kind: type, base: type, *methods: str) -> None:
 # Declarations of `authorize`
 
 
-def any_token(self: Any, rights: Rights, reader: Reader) -> None:
+def any_token(self: Any, permissions: Permissions, reader: Reader) -> None:
     """Each known token may ask, also the anonymous one."""
 
 
-def servers_only(self: Any, rights: Rights, reader: Reader) -> None:
-    """No token may ask. A server's own duties do not pass the gate."""
+def servers_only(self: Any, permissions: Permissions, reader: Reader) -> None:
+    """No token may ask. A server's own duties do not pass the authorizer."""
     raise PermissionDenied
 
 
 def needs(resource: str, access: str, field: str = "") -> Callable[..., None]:
     """One right is needed. `field` is the field with the name, if the resource has names."""
 
-    def authorize(self: Any, rights: Rights, reader: Reader) -> None:
+    def authorize(self: Any, permissions: Permissions, reader: Reader) -> None:
         name = getattr(self, field) if field else ""
-        if not rights.allows(resource, name, access):  # not `validate`: saves a call in each read
+        if not permissions.allows(
+            resource, name, access
+        ):  # not `validate`: saves a call in each read
             text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
-            raise PermissionDenied(decision=rights.explain(Need(resource, text, access)))
+            raise PermissionDenied(decision=permissions.explain(Permission(resource, text, access)))
 
     return authorize
 
 
-def has_right(rights: Rights, resource: str, name: str, access: str) -> bool:
-    """Like `Rights.allows`, for a right that the request does not need. It is not recorded."""
-    return rights.explain(Need(resource, name, access)).allowed
+def has_permission(permissions: Permissions, resource: str, name: str, access: str) -> bool:
+    """Like `Permissions.allows`, for a permission that the request does not need. It is not
+    recorded."""
+    return permissions.explain(Permission(resource, name, access)).allowed
 
 
-def validate_stored(rights: Rights, resource: str, name: str, access: str) -> None:
-    """Like `Rights.validate`, for a name that comes from the state and not from the caller.
+def validate_stored(permissions: Permissions, resource: str, name: str, access: str) -> None:
+    """Like `Permissions.validate`, for a name that comes from the state and not from the caller.
 
     The error has the name and the rule only if the token may read that name.
     """
-    if has_right(rights, resource, name, "read"):
-        rights.validate(resource, name, access)
-    elif not rights.allows(resource, name, access):
-        need = Need(resource, "<hidden>", access)
-        raise PermissionDenied(decision=Decision(need, False, rights.accessor, "", ""))
+    if has_permission(permissions, resource, name, "read"):
+        permissions.validate(resource, name, access)
+    elif not permissions.allows(resource, name, access):
+        need = Permission(resource, "<hidden>", access)
+        raise PermissionDenied(decision=Decision(need, False, permissions.accessor, "", ""))
 
 
 # Declarations of `visible`
 
 
-def unfiltered(self: Any, rights: Rights, value: Any) -> Any:
+def unfiltered(self: Any, permissions: Permissions, value: Any) -> Any:
     """The value needs no filter: `authorize` covers all of it, or the query filters as it reads."""
     return value
 
 
-def rows_where(may_read: Callable[[Rights, Any], bool]) -> Callable[..., Any]:
+def rows_where(may_read: Callable[[Permissions, Any], bool]) -> Callable[..., Any]:
     """The value is a list, of which only the readable rows remain."""
 
-    def visible(self: Any, rights: Rights, value: list[Any]) -> list[Any]:
-        return [row for row in value if may_read(rights, row)]
+    def visible(self: Any, permissions: Permissions, value: list[Any]) -> list[Any]:
+        return [row for row in value if may_read(permissions, row)]
 
     return visible

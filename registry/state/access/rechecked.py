@@ -1,9 +1,9 @@
 """Closes the gap between the leader's check of a command and its `apply`.
 
-A contested command needs rights that depend on the state: replacing a service id needs write on
-its current service. Another command may be applied after the check and give that id to a foreign
-service. So the leader puts the rights that it has checked into the log, and `apply` refuses the
-command if it needs other rights by then. The leader then checks it again.
+A contested command needs permissions that depend on the state: replacing a service id needs write
+on its current service. Another command may be applied after the check and give that id to a foreign
+service. So the leader puts the permissions that it has checked into the log, and `apply` refuses
+the command if it needs other permissions by then. The leader then checks it again.
 
 Therefore `authorize` of these commands is part of `apply`: a change of it needs a new tag.
 """
@@ -15,7 +15,7 @@ from typing import Any, Final, Union, cast
 
 import msgspec
 
-from registry.acl.rights import Decision, Need, Rights
+from registry.acl.permissions import Decision, Permission, Permissions
 from registry.errors import Rejected
 from registry.state.access import servers_only
 from registry.state.base import Command, Refused, Transaction
@@ -24,27 +24,27 @@ from registry.state.txn import TxnOutcome
 OVERTAKEN: Final = Refused("another write changed the same record meanwhile; retry", "conflict")
 
 
-class CheckedRights(Rights):
-    """Passes each question on to `rights`, and collects the names that may be written."""
+class CheckedPermissions(Permissions):
+    """Passes each question on to `permissions`, and collects the names that may be written."""
 
-    __slots__ = ("_rights", "writes")
+    __slots__ = ("_permissions", "writes")
 
-    def __init__(self, rights: Rights) -> None:
-        super().__init__(accessor=rights.accessor)
-        self._rights = rights
+    def __init__(self, permissions: Permissions) -> None:
+        super().__init__(accessor=permissions.accessor)
+        self._permissions = permissions
         self.writes: set[str] = set()
 
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
-        allowed = self._rights.allows(resource, name, access)
-        if allowed and resource != "key":  # rights on keys never depend on the state
+        allowed = self._permissions.allows(resource, name, access)
+        if allowed and resource != "key":  # permissions on keys never depend on the state
             self.writes.add(f"{resource}:{name!s}")
         return allowed
 
-    def explain(self, need: Need) -> Decision:
-        return self._rights.explain(need)
+    def explain(self, need: Permission) -> Decision:
+        return self._permissions.explain(need)
 
 
-class _LoggedRights(Rights):
+class _LoggedPermissions(Permissions):
     __slots__ = ("_writes",)
 
     def __init__(self, writes: tuple[str, ...]) -> None:
@@ -56,7 +56,8 @@ class _LoggedRights(Rights):
 
 
 class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
-    """Apply `command` if it needs no rights but `writes`. Returns its result, or `OVERTAKEN`."""
+    """Apply `command` if it needs no permissions but `writes`. Returns its result, or
+    `OVERTAKEN`."""
 
     command: Command
     writes: tuple[str, ...]  # such as "service:web"
@@ -85,7 +86,7 @@ class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
 
     def apply(self, tx: Transaction) -> int | str | TxnOutcome | Refused:
         try:
-            self.command.authorize(_LoggedRights(self.writes), tx)
+            self.command.authorize(_LoggedPermissions(self.writes), tx)
         except Rejected:
             return OVERTAKEN
         result: int | str | TxnOutcome | Refused = self.command.apply(tx)

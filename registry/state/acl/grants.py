@@ -1,4 +1,4 @@
-"""Turns a token into its rule texts, and these into rights."""
+"""Turns a token into its rule texts, and these into permissions."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule, parse_rules
 from registry.acl.templates import rendered_policies
 from registry.errors import InvalidRules
+from registry.state.acl.tables import PERMISSIONS_TOPIC as PERMISSIONS_TOPIC
 from registry.state.acl.tables import POLICIES, ROLES, AclQuery, acl_index, token_with_secret
-from registry.state.acl.tables import RIGHTS_TOPIC as RIGHTS_TOPIC
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, AclRole, Token
 
@@ -26,7 +26,7 @@ class RuleText(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Grant(msgspec.Struct, frozen=True, omit_defaults=True):
-    """All that decides the rights of a token. It has no secret."""
+    """All that decides the permissions of a token. It has no secret."""
 
     accessor: str
     expires_ms: int = 0  # 0 = never
@@ -60,8 +60,8 @@ def grant_of_token(reader: Reader, token: Token) -> Grant:
     return Grant(token.accessor_id, token.expires_ms, distinct, token.local, bool(token.roles))
 
 
-def rights_of(grant: Grant, default_policy: str, datacenter: str) -> Rights:
-    """The rights that a grant gives in a datacenter."""
+def permissions_of(grant: Grant, default_policy: str, datacenter: str) -> Permissions:
+    """The permissions that a grant gives in a datacenter."""
     rules: list[AclRule] = []
     try:
         for text in grant.texts:
@@ -69,8 +69,8 @@ def rights_of(grant: Grant, default_policy: str, datacenter: str) -> Rights:
                 rules += parse_rules(text.rules, text.name, legacy=text.legacy)
     except InvalidRules:
         # Another version has stored the text. It may deny something, so nothing is allowed.
-        return Rights(accessor=grant.accessor)
-    return Rights(rules, grant.down_policy or default_policy, grant.accessor)
+        return Permissions(accessor=grant.accessor)
+    return Permissions(rules, grant.down_policy or default_policy, grant.accessor)
 
 
 def _texts_of(reader: Reader, holder: Token | AclRole) -> Iterator[RuleText]:
@@ -88,7 +88,7 @@ class ResolveToken(AclQuery, tag="acl-resolve", frozen=True):
 
     secret: str
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """The secret in the query is the proof."""
 
     def run(self, reader: Reader) -> tuple[int, Grant | None]:

@@ -8,7 +8,7 @@ from typing import Literal
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.state.acl.setup import close_bootstrap
 from registry.state.acl.tables import (
     POLICIES,
@@ -53,8 +53,8 @@ class ListAclVersions(AclQuery, Listing, tag="acl-versions", frozen=True, kw_onl
 
     is_rate_limited = False
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        rights.validate("acl", "", "write" if self.with_tokens else "read")
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("acl", "", "write" if self.with_tokens else "read")
 
     def rows(self, reader: Reader) -> Generator[AclVersion, None, int]:
         for policy in POLICIES.scan(reader):
@@ -77,8 +77,8 @@ class GetReplicas(AclQuery, tag="acl-replicas", frozen=True, kw_only=True):
 
     is_rate_limited = False
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        rights.validate("acl", "", "write" if self.kind == "token" else "read")
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("acl", "", "write" if self.kind == "token" else "read")
 
     def run(self, reader: Reader) -> tuple[int, Replicas]:
         index, ids = acl_index(reader), dict.fromkeys(self.ids)

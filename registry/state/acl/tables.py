@@ -20,7 +20,7 @@ from typing import Any, ClassVar, Final, Generic, Self, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied
 from registry.state.base import Command, Query, Transaction, max_index
 from registry.state.tables import Table
@@ -29,7 +29,7 @@ from registry.storage.store import Reader
 from registry.values.acl import AclLink, AclRole, Policy, Token
 
 #: Touched by each change of a token, policy or role.
-RIGHTS_TOPIC: Final = table_topic("acl")
+PERMISSIONS_TOPIC: Final = table_topic("acl")
 
 #: Touched when links to a policy or role may show another name, or none.
 LINKS_TOPIC: Final = table_topic("acl-links")
@@ -46,8 +46,8 @@ _Named = TypeVar("_Named", bound=Policy | AclRole)
 class AclCommand(Command, frozen=True, kw_only=True):
     """A change of access control. It needs acl write."""
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        rights.validate("acl", "", "write")
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("acl", "", "write")
 
     def is_global(self, reader: Reader) -> bool:
         """Whether another datacenter must send the command to the primary datacenter."""
@@ -85,24 +85,24 @@ class TokenMaker(AclCommand, frozen=True, kw_only=True):
 class AclDuty(AclCommand, frozen=True, kw_only=True):
     """A command that only the leader itself proposes. No token allows it."""
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         raise PermissionDenied
 
 
 class AclQuery(Query, frozen=True, kw_only=True):
     """A read of access control. It needs acl read."""
 
-    waits_for: ClassVar[tuple[Topic, ...]] = (RIGHTS_TOPIC,)
+    waits_for: ClassVar[tuple[Topic, ...]] = (PERMISSIONS_TOPIC,)
     #: Whether a datacenter without token replication must ask the primary datacenter.
     reads_tokens: ClassVar[bool] = False
     #: Whether the answer is one replicated object, or None. Another datacenter then asks the
     #: primary for an object that it lacks.
     finds_replica: ClassVar[bool] = False
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        rights.validate("acl", "", "read")
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("acl", "", "read")
 
-    def visible(self, rights: Rights, value: Any) -> Any:
+    def visible(self, permissions: Permissions, value: Any) -> Any:
         return value
 
     def is_local(self, value: Any) -> bool:
@@ -185,7 +185,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
 
     def _mark_changed(self, tx: Transaction, record: _Named) -> None:
         own = self.topic_of(AclLink(record.id)), self.topic_of(AclLink(name=record.name))
-        tx.mark_changed(RULES_INDEX, RIGHTS_TOPIC, self.topic, *own)
+        tx.mark_changed(RULES_INDEX, PERMISSIONS_TOPIC, self.topic, *own)
 
 
 POLICIES: Final = NamedTable("acl-policies", Policy, "policy", snapshot_type="ACLPolicy")
@@ -246,7 +246,7 @@ def remove_token(tx: Transaction, accessor: str) -> Token | None:
 
 
 def _mark_token_changed(tx: Transaction, token: Token) -> None:
-    tx.mark_changed(_LOCAL_TOKENS_INDEX if token.local else TOKENS_INDEX, RIGHTS_TOPIC)
+    tx.mark_changed(_LOCAL_TOKENS_INDEX if token.local else TOKENS_INDEX, PERMISSIONS_TOPIC)
     tx.touch(TOKENS_TOPIC, accessor_topic(token.accessor_id), secret_topic(token.secret_id))
 
 

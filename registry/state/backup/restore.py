@@ -33,8 +33,8 @@ from typing import ClassVar, Final
 
 import msgspec
 
-from registry.background import Pace
 from registry.errors import StorageError
+from registry.runtime.background import Throttle
 from registry.state.access import (
     needs,
 )
@@ -227,7 +227,7 @@ class Restores:
 
     def preparation(
         self, digest: bytes, rows: RowReader | None = None
-    ) -> Callable[[Pace], None] | None:
+    ) -> Callable[[Throttle], None] | None:
         """A function that prepares the switch to the staged state; run it with `in_background`.
 
         None if there is no staged state with this digest. With `rows` it also validates every row.
@@ -238,9 +238,9 @@ class Restores:
             return None
         snapshot = self._store.snapshot()
 
-        def prepare(pace: Pace) -> None:
+        def prepare(throttle: Throttle) -> None:
             with closing(snapshot):
-                self._prepare(snapshot, progress, rows, pace)
+                self._prepare(snapshot, progress, rows, throttle)
 
         return prepare
 
@@ -249,12 +249,12 @@ class Restores:
         reader: Reader,
         progress: RestoreProgress,
         rows: RowReader | None = None,
-        pace: Pace | None = None,
+        throttle: Throttle | None = None,
     ) -> None:
-        """`pace` is None if no other work waits for this thread."""
+        """`throttle` is None if no other work waits for this thread."""
         pairs = read_dump(_pieces(reader, progress.count))
-        if pace is not None:
-            pairs = pace.through(pairs)
+        if throttle is not None:
+            pairs = throttle.through(pairs)
         if rows is not None:
             pairs = rows.validate_rows(pairs)
         staged = self._store.stage(pair for pair in pairs if not pair[0].startswith(_NOT_RESTORED))
@@ -274,8 +274,8 @@ class Restores:
         indexes = Indexes(offset=floor - log_index, floor=floor)
         try:
             self._finish(_Switching(log_index, indexes, progress, cluster_identity(self._store)))
-        except BadDump as problem:
-            return Refused(str(problem), "bad-request")
+        except BadDump as error:
+            return Refused(str(error), "bad-request")
         return None
 
     def _finish(self, switching: _Switching) -> None:

@@ -64,8 +64,8 @@ class RowReader:
                 raise BadRow(name, key[end:], "this version has no such table")
             try:
                 index = read(key[end:], value)
-            except (ValueError, msgspec.MsgspecError) as problem:
-                raise BadRow(name, key[end:], str(problem)) from problem
+            except (ValueError, msgspec.MsgspecError) as error:
+                raise BadRow(name, key[end:], str(error)) from error
             if not 0 <= index <= INDEX_MAX:
                 raise BadRow(name, key[end:], f"{index} is not a valid index")
             self.highest_index = max(self.highest_index, index)

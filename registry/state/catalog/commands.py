@@ -24,11 +24,11 @@ from typing import Any
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.errors import Rejected
 from registry.state import sessions
 from registry.state.access import (
-    has_right,
+    has_permission,
 )
 from registry.state.access.catalog import (
     validate_check_write,
@@ -116,17 +116,17 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     is_contested = True
     rpc_name, timer = "Catalog.Register", "catalog.register"
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if refused := node_refusal(self.node, self.id):  # Consul reports this first
             raise Rejected(refused.reason)
         if self._changed_node(reader) is not None:
-            validate_node_write(rights, reader, self.node, self.id)
+            validate_node_write(permissions, reader, self.node, self.id)
         beside = []
         if self.service is not None:
-            validate_service_write(rights, reader, self.node, self.service)
+            validate_service_write(permissions, reader, self.node, self.service)
             beside.append(fold(self.service.id or self.service.name))
         for check in self.checks:
-            validate_check_write(rights, reader, self.node, check, beside)
+            validate_check_write(permissions, reader, self.node, check, beside)
 
     def apply(self, tx: Transaction) -> bool | Refused:
         if refused := node_refusal(self.node, self.id):
@@ -198,10 +198,10 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
     rpc_name, timer = "Catalog.Deregister", "catalog.deregister"
     has_size_limits = False
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Write on the node is enough to remove anything on it."""
         owner = ""
-        if not has_right(rights, "node", self.node, "write"):
+        if not has_permission(permissions, "node", self.node, "write"):
             check = get_check(reader, self.node, self.check_id)
             owner = self.service_id or (check.service_id if check else "")
             is_unknown = (
@@ -209,10 +209,10 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
                 if self.service_id
                 else self.check_id and not check
             )
-            if is_unknown and not rights.allows("node", self.node, "write"):
+            if is_unknown and not permissions.allows("node", self.node, "write"):
                 kind = "service" if self.service_id else "check"
                 raise Rejected(f"Unknown {kind} '{self.service_id or self.check_id}'")
-        validate_owner_write(rights, reader, self.node, owner)
+        validate_owner_write(permissions, reader, self.node, owner)
 
     def apply(self, tx: Transaction) -> bool | Refused:
         if not self.node:

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.state.access import (
     any_token,
     needs,
@@ -56,9 +56,9 @@ class UpdateCoordinates(Command, tag="coordinate-update", frozen=True, kw_only=T
 
     rpc_name = "Coordinate.Update"
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         for update in self.updates:
-            validate_node_write(rights, reader, update.node)
+            validate_node_write(permissions, reader, update.node)
 
     def apply(self, tx: Transaction) -> bool:
         for update in self.updates:

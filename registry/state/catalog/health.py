@@ -9,10 +9,10 @@ from typing import Any
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.state.access import (
     any_token,
-    has_right,
+    has_permission,
     rows_where,
 )
 from registry.state.access.catalog import (
@@ -86,8 +86,12 @@ class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
     authorize = any_token
     visible = rows_where(may_read_check)
 
-    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
-        return is_empty and self.node != "" and not has_right(rights, "node", self.node, "read")
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return (
+            is_empty
+            and self.node != ""
+            and not has_permission(permissions, "node", self.node, "read")
+        )
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         return max_index(reader, "checks"), list(checks_of_node(reader, self.node))
@@ -108,8 +112,8 @@ class ServiceChecks(DiscoveryQuery, tag="health-checks", frozen=True, kw_only=Tr
     authorize = any_token
     visible = rows_where(may_read_check)
 
-    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
-        return is_empty and not has_right(rights, "service", self.name, "read")
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return is_empty and not has_permission(permissions, "service", self.name, "read")
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         found = _resolved(reader, CHECKS_BY_SERVICE.scan(reader, fold(self.name)))
@@ -163,8 +167,8 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     authorize = any_token
     visible = rows_where(may_read_instance)
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
-        return visible_instances(self, self.name, rights, reader, self.run(reader))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
+        return visible_instances(self, self.name, permissions, reader, self.run(reader))
 
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         found = find_instances(reader, self.name, connect=self.connect)
@@ -191,14 +195,14 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
             yield name, InstanceHealth(node, service, checks)
 
     def select(
-        self, rights: Rights, reader: Reader, rows: Iterable[InstanceHealth]
+        self, permissions: Permissions, reader: Reader, rows: Iterable[InstanceHealth]
     ) -> tuple[int, list[Any]]:
         """Like `run_as` without `connect`, if `rows` are all rows of `named_rows`."""
         tagged = [each for each in rows if has_tags(each.service.tags, self.tags)]
         first = first_instance(reader, self.name, tagged)
         index = instances_index(reader, first, _TABLES, connect=False)
         answer = index, self._chosen(reader, tagged)
-        return visible_instances(self, self.name, rights, reader, answer)
+        return visible_instances(self, self.name, permissions, reader, answer)
 
     def _chosen(self, reader: Reader, rows: list[InstanceHealth]) -> list[InstanceHealth]:
         if self.node_meta:
@@ -249,19 +253,23 @@ class NodeHealth(Listing, tag="health-nodes", frozen=True, kw_only=True):
     uses_subject_index = True
     authorize = any_token
 
-    def visible(self, rights: Rights, value: list[NodeOverview]) -> list[NodeOverview]:
+    def visible(self, permissions: Permissions, value: list[NodeOverview]) -> list[NodeOverview]:
         return [
             NodeOverview(
                 row.node,
-                [each for each in row.services if may_read_service(rights, each)],
-                [each for each in row.checks if may_read_check(rights, each)],
+                [each for each in row.services if may_read_service(permissions, each)],
+                [each for each in row.checks if may_read_check(permissions, each)],
             )
             for row in value
-            if may_read_node(rights, row.node)
+            if may_read_node(permissions, row.node)
         ]
 
-    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
-        return is_empty and self.node != "" and not has_right(rights, "node", self.node, "read")
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return (
+            is_empty
+            and self.node != ""
+            and not has_permission(permissions, "node", self.node, "read")
+        )
 
     def rows(self, reader: Reader) -> Generator[NodeOverview, None, int]:
         one = get_node(reader, self.node) if self.node else None

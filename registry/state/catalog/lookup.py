@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.base import Query, max_index
 from registry.state.catalog.records import (
     CONNECT,
@@ -116,15 +116,15 @@ def has_tags(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bo
 
 
 def visible_instances(
-    query: Query, name: str, rights: Rights, reader: Reader, answer: tuple[int, list[Any]]
+    query: Query, name: str, permissions: Permissions, reader: Reader, answer: tuple[int, list[Any]]
 ) -> tuple[int, list[Any]]:
     """A token's part of a read of one service. The index does not show if a hidden one exists."""
-    if rights is ALL_RIGHTS:
+    if permissions is ALL_PERMISSIONS:
         return answer
-    index, value = answer[0], query.visible(rights, answer[1])
+    index, value = answer[0], query.visible(permissions, answer[1])
     if value:
         return index, value
     stored = next(instances_of(reader, name), None)  # its name may differ in case
-    if rights.allows("service", stored.name if stored else name, "read"):
+    if permissions.allows("service", stored.name if stored else name, "read"):
         return index, value
     return max_index(reader, "nodes", "services", "checks"), value

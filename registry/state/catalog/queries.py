@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.access import (
     any_token,
-    has_right,
+    has_permission,
     rows_where,
     unfiltered,
 )
@@ -115,35 +115,41 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
     uses_subject_index = True
     authorize = any_token
 
-    def visible(self, rights: Rights, value: dict[str, list[str]]) -> dict[str, list[str]]:
+    def visible(
+        self, permissions: Permissions, value: dict[str, list[str]]
+    ) -> dict[str, list[str]]:
         return {
-            name: tags for name, tags in value.items() if rights.allows("service", name, "read")
+            name: tags
+            for name, tags in value.items()
+            if permissions.allows("service", name, "read")
         }
 
-    def may_hide(self, rights: Rights) -> bool:
-        return super().may_hide(rights) if self.node_meta else rights.hides_some("service")
+    def may_hide(self, permissions: Permissions) -> bool:
+        return (
+            super().may_hide(permissions) if self.node_meta else permissions.hides_some("service")
+        )
 
     def run(self, reader: Reader) -> tuple[int, dict[str, list[str]]]:
-        return self._listed(ALL_RIGHTS, reader)
+        return self._listed(ALL_PERMISSIONS, reader)
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
-        index, value = self._listed(rights, reader)
-        return index, self.visible(rights, value)
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
+        index, value = self._listed(permissions, reader)
+        return index, self.visible(permissions, value)
 
-    def _listed(self, rights: Rights, reader: Reader) -> tuple[int, dict[str, list[str]]]:
+    def _listed(self, permissions: Permissions, reader: Reader) -> tuple[int, dict[str, list[str]]]:
         index = max_index(reader, "services", *(("nodes",) if self.node_meta else ()))
         tags: dict[str, set[str]] = {}
-        for service in self._services(rights, reader):
+        for service in self._services(permissions, reader):
             tags.setdefault(service.name, set()).update(service.tags or ())
         return index, {name: sorted(tags[name]) for name in sorted(tags)}
 
-    def _services(self, rights: Rights, reader: Reader) -> Iterable[Service | _Tagged]:
+    def _services(self, permissions: Permissions, reader: Reader) -> Iterable[Service | _Tagged]:
         if not self.node_meta:
             rows = reader.scan(INSTANCES.prefix, prefix_stop(INSTANCES.prefix))
             return (_decode_tagged(raw) for _, raw in rows)
         # A match would tell the metadata of a hidden node.
         found = _instances_on_nodes(reader, self.node_meta)
-        return (each.service for each in found if may_read_node(rights, each.node))
+        return (each.service for each in found if may_read_node(permissions, each.node))
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (table_topic("services"), *((table_topic("nodes"),) if self.node_meta else ()))
@@ -169,8 +175,8 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
     authorize = any_token
     visible = rows_where(may_read_instance)
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
-        return visible_instances(self, self.name, rights, reader, self.run(reader))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Any]:
+        return visible_instances(self, self.name, permissions, reader, self.run(reader))
 
     def run(self, reader: Reader) -> tuple[int, list[ServiceInstance]]:
         found = find_instances(reader, self.name, connect=self.connect)
@@ -194,7 +200,7 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
             yield name, ServiceInstance(node, service)
 
     def select(
-        self, rights: Rights, reader: Reader, rows: Iterable[ServiceInstance]
+        self, permissions: Permissions, reader: Reader, rows: Iterable[ServiceInstance]
     ) -> tuple[int, list[Any]]:
         """Like `run_as` without `connect`, if `rows` are all rows of `named_rows`."""
         result = [
@@ -204,7 +210,7 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
         ]
         index = instances_index(reader, first_instance(reader, self.name, result), connect=False)
         coordinates.sort_by_distance(reader, self.near, result, lambda each: each.service.node)
-        return visible_instances(self, self.name, rights, reader, (index, result))
+        return visible_instances(self, self.name, permissions, reader, (index, result))
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return instance_topics(reader, self.name, instances_topic, connect=self.connect)
@@ -222,14 +228,20 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
     uses_subject_index = True
     authorize = any_token
 
-    def visible(self, rights: Rights, value: NodeServicesResult) -> NodeServicesResult | None:
-        if not may_read_node(rights, value.node):
+    def visible(
+        self, permissions: Permissions, value: NodeServicesResult
+    ) -> NodeServicesResult | None:
+        if not may_read_node(permissions, value.node):
             return None
-        services = [each for each in value.services if may_read_service(rights, each)]
+        services = [each for each in value.services if may_read_service(permissions, each)]
         return NodeServicesResult(value.node, services)
 
-    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
-        return is_empty and self.node != "" and not has_right(rights, "node", self.node, "read")
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return (
+            is_empty
+            and self.node != ""
+            and not has_permission(permissions, "node", self.node, "read")
+        )
 
     def run(self, reader: Reader) -> tuple[int, NodeServicesResult | None]:
         index = max_index(reader, "nodes", "services")
@@ -286,14 +298,16 @@ def _instances_on_nodes(reader: Reader, node_meta: dict[str, str]) -> Iterable[S
                 yield ServiceInstance(node, service)
 
 
-def _readable(rights: Rights, reader: Reader, services: Iterable[Service]) -> Iterable[Service]:
-    if reads_whole_catalog(rights):
+def _readable(
+    permissions: Permissions, reader: Reader, services: Iterable[Service]
+) -> Iterable[Service]:
+    if reads_whole_catalog(permissions):
         return services
     return (
         each
         for each in services
-        if may_read_service(rights, each)
-        and may_read_node(rights, get_node(reader, each.node) or each)
+        if may_read_service(permissions, each)
+        and may_read_node(permissions, get_node(reader, each.node) or each)
     )
 
 
@@ -326,28 +340,28 @@ class CountUsage(Query, tag="catalog-usage", frozen=True, kw_only=True):
     filtered_by = ("node", "service")
     visible = unfiltered
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.is_whole:
-            rights.validate("operator", "", "read")
+            permissions.validate("operator", "", "read")
 
-    def may_hide(self, rights: Rights) -> bool:
-        return not self.is_whole and super().may_hide(rights)
+    def may_hide(self, permissions: Permissions) -> bool:
+        return not self.is_whole and super().may_hide(permissions)
 
     def run(self, reader: Reader) -> tuple[int, Usage]:
-        return self.run_as(ALL_RIGHTS, reader)
+        return self.run_as(ALL_PERMISSIONS, reader)
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Usage]:
-        rights = ALL_RIGHTS if self.is_whole else rights
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Usage]:
+        permissions = ALL_PERMISSIONS if self.is_whole else permissions
         names = set()
         kinds: Counter[str] = Counter()
         native = own = 0
-        for service in _readable(rights, reader, INSTANCES.scan(reader)):
+        for service in _readable(permissions, reader, INSTANCES.scan(reader)):
             names.add(service.name)
             kinds[service.kind] += 1
             native += bool(service.connect and service.connect.get("Native"))
             own += service.name == _OWN_SERVICE
         usage = Usage(
-            nodes=sum(may_read_node(rights, node) for node in NODES.scan(reader)),
+            nodes=sum(may_read_node(permissions, node) for node in NODES.scan(reader)),
             services=len(names),
             instances=kinds.total(),
             native=native,
@@ -380,17 +394,17 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
     visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, AddressOwners]:
-        return self.run_as(ALL_RIGHTS, reader)
+        return self.run_as(ALL_PERMISSIONS, reader)
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, AddressOwners]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, AddressOwners]:
         wanted = self.address.encode("utf-8", "replace")
         nodes = NODES.containing(reader, wanted)
-        services = _readable(rights, reader, SERVICES.containing(reader, wanted))
+        services = _readable(permissions, reader, SERVICES.containing(reader, wanted))
         return max_index(reader, "nodes", "services"), AddressOwners(
             [
                 node.node
                 for node in nodes
-                if node.address == self.address and may_read_node(rights, node)
+                if node.address == self.address and may_read_node(permissions, node)
             ],
             [service.name for service in services if service.address == self.address],
         )

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.access import (
     any_token,
     unfiltered,
@@ -52,15 +52,19 @@ class SumUpServices(Listing, tag="health-summaries", frozen=True, kw_only=True):
     visible = unfiltered
 
     def rows(self, reader: Reader) -> Generator[ServiceSummary, None, int]:
-        return self.rows_as(ALL_RIGHTS, reader)
+        return self.rows_as(ALL_PERMISSIONS, reader)
 
-    def rows_as(self, rights: Rights, reader: Reader) -> Generator[ServiceSummary, None, int]:
+    def rows_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> Generator[ServiceSummary, None, int]:
         if not self.name:
-            rows = Rows(AllHealth().rows_as(rights, reader))
+            rows = Rows(AllHealth().rows_as(permissions, reader))
             yield from sum_up(rows)
             return rows.index
-        index, instances = ServiceHealth(name=self.name).run_as(rights, reader)
-        proxies_index, proxies = ServiceHealth(name=self.name, connect=True).run_as(rights, reader)
+        index, instances = ServiceHealth(name=self.name).run_as(permissions, reader)
+        proxies_index, proxies = ServiceHealth(name=self.name, connect=True).run_as(
+            permissions, reader
+        )
         name = fold(self.name)
         others = (each for each in proxies if fold(each.service.name) != name)
         yield from (each for each in sum_up([*instances, *others]) if fold(each.name) == name)

@@ -61,7 +61,7 @@ def test_signing_out_leaves_nothing_behind(
     expect(main).not_to_contain_text("draft")
 
 
-def test_pages_explain_missing_rights(
+def test_pages_explain_missing_permissions(
     page: Page, admin: Client, inspect: Callable[[Page, str], None]
 ) -> None:
     rules = """
@@ -94,7 +94,7 @@ def test_pages_explain_missing_rights(
     expect(page.get_by_role("alert")).to_contain_text('key_prefix "config/cart/"')
 
 
-def test_an_open_page_follows_the_rights_of_its_token(page: Page, admin: Client) -> None:
+def test_an_open_page_follows_the_permissions_of_its_token(page: Page, admin: Client) -> None:
     token = create_token(admin, "watcher", 'key_prefix "live/" { policy = "read" }')
     admin.kv_put("live/a", b"first")
     main = open_as(page, "kv/live/a", token["SecretID"])

@@ -15,9 +15,9 @@ from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole
 from registry.app.front_ends import front_ends
+from registry.config.finalize import HostFacts
 from registry.config.flags import AgentFlags
 from registry.config.loading import load_flags
-from registry.config.settling import HostFacts
 from registry.errors import RegistryError, StorageError
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
@@ -76,7 +76,7 @@ class Agent(Host):
     feature_level = PRETENDED_LEVEL
 
     def __init__(self, cluster: Cluster, name: str, ip: str, keys: dict[str, Any]) -> None:
-        rate = 1 + cluster.chance.uniform(-_DRIFT_MAX, _DRIFT_MAX)
+        rate = 1 + cluster.rng.uniform(-_DRIFT_MAX, _DRIFT_MAX)
         super().__init__(cluster.network, name, ip, rate)
         self.cluster, self.disk = cluster, StoreDisk()
         #: The configuration of the next start.
@@ -108,9 +108,9 @@ class Agent(Host):
         self.scheduler.note("power lost" if loses_power else "killed", self.name)
         self.has_power = not loses_power
         self.process.kill()
-        self.scheduler.counts["unsynced batches lost"] += self.disk.crash(self.chance)
+        self.scheduler.counts["unsynced batches lost"] += self.disk.crash(self.rng)
         if loses_power:
-            self.scheduler.counts["unsynced files cut"] += self.files.lose_power(self.chance)
+            self.scheduler.counts["unsynced files cut"] += self.files.lose_power(self.rng)
 
     async def _supervise(self) -> None:
         try:
@@ -127,7 +127,7 @@ class Agent(Host):
         keys = {**self.keys, "bind_addr": self.ip, "client_addr": self.ip}
         self.node = _ObservedNode(_startup(json.dumps(keys)), front_ends(), LogTap())
         self.node.agent, self._has_node = self, True
-        # The garbage collector cannot see the cycle through kept answers and their metrics.
+        # The garbage collector cannot see the cycle through cached responses and their metrics.
         metrics = self.node.resources.metrics
 
         def drop_collectors() -> None:
@@ -143,7 +143,7 @@ class Agent(Host):
         if hasattr(self, "store") and self.store.has_failed:
             self.scheduler.note("ended by its disk", self.name)
             self.store.has_ended_process = True
-            self.disk.crash(self.chance)
+            self.disk.crash(self.rng)
         self.process.kill()
 
     def observe(self, driver: Any) -> None:

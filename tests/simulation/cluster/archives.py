@@ -7,7 +7,7 @@ import io
 import msgspec
 
 from registry.agent.snapshot_file import read_archive, write_archive
-from registry.background import Pace
+from registry.runtime.background import Throttle
 from registry.state.backup.dump import StateDump, read_dump, write_dump
 from registry.state.kv import ENTRIES, KvEntry
 from registry.storage.memory import MemoryStore
@@ -21,7 +21,7 @@ def key_row(key: str, value: bytes = b"", index: int = 1) -> Rows:
 
 
 def rows_of(archive: bytes) -> Rows:
-    with read_archive(io.BytesIO(archive), Pace()) as state:
+    with read_archive(io.BytesIO(archive), Throttle()) as state:
         return dict(read_dump([state.read()]))
 
 
@@ -32,5 +32,7 @@ def dump_of(rows: Rows) -> bytes:
 
 
 def archive_of(rows: Rows) -> bytes:
-    with write_archive(StateDump(1, 1, iter([dump_of(rows)]), lambda: None), [], Pace()) as file:
+    with write_archive(
+        StateDump(1, 1, iter([dump_of(rows)]), lambda: None), [], Throttle()
+    ) as file:
         return file.read()

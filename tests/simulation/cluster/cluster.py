@@ -23,7 +23,7 @@ class Cluster:
 
     def __init__(self, scheduler: Scheduler, servers: int, server_keys: dict[str, Any]) -> None:
         self.scheduler, self.note, self.fail = scheduler, scheduler.note, scheduler.fail
-        self.chance = scheduler.chance("cluster")
+        self.rng = scheduler.rng("cluster")
         self.network = Network(scheduler)
         self.engines = Engines(Host(self.network, "engines", "10.0.2.1"))
         #: Runs faults and workloads. It has the true time, and reaches both sides of a partition.
@@ -56,15 +56,15 @@ class Cluster:
         return max(leaders, key=lambda each: each.driver.term, default=None)
 
     def any_agent(self) -> Agent:
-        return self.chance.choice(self.agents)
+        return self.rng.choice(self.agents)
 
     def victim(self) -> Agent:
         """Any agent, but most often the leader."""
-        return self.chance.choice([self.leader(), None]) or self.any_agent()
+        return self.rng.choice([self.leader(), None]) or self.any_agent()
 
     async def linger(self) -> None:
         """Let a fault last: a moment, about as long as a lease, or longer than all time limits."""
-        await asyncio.sleep(self.chance.uniform(*self.chance.choice([(0, 1), (1, 5), (5, 12)])))
+        await asyncio.sleep(self.rng.uniform(*self.rng.choice([(0, 1), (1, 5), (5, 12)])))
 
     async def within(self, limit_s: float, rule: str, error: Callable[[], Awaitable[str]]) -> None:
         """Wait until `error` returns "". After the time limit, the run fails with its text."""

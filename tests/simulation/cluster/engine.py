@@ -44,7 +44,7 @@ class Engines:
     """All logs of a run. In "etcd", a holder cannot renew a claim that has expired."""
 
     def __init__(self, host: Host) -> None:
-        self.process, self._scheduler, self._chance = Process(host), host.scheduler, host.chance
+        self.process, self._scheduler, self._rng = Process(host), host.scheduler, host.rng
         self.logs: defaultdict[tuple[str, str], LogInMemory] = defaultdict(LogInMemory)
         self._rules: list[tuple[list[Host], Mishap, str, float]] = []
         self._waiting: defaultdict[tuple[str, str], list[_Call]] = defaultdict(list)
@@ -80,13 +80,13 @@ class Engines:
 
     def _mishap(self, caller: Host, method: str) -> Mishap | None:
         for callers, mishap, only, share in self._rules:
-            if caller in callers and only in ("", method) and self._chance.random() < share:
+            if caller in callers and only in ("", method) and self._rng.random() < share:
                 self._scheduler.note(f"engine {method} {mishap.value}", caller.name)
                 return mishap
         return None
 
     def _delay_s(self, *, is_slow: bool) -> float:
-        return 0.0002 + self._chance.random() ** 2 * (_LATE_S_MAX if is_slow else 0.002)
+        return 0.0002 + self._rng.random() ** 2 * (_LATE_S_MAX if is_slow else 0.002)
 
     def _send(self, call: _Call) -> None:
         delay_s = self._delay_s(is_slow=call.mishap in (Mishap.SLOW, Mishap.LATE))
@@ -126,7 +126,7 @@ class Engines:
             result = end.value
         except (AppendRefused, LogTrimmed) as refusal:
             return refusal
-        return result[: self._chance.choice((1, 8, None))] if method == "read" else result
+        return result[: self._rng.choice((1, 8, None))] if method == "read" else result
 
 
 class RemoteLog:

@@ -30,9 +30,9 @@ class StoreDisk:
         other.durable.write(_puts(self.durable.scan(b"")))
         return other
 
-    def crash(self, chance: random.Random) -> int:
+    def crash(self, rng: random.Random) -> int:
         """Keep a random start of the unsynced batches. Returns the number of lost ones."""
-        kept = chance.randint(0, len(self.unsynced))
+        kept = rng.randint(0, len(self.unsynced))
         lost = len(self.unsynced) - kept
         del self.unsynced[kept:]
         self.sync()

@@ -10,7 +10,7 @@ from simulation.cluster.cluster import Cluster
 
 def _some_servers(cluster: Cluster) -> list[Agent]:
     running = [each for each in cluster.servers if each.is_running]
-    return cluster.chance.sample(running, min(len(running), cluster.chance.randint(1, 5)))
+    return cluster.rng.sample(running, min(len(running), cluster.rng.randint(1, 5)))
 
 
 def change_addresses(cluster: Cluster, servers: list[Agent], ips: list[str]) -> None:
@@ -32,7 +32,7 @@ def other_address(server: Agent) -> str:
 async def _move(cluster: Cluster, servers: list[Agent], ips: list[str]) -> None:
     change_addresses(cluster, servers, ips)
     for server in servers:
-        await asyncio.sleep(cluster.chance.uniform(0, 2))
+        await asyncio.sleep(cluster.rng.uniform(0, 2))
         server.start()
 
 

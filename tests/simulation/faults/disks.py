@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 
 from registry.errors import DamagedStore, DiskFull, StorageError
 from registry.raft.membership import voter_ids
-from registry.tasks import is_set_within
+from registry.runtime.tasks import is_set_within
 from simulation.checks.recovery import Recovery
 from simulation.cluster.agent import DATA_DIR, Agent
 from simulation.cluster.cluster import Cluster
@@ -21,7 +21,7 @@ from simulation.world.files import FileSystem
 
 async def failing_disk(cluster: Cluster) -> None:
     """Writes or syncs of the store fail. The server must end, and work after a restart."""
-    server, choice = cluster.victim(), cluster.chance.choice
+    server, choice = cluster.victim(), cluster.rng.choice
     if server not in cluster.servers or not server.is_running or server.store.failing:
         return
     process, store = server.process, server.store
@@ -45,7 +45,7 @@ async def wiped_disk(cluster: Cluster) -> None:
     if server := _dispensable_server(cluster):
         async with _losing_disk(cluster, server):
             server.disk = StoreDisk()
-            if cluster.chance.random() < 0.5:
+            if cluster.rng.random() < 0.5:
                 server.files = FileSystem(server.wall)
             cluster.note("disk wiped", server.name)
 
@@ -73,7 +73,7 @@ async def damaged_table(cluster: Cluster) -> None:
     requests = (("PUT", "/v1/kv/disks"), ("GET", "/v1/kv/a?stale"), ("GET", "/v1/catalog/nodes"))
 
     async def zombie_error() -> str:
-        for request in cluster.chance.sample(requests, len(requests)):
+        for request in cluster.rng.sample(requests, len(requests)):
             await cluster.http(server, *request, limit_s=1)
         return f"{server.name} runs with a damaged table" if process.is_alive else ""
 
@@ -107,7 +107,7 @@ async def cloned_server(cluster: Cluster) -> None:
             listed.get(each.driver.server_id) != f"{each.ip}:8300" for each in cluster.servers
         ):
             return
-    name = cluster.chance.choice((original.name, "clone"))
+    name = cluster.rng.choice((original.name, "clone"))
     clone = Agent(cluster, "clone", "10.0.9.1", original.keys | {"node_name": name})
     clone.disk, clone.files.inodes = original.disk.copy(), copy.deepcopy(original.files.inodes)
     for inode in clone.files.inodes.values():
@@ -116,11 +116,11 @@ async def cloned_server(cluster: Cluster) -> None:
     clone.remedies[f"same id as {original.name} at {original.ip}:"] = refused.set
     clone.start()
     with cluster.network.disturbed([(clone, original)], CUT):
-        await asyncio.sleep(cluster.chance.choice((0, 0.1, 5)))
+        await asyncio.sleep(cluster.rng.choice((0, 0.1, 5)))
     if not await is_set_within(refused, 60):
         cluster.fail("clone", f"a copy runs beside {original.name}")
     clone.crash(loses_power=False)
-    if cluster.chance.random() < 0.2:
+    if cluster.rng.random() < 0.2:
         await asyncio.sleep(60)  # gossip declares the copy dead, and autopilot cleans up
     if cluster.scheduler.counts["voter removed"] > removed:
         cluster.fail("clone", f"a voter was removed because of a copy of {original.name}")
@@ -146,7 +146,7 @@ def _dispensable_server(cluster: Cluster) -> Agent | None:
     """A cluster survives the loss of one disk only while it has all its other voters."""
     if len(cluster.servers) < 3 or cluster.lacks_disk or cluster.removals or not _is_whole(cluster):
         return None
-    return cluster.chance.choice([cluster.leader(), *cluster.servers])
+    return cluster.rng.choice([cluster.leader(), *cluster.servers])
 
 
 def _crash(server: Agent) -> list[Agent]:
@@ -164,7 +164,7 @@ async def _losing_disk(cluster: Cluster, server: Agent) -> AsyncIterator[None]:
     # returns before that other one.
     others = [each for each in cluster.servers if each is not server]
     stopped: list[Agent] = []
-    if len(others) == 2 and cluster.chance.random() < 0.5:
+    if len(others) == 2 and cluster.rng.random() < 0.5:
         behind, ahead = sorted(others, key=lambda each: each.driver.is_leader)
         stopped += _crash(behind)
         await cluster.http(ahead, "PUT", "/v1/kv/before-the-loss")

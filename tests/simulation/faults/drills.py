@@ -25,7 +25,7 @@ async def missed_seal(cluster: Cluster) -> None:
     """Only a majority returns, and one of its servers has missed the migration to Raft."""
     if len(cluster.servers) != 3:
         return
-    await cluster.put(f"/v1/operator/migrate?to={cluster.chance.choice(list(ENGINES))}")
+    await cluster.put(f"/v1/operator/migrate?to={cluster.rng.choice(list(ENGINES))}")
     await Recovery(cluster).verify()
     late, *others = sorted(cluster.servers, key=lambda each: each.driver.is_leader)
     async with asyncio.TaskGroup() as group:
@@ -46,15 +46,15 @@ async def missed_seal(cluster: Cluster) -> None:
 
 async def restore(cluster: Cluster) -> None:
     """Restore a snapshot during another fault. The saved value returns, and indexes rise."""
-    chance, path = cluster.chance, "/v1/kv/drill"
-    saved = chance.randbytes(chance.choice((1, 512 << 10)))
+    rng, path = cluster.rng, "/v1/kv/drill"
+    saved = rng.randbytes(rng.choice((1, 512 << 10)))
     await cluster.put(path, saved)
     archive = await cluster.read("/v1/snapshot")
     await cluster.put(path, "later")
     before = await cluster.read(f"{path}?raw&consistent")
     faults = (processes.crash, processes.crash_all, links.partition, operators.transfer)
     async with asyncio.TaskGroup() as group:
-        group.create_task(chance.choice(faults)(cluster))
+        group.create_task(rng.choice(faults)(cluster))
         reply = await cluster.http(cluster.any_agent(), "PUT", "/v1/snapshot", archive.body)
     await Recovery(cluster).verify()
     if reply.status != 200:

@@ -12,7 +12,7 @@ from simulation.faults.links import CUT, links_of
 
 async def _disturb(cluster: Cluster, mishaps: Iterable[Mishap], method: str, share: float) -> None:
     """Disturb the calls of one server, or of all."""
-    choice = cluster.chance.choice
+    choice = cluster.rng.choice
     callers = choice(
         [cluster.servers, [cluster.leader() or choice(cluster.servers)], [choice(cluster.servers)]]
     )
@@ -40,14 +40,14 @@ async def expired_claim(cluster: Cluster) -> None:
     """The leader cannot renew its claim, and does not hear of its successor."""
     if (leader := cluster.leader()) is not None:
         cluster.note("leader cut off", leader.name)
-        is_racing = cluster.chance.random() < 0.5
+        is_racing = cluster.rng.random() < 0.5
         with (
             cluster.network.disturbed(links_of(cluster, leader), CUT),
             cluster.engines.disturbed([leader], Mishap.LOST, "claim"),
             # Repeated appends of the old leader race with the first one of its successor.
             cluster.engines.disturbed(cluster.servers, Mishap.REFUSED, "append", 0.95 * is_racing),
         ):
-            await asyncio.sleep(cluster.chance.uniform(2, 6))
+            await asyncio.sleep(cluster.rng.uniform(2, 6))
 
 
 async def revoked_claim(cluster: Cluster) -> None:

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from registry.tasks import is_set_within
+from registry.runtime.tasks import is_set_within
 from simulation.cluster.agent import DATA_DIR, Agent
 from simulation.cluster.cluster import Cluster
 from simulation.faults.members import name_the_others
@@ -44,18 +44,18 @@ def _hooked(agent: Agent, paths: str, hook: FileHook) -> Iterator[None]:
 
 async def _register(cluster: Cluster, agent: Agent) -> None:
     """Make the agent write a record of several sectors."""
-    meta = {key: "x" * cluster.chance.randrange(500) for key in "ab"}
+    meta = {key: "x" * cluster.rng.randrange(500) for key in "ab"}
     body = json.dumps({"Name": "on-disk", "Meta": meta})
     await cluster.http(agent, "PUT", "/v1/agent/service/register", body, limit_s=1)
 
 
 def _errors(cluster: Cluster) -> FileHook:
-    failing = cluster.chance.choice(("write", "sync", "read"))
-    number = errno.EIO if failing == "read" else cluster.chance.choice((errno.EIO, errno.ENOSPC))
-    share = cluster.chance.choice((0.4, 1))
+    failing = cluster.rng.choice(("write", "sync", "read"))
+    number = errno.EIO if failing == "read" else cluster.rng.choice((errno.EIO, errno.ENOSPC))
+    share = cluster.rng.choice((0.4, 1))
 
     def hook(call: str, path: str, inode: Inode) -> None:
-        if call == failing and cluster.chance.random() < share:
+        if call == failing and cluster.rng.random() < share:
             cluster.note(f"file {call} failed with {errno.errorcode[number]}", path)
             raise OSError(number, os.strerror(number))
 
@@ -84,7 +84,7 @@ async def _tear(cluster: Cluster, agent: Agent, paths: str) -> None:
         inodes.update(image)
 
     def hook(call: str, path: str, inode: Inode) -> None:
-        if call == "sync" and cluster.chance.random() < 0.6:
+        if call == "sync" and cluster.rng.random() < 0.6:
             cluster.note("write torn", f"{agent.name} {path}")
             agent.crash(loses_power=True)
             # The job cannot be stopped, so its further changes are undone.
@@ -94,20 +94,20 @@ async def _tear(cluster: Cluster, agent: Agent, paths: str) -> None:
     with _hooked(agent, paths, hook):
         await is_set_within(torn, 2)
     if torn.is_set():
-        await asyncio.sleep(cluster.chance.uniform(0, 2))
+        await asyncio.sleep(cluster.rng.uniform(0, 2))
         agent.start()
 
 
 async def damaged_file(cluster: Cluster) -> None:
     """A file of a stopped agent gets a flipped bit, or cannot be read."""
-    agent, chance = cluster.any_agent(), cluster.chance
+    agent, rng = cluster.any_agent(), cluster.rng
     if not agent.is_running:
         return
     agent.crash(loses_power=True)
     await cluster.linger()
     name_the_others(cluster, agent)  # the gossip state may lose an address
     agent.start()
-    path = chance.choice((_NODE_ID, _GOSSIP, _REGISTRATIONS, _REGISTRATIONS))
+    path = rng.choice((_NODE_ID, _GOSSIP, _REGISTRATIONS, _REGISTRATIONS))
     inode, process = agent.files.inodes.get(path), agent.process
     if inode is None or not (places := _places(agent, path, inode)):
         return
@@ -117,9 +117,9 @@ async def damaged_file(cluster: Cluster) -> None:
         inode.content[:] = inode.synced = intact
         inode.is_unreadable = False
 
-    inode.is_unreadable = chance.random() < 0.2
+    inode.is_unreadable = rng.random() < 0.2
     if not inode.is_unreadable:
-        inode.flip(chance.choice(places), chance)
+        inode.flip(rng.choice(places), rng)
     cluster.note("file unreadable" if inode.is_unreadable else "bit flipped", path)
     # The gossip state only has hints, and a server takes its id from the store.
     is_vital = path == _REGISTRATIONS or (path == _NODE_ID and agent in cluster.clients)
@@ -142,7 +142,7 @@ def _places(agent: Agent, path: str, inode: Inode) -> list[int]:
 
 async def broken_snapshot(cluster: Cluster) -> None:
     """A follower falls behind the leader's log, and its snapshot meets a fault."""
-    leader, follower = cluster.leader(), cluster.chance.choice(cluster.servers)
+    leader, follower = cluster.leader(), cluster.rng.choice(cluster.servers)
     if not leader or leader is follower or not follower.is_running:
         return
     if "raft_snapshot_threshold" not in leader.keys:
@@ -156,10 +156,10 @@ async def broken_snapshot(cluster: Cluster) -> None:
     def flip(call: str, path: str, inode: Inode) -> None:
         if call == "sync" and inode.content:
             cluster.note("snapshot damaged", path)
-            inode.flip(cluster.chance.randrange(len(inode.content)), cluster.chance)
+            inode.flip(cluster.rng.randrange(len(inode.content)), cluster.rng)
 
-    victim = cluster.chance.choice((leader, follower))
-    match cluster.chance.choice(("deposed", "torn", "flipped", "errors")):
+    victim = cluster.rng.choice((leader, follower))
+    match cluster.rng.choice(("deposed", "torn", "flipped", "errors")):
         case "deposed":
             leader.process.block_threads(3, leader.driver._parts.executor)
             await asyncio.sleep(1.5)

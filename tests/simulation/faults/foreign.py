@@ -21,9 +21,9 @@ class _ForeignServer(Agent):
 
 async def foreign_cluster(cluster: Cluster) -> None:
     """Joins fail in both directions, and a new client that is told of both enters only one."""
-    chance, own = cluster.chance, cluster.any_agent()
+    rng, own = cluster.rng, cluster.any_agent()
     server = _ForeignServer(cluster, "f1", "10.0.8.1", {**cluster.clients[0].keys, **_SERVER})
-    joining = {"node_name": "f2", "retry_join": chance.sample([server.ip, own.ip], 2)}
+    joining = {"node_name": "f2", "retry_join": rng.sample([server.ip, own.ip], 2)}
     client = Agent(cluster, "f2", "10.0.8.2", cluster.clients[0].keys | joining)
 
     async def names(agent: Agent, path: str, field: str) -> set[str]:
@@ -46,7 +46,7 @@ async def foreign_cluster(cluster: Cluster) -> None:
         reply = await cluster.http(joiner, "PUT", f"/v1/agent/join/{other.ip}")
         if reply.status != 500 or b"is part of another cluster" not in reply.body:
             cluster.fail("foreign cluster", f"{joiner.name} joins {other.name}: {reply}")
-    await asyncio.sleep(chance.uniform(5, 40))
+    await asyncio.sleep(rng.uniform(5, 40))
     ours = {each.name for each in cluster.agents}
     for path, field in (("/v1/agent/members", "Name"), ("/v1/catalog/nodes?stale", "Node")):
         there, here = await names(server, path, field), await names(own, path, field)

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from registry.membership.serf import messages
 from registry.membership.swim.wire import Alive, Dead, Suspect, Versions, encode, encode_user
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, Seal
-from registry.server.rpc.confirmation import is_responding
+from registry.server.peers.peer_verifier import is_responding
 from simulation.checks.base import Check
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
@@ -30,18 +30,18 @@ async def _send(cluster: Cluster, agent: Agent, packets: Iterable[bytes]) -> Non
 
 async def false_accusation(cluster: Cluster) -> None:
     """Tell a server that another one has failed. The accused server must refute that."""
-    hearer, accused = cluster.victim(), cluster.chance.choice(cluster.servers)
+    hearer, accused = cluster.victim(), cluster.rng.choice(cluster.servers)
     if hearer not in cluster.servers or not (hearer.is_running and accused.is_running):
         return
     was_alive = hearer.sees_alive(accused.driver.server_id)
-    kind, incarnation = cluster.chance.choice((Suspect, Dead)), int(cluster.scheduler.now_s) + 1
+    kind, incarnation = cluster.rng.choice((Suspect, Dead)), int(cluster.scheduler.now_s) + 1
     await _send(cluster, hearer, [encode(kind(incarnation, accused.name, "stranger"))])
     if was_alive and not hearer.sees_alive(accused.driver.server_id):
         cluster.note("false accusation believed", f"by {hearer.name} about {accused.name}")
 
 
 def _lie(cluster: Cluster, server: Agent) -> list[bytes]:
-    choice, name, server_id = cluster.chance.choice, server.name, server.driver.server_id
+    choice, name, server_id = cluster.rng.choice, server.name, server.driver.server_id
     number, here = choice(INCARNATIONS[2:]), (cluster.tester.host.ip, _GOSSIP)
     left = encode(Dead(number, name, name))
     intent = messages.LeaveIntent(choice((1000, 2**63)), name, choice((False, True)))
@@ -89,7 +89,7 @@ async def forged_gossip(cluster: Cluster) -> None:
     ):
         return
     cluster.checks.append(_SameServers(cluster, leader.driver.term))
-    for server in cluster.chance.choices(cluster.servers, k=6):
+    for server in cluster.rng.choices(cluster.servers, k=6):
         await _send(cluster, cluster.victim(), _lie(cluster, server))
-        await asyncio.sleep(cluster.chance.uniform(0, 3))  # autopilot acts every 10 s
+        await asyncio.sleep(cluster.rng.uniform(0, 3))  # autopilot acts every 10 s
     cluster.note("forged gossip withstood")

@@ -24,7 +24,7 @@ async def further_server(cluster: Cluster) -> None:
     number, own = len(cluster.guests) + 1, ("node_name", "bootstrap_expect", "feature_level_max")
     keys = {key: value for key, value in cluster.servers[0].keys.items() if key not in own}
     cluster.guests.append(guest := Agent(cluster, f"g{number}", f"10.0.7.{number}", keys))
-    await _visit(cluster, guest, cluster.chance.choice((1, 20, 20)))
+    await _visit(cluster, guest, cluster.rng.choice((1, 20, 20)))
     # If the leave has failed, the others may need the guest's vote to remove it.
     while not await _remove(cluster, guest):
         cluster.note("guest needed again", guest.name)
@@ -50,7 +50,7 @@ async def _visit(cluster: Cluster, guest: Agent, patience_s: int) -> None:
     name_the_others(cluster, guest)
     guest.start()
     await _wait(patience_s, votes_with_others)
-    if votes_with_others() and cluster.chance.random() < 0.4:
+    if votes_with_others() and cluster.rng.random() < 0.4:
         path = f"/v1/operator/raft/transfer-leader?id={guest.driver.server_id}"
         await cluster.http(guest, "POST", path)
     await cluster.linger()

@@ -8,7 +8,7 @@ from simulation.cluster.cluster import Cluster
 
 
 async def slow_disk(cluster: Cluster) -> None:
-    agent, added_s = cluster.victim(), cluster.chance.choice((0.05, 0.5, 2))
+    agent, added_s = cluster.victim(), cluster.rng.choice((0.05, 0.5, 2))
     cluster.note("disk slowed", f"{agent.name} by {added_s} s")
     agent.job_s_max += added_s
     await cluster.linger()
@@ -17,11 +17,11 @@ async def slow_disk(cluster: Cluster) -> None:
 
 async def hanging_disk(cluster: Cluster) -> None:
     """Syncs and file operations stand still, and a read follows a write that waits for them."""
-    agent, seconds = cluster.victim(), cluster.chance.uniform(1, 9)
+    agent, seconds = cluster.victim(), cluster.rng.uniform(1, 9)
     if not agent.is_running or agent.process.blocked_until_s > cluster.scheduler.now_s:
         return
     if agent in cluster.servers and agent.store.failing:
-        return  # only the watchdog of `agent/process/ending.py` would end it, which does not run
+        return  # only the watchdog of `agent/process/watchdog.py` would end it, which does not run
     cluster.note("disk hangs", f"{agent.name} for {seconds:.1f} s")
     agent.process.block_threads(seconds)
     async with asyncio.TaskGroup() as group:
@@ -32,7 +32,7 @@ async def hanging_disk(cluster: Cluster) -> None:
 
 
 async def wall_clock_jump(cluster: Cluster) -> None:
-    agent, jump_s = cluster.victim(), cluster.chance.randint(-3600, 3600)
+    agent, jump_s = cluster.victim(), cluster.rng.randint(-3600, 3600)
     cluster.note("wall clock set", f"{agent.name} by {jump_s} s")
     agent.wall_offset_s += jump_s
     await cluster.linger()

@@ -28,14 +28,14 @@ async def partition(cluster: Cluster) -> None:
         "bridge": [link for link in links if other not in link],
         "split": [(one, two) for one, two in pairs if (one in side) != (two in side)],
     }
-    shape = cluster.chance.choice(list(shapes))
+    shape = cluster.rng.choice(list(shapes))
     cluster.note(f"partition {shape}", [f"{one.name}>{two.name}" for one, two in shapes[shape]])
     with cluster.network.disturbed(shapes[shape], CUT):
         await cluster.linger()
 
 
 async def bad_links(cluster: Cluster) -> None:
-    agent, choice = cluster.victim(), cluster.chance.choice
+    agent, choice = cluster.victim(), cluster.rng.choice
     fault = LinkFault(choice((0, 0.1, 0.4)), duplication=0.1, delay_s_max=choice((0.02, 0.3, 2)))
     cluster.note("links disturbed", f"{agent.name} {fault}")
     with cluster.network.disturbed(links_of(cluster, agent), fault):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from registry.tasks import is_set_within
+from registry.runtime.tasks import is_set_within
 from simulation.checks.recovery import Recovery
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import Mishap
@@ -34,7 +34,7 @@ async def cut_off_server(cluster: Cluster) -> None:
             await asyncio.sleep(1)
 
     async def write_error() -> str:
-        reply = await cluster.http(cluster.chance.choice(others), "PUT", path, "after")
+        reply = await cluster.http(cluster.rng.choice(others), "PUT", path, "after")
         return "" if reply.status == 200 else f"{path}: {reply}"
 
     async def list_error() -> str:
@@ -60,12 +60,12 @@ async def cut_off_server(cluster: Cluster) -> None:
 
 async def unseen_move(cluster: Cluster) -> None:
     """An agent is cut off while all other servers move. It must find them by their names."""
-    absent = cluster.chance.choice((cluster.clients[0], cluster.any_agent()))
+    absent = cluster.rng.choice((cluster.clients[0], cluster.any_agent()))
     servers = [each for each in cluster.servers if each is not absent]
     change_addresses(cluster, servers, [other_address(each) for each in servers])
     with cluster.network.disturbed(links_of(cluster, absent), CUT):
         for server in servers:
             server.start()
-        await asyncio.sleep(cluster.chance.uniform(30, 90))
+        await asyncio.sleep(cluster.rng.uniform(30, 90))
     await Recovery(cluster).verify()
     cluster.note("moved servers found", absent.name)

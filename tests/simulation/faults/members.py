@@ -24,8 +24,8 @@ async def rolling_restart(cluster: Cluster) -> None:
 async def rolling_upgrade(cluster: Cluster, span_s: float) -> None:
     """Restart each server that has a `feature_level_max` without it, within about this time."""
     old = [each for each in cluster.servers if "feature_level_max" in each.keys]
-    for server in cluster.chance.sample(old, len(old)):
-        await asyncio.sleep(cluster.chance.uniform(0, span_s / len(old)))
+    for server in cluster.rng.sample(old, len(old)):
+        await asyncio.sleep(cluster.rng.uniform(0, span_s / len(old)))
         del server.keys["feature_level_max"]
         while server.feature_level < PRETENDED_LEVEL:
             await stop_and_start(cluster, server)
@@ -44,7 +44,7 @@ async def leave(cluster: Cluster) -> None:
 
 async def removal(cluster: Cluster) -> None:
     """Remove a dead server with force-leave or remove-peer. It returns with its old disk."""
-    server = cluster.chance.choice(cluster.servers)
+    server = cluster.rng.choice(cluster.servers)
     if cluster.lacks_disk or not server.is_running:
         return
     requests = (
@@ -54,7 +54,7 @@ async def removal(cluster: Cluster) -> None:
     cluster.removals += 1
     server.crash(loses_power=False)
     await cluster.linger()
-    reply = await cluster.http(cluster.victim(), *cluster.chance.choice(requests))
+    reply = await cluster.http(cluster.victim(), *cluster.rng.choice(requests))
     cluster.note("removal accepted" if reply.status == 200 else "removal failed", server.name)
     await cluster.linger()
     name_the_others(cluster, server)

@@ -18,17 +18,17 @@ async def bad_messages(cluster: Cluster) -> None:
     A delayed message waits in the receiver's process. So it never reaches a later process, just as
     the bytes of a connection do not.
     """
-    chance, counts = cluster.chance, cluster.scheduler.counts
-    loss, delay_s_max = chance.choice((0, 0.1, 0.4)), chance.choice((0.005, 0.2, 2))
+    rng, counts = cluster.rng, cluster.scheduler.counts
+    loss, delay_s_max = rng.choice((0, 0.1, 0.4)), rng.choice((0.005, 0.2, 2))
 
     def disturb(receive: Callable[[AnyMessage], None], message: AnyMessage) -> None:
         fates = ("dropped", "duplicated", "delayed", "passed")
-        fate = chance.choices(fates, (loss, 0.2, 0.2, 0.6 - loss))[0]
+        fate = rng.choices(fates, (loss, 0.2, 0.2, 0.6 - loss))[0]
         counts[f"raft message {fate}"] += 1
         if fate in ("duplicated", "passed"):
             receive(message)
         if fate in ("duplicated", "delayed"):
-            current_process().call_later(chance.uniform(0, delay_s_max), receive, message)
+            current_process().call_later(rng.uniform(0, delay_s_max), receive, message)
 
     cluster.note("messages disturbed", f"loss={loss} delay_s_max={delay_s_max}")
     with ExitStack() as stack:

@@ -10,7 +10,7 @@ from simulation.faults import engines, links, processes
 
 
 async def migration(cluster: Cluster) -> None:
-    to = cluster.chance.choice(("raft", *ENGINES))
+    to = cluster.rng.choice(("raft", *ENGINES))
     reply = await cluster.http(cluster.any_agent(), "PUT", f"/v1/operator/migrate?to={to}")
     if reply.status != 200:
         cluster.note("migration failed")
@@ -38,7 +38,7 @@ async def broken_migration(cluster: Cluster) -> None:
             await asyncio.sleep(0.0003)
             if segment() > before:
                 cluster.note("fault at a seal")
-                for fault in cluster.chance.choices(faults, k=cluster.chance.randint(1, 2)):
+                for fault in cluster.rng.choices(faults, k=cluster.rng.randint(1, 2)):
                     group.create_task(fault(cluster))
             if segment() > before or migrating.done():
                 return

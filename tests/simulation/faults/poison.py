@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 
 from registry.errors import RegistryError
 from registry.rpc.stream import RpcResponse, Side, Stream, StreamPhase
-from registry.server.rpc import calls
+from registry.server.peers import calls
 from registry.state.backup.restore import StagePiece, SwitchState, chained
 from registry.state.base import Refused
 from registry.state.machine import SCHEMA, encode_command
@@ -72,7 +72,7 @@ async def _write(cluster: Cluster, commands: Iterable[bytes]) -> list[bytes | No
 
     with suppress(OSError, RegistryError):
         async with asyncio.timeout(3):
-            server = cluster.chance.choice(cluster.servers)
+            server = cluster.rng.choice(cluster.servers)
             reader, writer = await asyncio.open_connection(server.ip, 8300)
             with closing(writer):
                 await exchange()
@@ -84,16 +84,16 @@ async def _write(cluster: Cluster, commands: Iterable[bytes]) -> list[bytes | No
 
 async def extreme_commands(cluster: Cluster) -> None:
     commands = (
-        extreme(random.Random(cluster.chance.randrange(_VARIANTS)), kind, is_small=True)
-        for kind in cluster.chance.sample(_KINDS, 6)
+        extreme(random.Random(cluster.rng.randrange(_VARIANTS)), kind, is_small=True)
+        for kind in cluster.rng.sample(_KINDS, 6)
     )
     for result in await _write(cluster, commands):
         cluster.note("extreme command rejected" if result is None else "extreme command answered")
 
 
 async def extreme_requests(cluster: Cluster) -> None:
-    for request in cluster.chance.sample(_REQUESTS, 3):
-        number = str(cluster.chance.choice(_NUMBERS))
+    for request in cluster.rng.sample(_REQUESTS, 3):
+        number = str(cluster.rng.choice(_NUMBERS))
         path, body = (each.replace("#", number) for each in request)
         reply = await cluster.http(cluster.any_agent(), "PUT", f"/v1/{path}", body, limit_s=1)
         cluster.note(f"extreme request {reply.status}")
@@ -101,7 +101,7 @@ async def extreme_requests(cluster: Cluster) -> None:
 
 async def wrong_rows(cluster: Cluster) -> None:
     """Restore a backup with right checksums. The agent must refuse it, and so must the leader."""
-    rows = cluster.chance.choice(_WRONG_ROWS)
+    rows = cluster.rng.choice(_WRONG_ROWS)
     reply = await cluster.http(cluster.victim(), "PUT", "/v1/snapshot", archive_of(rows), limit_s=3)
     if reply.status == 200:
         cluster.fail("wrong rows", f"an agent has restored {rows}")

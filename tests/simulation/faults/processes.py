@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from registry.tasks import is_set_within
+from registry.runtime.tasks import is_set_within
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 
@@ -22,7 +22,7 @@ async def _interrupt(cluster: Cluster, agent: Agent, action: Callable[[], object
             action()
             done.set()
 
-    process.interrupt_after(cluster.chance.randint(1, cluster.chance.choice((10, 60))), interrupt)
+    process.interrupt_after(cluster.rng.randint(1, cluster.rng.choice((10, 60))), interrupt)
     await is_set_within(done, 3)
     has_happened = done.is_set()
     done.set()
@@ -31,7 +31,7 @@ async def _interrupt(cluster: Cluster, agent: Agent, action: Callable[[], object
 
 async def crash(cluster: Cluster) -> None:
     agent = cluster.victim()
-    loses_power = cluster.chance.random() < 0.5
+    loses_power = cluster.rng.random() < 0.5
     if await _interrupt(cluster, agent, partial(agent.crash, loses_power=loses_power)):
         await cluster.linger()
         agent.start()
@@ -47,9 +47,9 @@ async def crash_all(cluster: Cluster) -> None:
             server.crash(loses_power=True)
 
     await _interrupt(cluster, cluster.victim(), cut_power)
-    cluster.chance.shuffle(crashed)
+    cluster.rng.shuffle(crashed)
     for server in crashed:
-        await asyncio.sleep(cluster.chance.uniform(0, 2))
+        await asyncio.sleep(cluster.rng.uniform(0, 2))
         server.start()
 
 
@@ -59,7 +59,7 @@ async def restart(cluster: Cluster) -> None:
 
 async def slow_restart(cluster: Cluster) -> None:
     """A server is away for long enough that gossip and autopilot take it for dead."""
-    await stop_and_start(cluster, cluster.chance.choice(cluster.servers), away_s=45)
+    await stop_and_start(cluster, cluster.rng.choice(cluster.servers), away_s=45)
 
 
 async def stop_and_start(

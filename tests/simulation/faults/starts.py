@@ -16,8 +16,8 @@ async def plain_start(cluster: Cluster) -> None:
 
 async def _start_one_by_one(cluster: Cluster, span_s: float) -> None:
     agents = cluster.agents
-    for agent in cluster.chance.sample(agents, len(agents)):
-        await asyncio.sleep(cluster.chance.uniform(0, span_s / len(agents)))
+    for agent in cluster.rng.sample(agents, len(agents)):
+        await asyncio.sleep(cluster.rng.uniform(0, span_s / len(agents)))
         agent.start()
 
 
@@ -40,16 +40,16 @@ async def late_start(cluster: Cluster) -> None:
 
 async def broken_start(cluster: Cluster) -> None:
     """Faults strike while the servers agree on their first configuration and elect a leader."""
-    chance = cluster.chance
+    rng = cluster.rng
 
     async def error() -> str:
         return "" if cluster.leader() else "the servers do not form a cluster"
 
-    await _start_one_by_one(cluster, chance.choice((0.01, 5)))
+    await _start_one_by_one(cluster, rng.choice((0.01, 5)))
     faults = (processes.crash, processes.crash_all, processes.pause, links.reset_connections)
     async with asyncio.TaskGroup() as group:
-        for fault in chance.choices(faults, (4, 2, 1, 1), k=chance.randint(1, 3)):
-            await asyncio.sleep(chance.uniform(0.001, chance.choice((0.02, 0.05, 1))))
+        for fault in rng.choices(faults, (4, 2, 1, 1), k=rng.randint(1, 3)):
+            await asyncio.sleep(rng.uniform(0.001, rng.choice((0.02, 0.05, 1))))
             if not cluster.leader():
                 cluster.note("fault in a bootstrap", fault.__name__)
             group.create_task(fault(cluster))
@@ -59,7 +59,7 @@ async def broken_start(cluster: Cluster) -> None:
 async def old_start(cluster: Cluster) -> None:
     """Some servers begin at a lower feature level, until `members.rolling_upgrade` lifts them."""
     for server in cluster.servers:
-        server.keys["feature_level_max"] = cluster.chance.randint(1, PRETENDED_LEVEL)
+        server.keys["feature_level_max"] = cluster.rng.randint(1, PRETENDED_LEVEL)
     await plain_start(cluster)
 
 

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from registry.errors import RegistryError
 from registry.membership.addresses import format_address
 from registry.rpc.stream import Hello, Side, Stream, StreamPhase
-from registry.server.rpc.raft_transport import encode_message
+from registry.server.peers.raft_transport import encode_message
 from simulation.cluster.cluster import Cluster
 from simulation.world.sockets import Socket
 from support.strangers.dns import MALFORMED
@@ -29,7 +29,7 @@ async def impostor(cluster: Cluster) -> None:
 
 
 async def _greet_servers(cluster: Cluster, own_address: str) -> None:
-    choice, servers = cluster.chance.choice, [each for each in cluster.servers if each.is_running]
+    choice, servers = cluster.rng.choice, [each for each in cluster.servers if each.is_running]
     for server in servers:
         other = choice(servers)
         sender, address = other.driver.server_id, choice((f"{other.ip}:{_SERVER}", own_address))
@@ -49,7 +49,7 @@ async def _greet_servers(cluster: Cluster, own_address: str) -> None:
                     while stream.phase is StreamPhase.OPENING and (data := await reader.read(4096)):
                         stream.receive(data)
                     if stream.phase is not StreamPhase.OPENING:
-                        for message in cluster.chance.sample(list(raft_messages(envelope)), 5):
+                        for message in cluster.rng.sample(list(raft_messages(envelope)), 5):
                             stream.notice("raft", encode_message(message))
                         writer.write(stream.data_to_send())
                         cluster.note("forged messages sent", server.name)
@@ -57,17 +57,17 @@ async def _greet_servers(cluster: Cluster, own_address: str) -> None:
 
 
 async def garbage(cluster: Cluster) -> None:
-    agent, chance = cluster.victim(), cluster.chance
+    agent, rng = cluster.victim(), cluster.rng
     samples = (*GARBAGE, *MALFORMED, *SMUGGLED)
     for port in (_GOSSIP, _DNS):
         with Socket(cluster.tester, socket.SOCK_DGRAM) as sock:
             sock.bind(("", 0))
-            sock.sendto(chance.choice(samples), (agent.ip, port))
+            sock.sendto(rng.choice(samples), (agent.ip, port))
     for port in (_SERVER, _GOSSIP, _HTTP, _DNS):
         with suppress(OSError):
             async with asyncio.timeout(1):
                 reader, writer = await asyncio.open_connection(agent.ip, port)
                 with closing(writer):
-                    writer.write(chance.choice(samples))
+                    writer.write(rng.choice(samples))
                     cluster.note("garbage sent", f"{agent.name} port {port}")
                     await reader.read()

@@ -46,11 +46,11 @@ async def slow_upgrade(cluster: Cluster) -> None:
     """
     if len(cluster.servers) < 3:
         return
-    way = cluster.chance.choice(("stop", "kill", "power", "leave"))
-    slowest = cluster.chance.choice((None, None, cluster.chance.choice(cluster.servers)))
+    way = cluster.rng.choice(("stop", "kill", "power", "leave"))
+    slowest = cluster.rng.choice((None, None, cluster.rng.choice(cluster.servers)))
 
     async def refusal() -> str:
-        asked = cluster.chance.choice([each for each in cluster.agents if each.is_running])
+        asked = cluster.rng.choice([each for each in cluster.agents if each.is_running])
         reply = await cluster.http(asked, "GET", f"/v1/operator/ok-to-stop?node={server.name}")
         return "" if reply.status == 200 else f"{server.name} may not stop: {reply.body!r}"
 
@@ -59,7 +59,7 @@ async def slow_upgrade(cluster: Cluster) -> None:
         return "" if reply.status == 200 else f"after the {way} of {server.name}: {reply}"
 
     async with _under_watch(cluster), asyncio.TaskGroup() as group:
-        for server in cluster.chance.sample(cluster.servers, len(cluster.servers)):
+        for server in cluster.rng.sample(cluster.servers, len(cluster.servers)):
             await cluster.within(_SLOWEST_S + _READY_S, "ok-to-stop", refusal)
             process = server.process
             group.create_task(
@@ -74,13 +74,13 @@ async def slow_upgrade(cluster: Cluster) -> None:
 
 async def second_failure(cluster: Cluster) -> None:
     """Servers fail while a minority is away. When that returns, it must have its votes."""
-    servers = cluster.chance.sample(cluster.servers, len(cluster.servers))
+    servers = cluster.rng.sample(cluster.servers, len(cluster.servers))
     minority = (len(servers) - 1) // 2
-    way = cluster.chance.choice(("stop", "kill", "power"))
+    way = cluster.rng.choice(("stop", "kill", "power"))
     async with _under_watch(cluster), asyncio.TaskGroup() as group:
         for server in servers[:minority]:
             group.create_task(_take_away(cluster, server, way, 60))
-        await asyncio.sleep(cluster.chance.uniform(50, 65))
+        await asyncio.sleep(cluster.rng.uniform(50, 65))
         for server in servers[minority : 2 * minority]:
             group.create_task(_take_away(cluster, server, "power", 60))
     cluster.note("second failure checked")

@@ -15,7 +15,7 @@ class Workload(ABC):
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.chance = cluster.scheduler.chance(type(self).__name__)
+        self.rng = cluster.scheduler.rng(type(self).__name__)
 
     @abstractmethod
     async def step(self) -> None:

@@ -22,12 +22,12 @@ class Registers(Workload):
         return int(self.cluster.scheduler.now_s * 1e6)
 
     async def step(self) -> None:
-        cluster, key = self.cluster, self.chance.choice(list(self._histories))
+        cluster, key = self.cluster, self.rng.choice(list(self._histories))
         await self._write(cluster.victim(), key)
         # A server that wrongly takes itself for the leader is the most likely to be stale.
         leaders = [each for each in cluster.servers if each.driver.is_leader]
         deposed = [each for each in leaders if each is not cluster.leader()]
-        await self._read(self.chance.choice(deposed or cluster.agents), key)
+        await self._read(self.rng.choice(deposed or cluster.agents), key)
 
     async def _write(self, agent: Agent, key: str) -> None:
         value, start = f"v{next(self._values)}", self._now_us()
@@ -36,7 +36,7 @@ class Registers(Workload):
         self._histories[key].append(Operation(True, value, start, end))
 
     async def _read(self, agent: Agent, key: str) -> None:
-        start, mode = self._now_us(), self.chance.choice(("", "", "&consistent"))
+        start, mode = self._now_us(), self.rng.choice(("", "", "&consistent"))
         reply = await self.cluster.http(agent, "GET", f"/v1/kv/{key}?raw{mode}")
         if reply.status in (200, 404) and (mode or start > self.cluster.leases_void_until_s * 1e6):
             self._add_read(key, reply.body, start)

@@ -73,10 +73,10 @@ class SessionLives(Workload):
         if life.acquired_s == math.inf:
             if await self._acquire("lock", life.id):
                 life.acquired_s = min(life.acquired_s, self._now_s)
-        elif life.released_s == math.inf and self.chance.random() < 0.3:
+        elif life.released_s == math.inf and self.rng.random() < 0.3:
             life.released_s = self._now_s
             await self._put(f"kv/lock?release={life.id}")
-        if self.chance.random() < 0.5:
+        if self.rng.random() < 0.5:
             await asyncio.sleep(began_s + _LIFE_MIN_S - 0.5 - self._now_s)
             path = f"/v1/session/info/{life.id}?consistent"
             if (reply := await cluster.http(cluster.any_agent(), "GET", path)).status == 200:
@@ -86,7 +86,7 @@ class SessionLives(Workload):
 
     async def _renew_or_create(self) -> _Life | None:
         began_s = self._now_s
-        life = self.chance.choice([None, *self._lives[-2:]])
+        life = self.rng.choice([None, *self._lives[-2:]])
         if life is None or life.missed_s < math.inf:
             if not (session := await self._create()):
                 return None
@@ -115,10 +115,10 @@ class SessionLives(Workload):
         self._verify_lives()
         # Waiting costs time, so most runs wait only for old and for unacknowledged sessions.
         young = {each.id for each in self._lives if each.renewed_s > self._now_s - 20}
-        await self._verify_ends(young if self.chance.random() < 0.75 else set())
-        if self.chance.random() < 0.3:
+        await self._verify_ends(young if self.rng.random() < 0.75 else set())
+        if self.rng.random() < 0.3:
             await self._verify_lock_delay()
-        if self.chance.random() < (0.2 if len(self.cluster.servers) == 1 else 0.03):  # by its cost
+        if self.rng.random() < (0.2 if len(self.cluster.servers) == 1 else 0.03):  # by its cost
             await self._verify_many_ends()
 
     async def _verify_many_ends(self) -> None:

@@ -9,10 +9,10 @@ class StaleReads(Workload):
     survives_restores = True
 
     async def step(self) -> None:
-        cluster, limit_ms = self.cluster, self.chance.choice((0, 0, 50, 1000))
+        cluster, limit_ms = self.cluster, self.rng.choice((0, 0, 50, 1000))
         lost = [each for each in cluster.servers if each.is_running and not each.driver.leader_id]
         path = "/v1/kv/a?stale" + (f"&max_stale={limit_ms}ms" if limit_ms else "")
-        agent = self.chance.choice(lost or cluster.agents)
+        agent = self.rng.choice(lost or cluster.agents)
         for _ in range(2):  # the second answer may be a kept one
             reply = await cluster.http(agent, "GET", path)
             if reply.status not in (200, 404):

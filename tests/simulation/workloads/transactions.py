@@ -14,7 +14,7 @@ class TransactionHistories(Workload):
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
-        self._recorder = Recorder(self.chance, itertools.count().__next__)
+        self._recorder = Recorder(self.rng, itertools.count().__next__)
 
     async def step(self) -> None:
         await self._recorder.step(self._send)

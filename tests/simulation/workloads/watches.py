@@ -37,9 +37,9 @@ class BlockingReads(Workload):
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
-        self._paths = self.chance.sample(list(CHANGES), 2)
-        self._watchers = [_Watcher(path, self.chance.choice(_MODES)) for path in self._paths]
-        if self.chance.random() < 0.5:  # equal watchers share a read
+        self._paths = self.rng.sample(list(CHANGES), 2)
+        self._watchers = [_Watcher(path, self.rng.choice(_MODES)) for path in self._paths]
+        if self.rng.random() < 0.5:  # equal watchers share a read
             self._watchers.append(_Watcher(self._paths[0], self._watchers[0].mode))
         self._numbers = itertools.count(1)
         self._tasks: list[asyncio.Task[None]] = []
@@ -54,9 +54,9 @@ class BlockingReads(Workload):
 
     async def step(self) -> None:
         self._start_watchers()
-        path = self.chance.choice(self._paths)
-        await self._change(path, self.chance.randrange(2), removes=self.chance.random() < 0.3)
-        await self._read(path, self.chance.choice(_MODES))
+        path = self.rng.choice(self._paths)
+        await self._change(path, self.rng.randrange(2), removes=self.rng.random() < 0.3)
+        await self._read(path, self.rng.choice(_MODES))
 
     async def _change(self, path: str, slot: int, *, removes: bool = False) -> None:
         for method, target, body in CHANGES[path](slot, 0 if removes else next(self._numbers)):
@@ -109,10 +109,10 @@ class BlockingReads(Workload):
         async with asyncio.TaskGroup() as group:
             for path, slot in itertools.product(self._paths, (0, 1)):
                 group.create_task(self._change(path, slot))
-                await asyncio.sleep(self.chance.uniform(0, 0.005))
+                await asyncio.sleep(self.rng.uniform(0, 0.005))
         await self._verify_watchers()
         for path in self._paths:
-            await self._change(path, self.chance.randrange(2), removes=True)
+            await self._change(path, self.rng.randrange(2), removes=True)
         await self._verify_watchers()
         if CATALOG in self._paths or HEALTH in self._paths:
             await self.cluster.within(_LAG_S, "discovery", self._dns_error)

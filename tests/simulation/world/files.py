@@ -28,9 +28,9 @@ class Inode:
     synced: bytes = b""
     is_unreadable: bool = False
 
-    def flip(self, at: int, chance: random.Random) -> None:
+    def flip(self, at: int, rng: random.Random) -> None:
         """Flip one bit of this byte, durably."""
-        self.content[at] ^= 1 << chance.randrange(8)
+        self.content[at] ^= 1 << rng.randrange(8)
         self.synced = bytes(self.content)
 
 
@@ -92,7 +92,7 @@ class FileSystem:
         self._flags: dict[int, int] = {}
         self._descriptors = itertools.count(FIRST_DESCRIPTOR)
 
-    def lose_power(self, chance: random.Random) -> int:
+    def lose_power(self, rng: random.Random) -> int:
         """Keep a random start of each unsynced append, and random sectors of an overwrite.
 
         Returns the number of changed files.
@@ -100,13 +100,11 @@ class FileSystem:
         unsynced = [each for each in self.inodes.values() if each.content != each.synced]
         for inode in unsynced:
             if inode.content.startswith(inode.synced):
-                size = chance.randrange(len(inode.synced), len(inode.content))
+                size = rng.randrange(len(inode.synced), len(inode.content))
                 inode.synced = bytes(inode.content[:size])
             elif len(inode.content) == len(inode.synced):
                 inode.synced = b"".join(
-                    (inode.synced if chance.random() < 0.5 else inode.content)[
-                        at : at + _SECTOR_BYTES
-                    ]
+                    (inode.synced if rng.random() < 0.5 else inode.content)[at : at + _SECTOR_BYTES]
                     for at in range(0, len(inode.content), _SECTOR_BYTES)
                 )
             inode.content = bytearray(inode.synced)

@@ -16,7 +16,7 @@ class Host:
     def __init__(self, network: Network, name: str, ip: str, clock_rate: float = 1.0) -> None:
         self.network, self.scheduler = network, network.scheduler
         self.name, self.ip = name, ip
-        self.chance = self.scheduler.chance(f"host {name}")
+        self.rng = self.scheduler.rng(f"host {name}")
         self.files = FileSystem(self.wall)
         #: Without power, the host does not even refuse connections.
         self.has_power = True
@@ -24,7 +24,7 @@ class Host:
         self.job_s_max = JOB_S_MAX
         self.wall_offset_s = _FIRST_WALL_S
         self.clock_rate = clock_rate
-        self.first_uptime_s = self.chance.uniform(10, 10_000)
+        self.first_uptime_s = self.rng.uniform(10, 10_000)
         network.hosts[ip] = self
 
     def monotonic(self) -> float:

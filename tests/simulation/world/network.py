@@ -34,7 +34,7 @@ class Network:
         self.hosts: dict[str, Host] = {}  # by IP address
         self.bound: dict[tuple[int, Address], Socket] = {}  # by type and address
         self._faults: defaultdict[tuple[str, str], list[LinkFault]] = defaultdict(list)
-        self._random = scheduler.chance("network").random
+        self._random = scheduler.rng("network").random
 
     @contextmanager
     def disturbed(self, links: Iterable[tuple[Host, Host]], fault: LinkFault) -> Iterator[None]:

@@ -195,7 +195,7 @@ class Process(SocketCalls):
     def in_thread(self, thread: object, job: Any, *arguments: Any) -> Callback:
         """Run a job in one piece, at a random time after the earlier jobs of this thread."""
         begins_s = max(self.scheduler.now_s, self._busy_until_s.get(thread, 0))
-        ends_s = begins_s + self.host.chance.random() * self.host.job_s_max
+        ends_s = begins_s + self.host.rng.random() * self.host.job_s_max
         self._busy_until_s[thread] = ends_s
         return self._call_at_true_time(ends_s, job, arguments)
 

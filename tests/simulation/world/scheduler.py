@@ -37,7 +37,7 @@ class Scheduler:
         self.digest = hashlib.sha256()
         self._events: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
 
-    def chance(self, purpose: str) -> random.Random:
+    def rng(self, purpose: str) -> random.Random:
         """A generator for one purpose, so that a new fault does not change all other choices."""
         return random.Random(f"{self.seed} {purpose}")
 

@@ -93,14 +93,14 @@ def _file_call(real: Any, method: str) -> Any:
 
 
 def _replacements(scheduler: Scheduler) -> Iterator[tuple[Any, str, Any]]:
-    chance, seed = scheduler.chance("entropy"), random.Random.seed
+    rng, seed = scheduler.rng("entropy"), random.Random.seed
     numbers: dict[int, tuple[int, object]] = {}  # holds each object, so that its id is not reused
 
     def seed_from_run(self: random.Random, given: Any = None) -> None:
-        seed(self, chance.getrandbits(64) if given is None else given)
+        seed(self, rng.getrandbits(64) if given is None else given)
 
-    yield os, "urandom", chance.randbytes
-    yield random, "_urandom", chance.randbytes
+    yield os, "urandom", rng.randbytes
+    yield random, "_urandom", rng.randbytes
     yield random.Random, "seed", seed_from_run
     for kind in _NUMBERED:
         yield kind, "__hash__", lambda self: numbers.setdefault(id(self), (len(numbers), self))[0]
@@ -128,7 +128,9 @@ def substituted(scheduler: Scheduler) -> Iterator[None]:
     random.seed(scheduler.seed)
     with ExitStack() as stack:
         stack.enter_context(patch("registry.raft.shell.group_commit.SyncThread", _SyncThread))
-        stack.enter_context(patch("registry.tasks._imported", {}))  # a first import takes a job
+        stack.enter_context(
+            patch("registry.runtime.tasks._imported", {})
+        )  # a first import takes a job
         stack.enter_context(patch("registry.state.level.FEATURE_LEVEL", PRETENDED_LEVEL))
         for owner, name, replacement in _replacements(scheduler):
             stack.enter_context(patch.object(owner, name, replacement))

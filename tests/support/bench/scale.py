@@ -32,8 +32,8 @@ def _spread(side: Side, items: int) -> Iterator[list[int]]:
         yield list(islice(order, items))
 
 
-# A cold read must miss every kept answer, also on the small agent. So a write comes before it, and
-# this number makes the request a new one.
+# A cold read must miss every cached response, also on the small agent. So a write comes before it,
+# and this number makes the request a new one.
 _serial = count()
 
 

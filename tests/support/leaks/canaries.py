@@ -24,7 +24,8 @@ Site = dict[str, str]
 _NODE, _SERVICE = "node:<node>:read", "service:<service>:read"
 _SESSION, _QUERY = "session:<node>:read", "query:<query>:read"
 
-#: Name -> the rights that show it. An object that a token may read names the objects it refers to.
+#: Name -> the permissions that show it. An object that a token may read names the objects it refers
+#: to.
 SHOWN_BY = {
     **dict.fromkeys(("key", "value"), "key:<key>:read"),
     "secret_key": "key:<secret_key>:read",

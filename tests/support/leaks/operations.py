@@ -1,4 +1,4 @@
-"""A request for each operation of the API, with the rights that it needs.
+"""A request for each operation of the API, with the permissions that it needs.
 
 The names in angle brackets are those of `canaries`; `<agent>` is the agent that is asked.
 """
@@ -14,9 +14,9 @@ class AccessRow(NamedTuple):
     line: str  # "METHOD URL"
     needs: str  # as `oracle.parse_needs` reads them; "" = open to all
     body: Any = ""
-    shows: str = ""  # for a filtered answer: a text that it has only with the rights
-    refused: tuple[int, ...] = (403,)  # otherwise: the status without the rights
-    allowed: int = 200  # the status with the rights
+    shows: str = ""  # for a filtered answer: a text that it has only with the permissions
+    refused: tuple[int, ...] = (403,)  # otherwise: the status without the permissions
+    allowed: int = 200  # the status with the permissions
     consumes: bool = False  # whether the site is incomplete afterwards
 
     @property
@@ -229,7 +229,7 @@ _OPERATOR = [
     AccessRow(f"POST {_KEYRING}", "keyring::write", {"Key": "<other_key>"}, refused=(500,)),
     AccessRow(f"DELETE {_KEYRING}", "keyring::write", {"Key": "<other_key>"}, refused=(500,)),
     AccessRow("PUT /v1/operator/autopilot/configuration?cas=1", OPERATOR_W, {}),
-    # These requests pass the gate and then fail, so that the cluster stays as it is.
+    # These requests pass the authorizer and then fail, so that the cluster stays as it is.
     AccessRow("DELETE /v1/operator/raft/peer?id=<node_id>", OPERATOR_W, allowed=500),
     AccessRow("POST /v1/operator/raft/transfer-leader?id=<node_id>", OPERATOR_W, allowed=500),
     AccessRow("PUT /v1/operator/migrate?to=raft", OPERATOR_W),
@@ -247,7 +247,8 @@ _OWN_SERVICE = {"ID": "<instance>", "Service": "own-service"}
 _OWN_CHECK = {**_CHECK, "Name": "a", "ServiceID": "own-service", "ServiceName": "own-service"}
 _WITH_CHECK = {**canaries.ON_NODE, "Service": {"Service": "own-service"}, "Check": _OWN_CHECK}
 
-#: Requests that use rights on names with the prefix `own-` to reach other objects by their ids.
+#: Requests that use permissions on names with the prefix `own-` to reach other objects by their
+#: ids.
 TRICKS = [
     AccessRow("PUT /v1/catalog/register", NODE_W, _OWN_NODE),
     AccessRow("PUT /v1/catalog/register", SERVICE_W, {**canaries.ON_NODE, "Service": _OWN_SERVICE}),

@@ -62,7 +62,7 @@ class LeakSearch(logging.Handler):
         self.sites: list[tuple[Site, Site]] = []
         self.counts: Counter[str] = Counter()
         self._lines: list[str] = []
-        self._canaries: dict[str, tuple[str, str]] = {}  # -> kind, and the rights that show it
+        self._canaries: dict[str, tuple[str, str]] = {}  # -> kind, and the permissions that show it
         self._secrets = {MASTER[-12:]}
 
     def emit(self, record: logging.LogRecord) -> None:

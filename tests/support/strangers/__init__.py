@@ -27,14 +27,14 @@ class Target:
 
     cluster: AgentCluster
     ids: Mapping[str, str]  # node ids by name
-    chance: random.Random
+    rng: random.Random
 
     @property
     def servers(self) -> list[AgentProcess]:
         return self.cluster.servers
 
     def any_server(self) -> AgentProcess:
-        return self.chance.choice(self.servers)
+        return self.rng.choice(self.servers)
 
 
 Stranger = Callable[[Target], None]

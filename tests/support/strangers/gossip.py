@@ -84,12 +84,12 @@ def mutates(directory: Path) -> Stranger:
 
 def _mutated(target: Target, data: bytes) -> bytes:
     """Return the data with flipped bits, possibly truncated or with a part repeated."""
-    chance, changed = target.chance, bytearray(data)
-    for _ in range(chance.randrange(1, 4)):
+    rng, changed = target.rng, bytearray(data)
+    for _ in range(rng.randrange(1, 4)):
         if changed:
-            changed[chance.randrange(len(changed))] ^= 1 << chance.randrange(8)
-    at = chance.randrange(len(changed) + 1)
-    return bytes(chance.choice([changed, changed[:at], changed[at:], changed + changed[at:]]))
+            changed[rng.randrange(len(changed))] ^= 1 << rng.randrange(8)
+    at = rng.randrange(len(changed) + 1)
+    return bytes(rng.choice([changed, changed[:at], changed[at:], changed + changed[at:]]))
 
 
 # False claims about the servers
@@ -167,7 +167,7 @@ def floods_events(target: Target) -> None:
 
 def joins_with_thousands(target: Target) -> None:
     """Send a push/pull with thousands of clients and servers that do not exist."""
-    first = target.chance.randrange(10_000) * 2000
+    first = target.rng.randrange(10_000) * 2000
     nodes = [
         SwimNode(
             f"fake{number}",

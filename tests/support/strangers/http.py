@@ -88,10 +88,10 @@ def asks_with_extremes(target: Target) -> None:
     paths = sorted({path for routes in TABLES for path in routes.table})
     streams = ("/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/internal/ui/events")
     server = target.any_server()
-    for path in target.chance.sample(paths, k=min(40, len(paths))):
+    for path in target.rng.sample(paths, k=min(40, len(paths))):
         if path.startswith(streams) or "pprof" in path or "debug" in path:
             continue
-        pairs = "&".join(f"{each}={target.chance.choice(VALUES)}" for each in PARAMETERS)
+        pairs = "&".join(f"{each}={target.rng.choice(VALUES)}" for each in PARAMETERS)
         head = f"GET {path}?{pairs} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
         with dial(server, "http") as connection:
             push(connection, head.encode())

@@ -21,9 +21,9 @@ from registry.features.acl import usage
 from registry.raft import messages
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, SnapshotMeta
 from registry.rpc.stream import PREFACE, AnyFrame, Hello, Side, Stream, StreamPhase
-from registry.server.rpc import calls
-from registry.server.rpc.endpoint import ServerCalls
-from registry.server.rpc.raft_transport import encode_message
+from registry.server.peers import calls
+from registry.server.peers.endpoint import ServerCalls
+from registry.server.peers.raft_transport import encode_message
 from registry.state.base import ReadOptions
 from registry.state.machine import SCHEMA
 from registry.testing.agent_cluster import rpc_address
@@ -213,9 +213,7 @@ def writes_extremes(target: Target) -> None:
     with suppress(*ENDED), Caller(target.any_server(), client()) as caller:
         for kind in SCHEMA.commands:
             for _ in range(6):
-                caller.ask(
-                    calls.WRITE, calls.encode(calls.WriteCall(0, extreme(target.chance, kind)))
-                )
+                caller.ask(calls.WRITE, calls.encode(calls.WriteCall(0, extreme(target.rng, kind))))
         caller.answers(seconds=5)
 
 
@@ -225,48 +223,48 @@ def reads_extremes(target: Target) -> None:
         for kind in SCHEMA.queries:
             for number in (0, 2**63 - 1, -1):
                 options = ReadOptions(min_index=number, wait_ms=number)
-                call = calls.ReadCall(0, extreme(target.chance, kind), options)
+                call = calls.ReadCall(0, extreme(target.rng, kind), options)
                 with suppress(OverflowError):
                     caller.ask(calls.READ, calls.encode(call))
         caller.answers(seconds=0.5)
 
 
-def extreme(chance: random.Random, kind: type[msgspec.Struct], *, is_small: bool = False) -> bytes:
+def extreme(rng: random.Random, kind: type[msgspec.Struct], *, is_small: bool = False) -> bytes:
     """Return an encoded value of this type with extreme fields. `is_small` limits lengths."""
-    return msgspec.msgpack.encode(_drawn(chance, is_small, msgspec.inspect.type_info(kind), 0))
+    return msgspec.msgpack.encode(_drawn(rng, is_small, msgspec.inspect.type_info(kind), 0))
 
 
-def _drawn(chance: random.Random, is_small: bool, kind: msgspec.inspect.Type, depth: int) -> Any:
-    inspect, drawn = msgspec.inspect, partial(_drawn, chance, is_small)
+def _drawn(rng: random.Random, is_small: bool, kind: msgspec.inspect.Type, depth: int) -> Any:
+    inspect, drawn = msgspec.inspect, partial(_drawn, rng, is_small)
     length, keys_max, items_max = (600, 2, 2) if is_small else (100_000, 50, 20)
     if isinstance(kind, inspect.StructType):
         named = {field.encode_name: drawn(field.type, depth + 1) for field in kind.fields}
         tag = {kind.tag_field: kind.tag} if kind.tag_field else {}
         return list(named.values()) if kind.array_like else {**tag, **named}
     if isinstance(kind, inspect.UnionType):
-        return drawn(chance.choice(kind.types), depth)
+        return drawn(rng.choice(kind.types), depth)
     if isinstance(kind, inspect.IntType):
-        return chance.choice(INTEGERS)
+        return rng.choice(INTEGERS)
     if isinstance(kind, inspect.FloatType):
-        return chance.choice([0.0, -1.0, 1e308, float("inf"), float("nan")])
+        return rng.choice([0.0, -1.0, 1e308, float("inf"), float("nan")])
     if isinstance(kind, inspect.BoolType):
-        return chance.random() < 0.5
+        return rng.random() < 0.5
     if isinstance(kind, inspect.StrType):  # never "", which means "all" in some commands
-        return chance.choice(TEXTS)[:length] + str(chance.random())
+        return rng.choice(TEXTS)[:length] + str(rng.random())
     if isinstance(kind, inspect.BytesType):  # never b"", which is the prefix of all keys
-        return b"\xff" + chance.randbytes(chance.choice([0, 10, length]))
+        return b"\xff" + rng.randbytes(rng.choice([0, 10, length]))
     if isinstance(kind, inspect.EnumType):
-        return chance.choice(list(kind.cls)).value
+        return rng.choice(list(kind.cls)).value
     if isinstance(kind, inspect.LiteralType):
-        return chance.choice(kind.values)
+        return rng.choice(kind.values)
     if depth > 6:
         return None
     if isinstance(kind, inspect.DictType):
-        count = chance.choice([0, 1, keys_max])
+        count = rng.choice([0, 1, keys_max])
         keys = [drawn(kind.key_type, depth + 1) for _ in range(count)]
         return {key: drawn(kind.value_type, depth + 1) for key in keys}
     if isinstance(kind, inspect.CollectionType | inspect.VarTupleType):
-        count = chance.choice([0, 1, items_max])
+        count = rng.choice([0, 1, items_max])
         return [drawn(kind.item_type, depth + 1) for _ in range(count)]
     if isinstance(kind, inspect.TupleType):
         return [drawn(each, depth + 1) for each in kind.item_types]

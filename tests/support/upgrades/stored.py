@@ -23,7 +23,7 @@ import msgspec
 
 from registry.agent.local.check_states import boot_id
 from registry.client import Client
-from registry.private_files import make_private_directory, replace_private_file
+from registry.runtime.private_files import make_private_directory, replace_private_file
 from registry.state.backup.dump import read_dump
 from registry.state.level import FEATURE_LEVEL, LEVEL_KEY
 from registry.storage.format import FORMAT_KEY

@@ -1,4 +1,4 @@
-"""Rule texts, the rights that they give, and the translation of legacy rules."""
+"""Rule texts, the permissions that they give, and the translation of legacy rules."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import time
 import pytest
 
 from registry.acl.legacy import translate_rules
-from registry.acl.rights import Decision, Need, Rights
+from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.rules import RULES_LENGTH_MAX, AclRule, parse_rules, rules_error
 from registry.errors import PermissionDenied
 from registry.rpc.faults import error_of, fault_of
@@ -54,33 +54,35 @@ SECRETS = 'key_prefix "a" { policy = "read" secrets = "read" } '
     ],
 )
 def test_decisions_about_keys(rules: str, name: str | bytes, access: str, allowed: bool) -> None:
-    assert Rights(parse_rules(rules), "allow").allows("key", name, access) is allowed
+    assert Permissions(parse_rules(rules), "allow").allows("key", name, access) is allowed
 
 
 def test_shortcuts_agree_with_the_decisions_about_single_names() -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     names = ["".join(each) for size in range(4) for each in itertools.product("abz", repeat=size)]
     levels = ("read", "list", "write", "write", "deny")
     for _ in range(200):
         rules = [
-            AclRule("key", chance.choice(("", "a", "ab", "b")), chance.random() < 0.7, level)
-            for level in chance.choices(levels, k=3)
+            AclRule("key", rng.choice(("", "a", "ab", "b")), rng.random() < 0.7, level)
+            for level in rng.choices(levels, k=3)
         ]
-        rights = Rights(rules, chance.choice(("allow", "deny")))
+        permissions = Permissions(rules, rng.choice(("allow", "deny")))
         for access in ("read", "list", "write"):
-            each = all(rights.allows("key", name, access) for name in names)
-            assert rights.allows_all("key", access) is each, rules
-        below = all(rights.allows("key", name, "write") for name in names if name[:1] == "a")
-        assert rights.allows("key", "a", "write-tree") is below, rules
+            each = all(permissions.allows("key", name, access) for name in names)
+            assert permissions.allows_all("key", access) is each, rules
+        below = all(permissions.allows("key", name, "write") for name in names if name[:1] == "a")
+        assert permissions.allows("key", "a", "write-tree") is below, rules
 
 
 def test_a_denial_keeps_its_decision_across_rpc() -> None:
     rule = 'node_prefix "db" { policy = "read" }'
     with pytest.raises(PermissionDenied) as raised:
-        Rights(parse_rules(rule, "viewer"), accessor="id").validate("node", "db1", "write")
+        Permissions(parse_rules(rule, "viewer"), accessor="id").validate("node", "db1", "write")
     received = error_of(fault_of(raised.value))
     assert isinstance(received, PermissionDenied)
-    assert received.decision == Decision(Need("node", "db1", "write"), False, "id", rule, "viewer")
+    assert received.decision == Decision(
+        Permission("node", "db1", "write"), False, "id", rule, "viewer"
+    )
 
 
 @pytest.mark.parametrize("name", ['a" { policy = "write" } key "b', "${", "\\", "\n\0é\u2028"])
@@ -111,5 +113,5 @@ def test_a_text_has_a_maximum_length() -> None:
         'key = { "a" = { policy = "write" sentinel { code = <<E\nx "${\nE\n } } } other = [1]',
     ],
 )
-def test_translated_rules_give_the_same_rights(legacy: str) -> None:
+def test_translated_rules_give_the_same_permissions(legacy: str) -> None:
     assert parse_rules(translate_rules(legacy)) == parse_rules(legacy, legacy=True) != ()

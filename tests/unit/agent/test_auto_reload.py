@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from registry.agent import reloading
-from registry.certificates import new_authority, new_key
 from registry.config.loading import load_config
+from registry.runtime.certificates import new_authority, new_key
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES

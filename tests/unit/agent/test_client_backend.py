@@ -21,8 +21,8 @@ from registry.errors import (
 )
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.rpc import calls
-from registry.server.rpc.server_list import ServerList
+from registry.server.peers import calls
+from registry.server.peers.server_list import ServerList
 from registry.state.base import ReadOptions, Refused
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
@@ -49,8 +49,8 @@ async def client(cluster: LocalCluster) -> AsyncIterator[ClientBackend]:
 async def outcome(work: Awaitable[Any]) -> Any:
     try:
         return await work
-    except RegistryError as problem:
-        return problem
+    except RegistryError as error:
+        return error
 
 
 def server_of(cluster: LocalCluster, client: ClientBackend) -> LocalServer:

@@ -29,7 +29,7 @@ def sync_of(backend: InstantBackend, places: list[Coordinate], *, size: int = 1)
         interval_s=15,
         rate=64,
         cluster_size=lambda: size,
-        chance=random.Random(1),
+        rng=random.Random(1),
     )
 
 

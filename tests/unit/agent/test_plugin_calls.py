@@ -1,4 +1,4 @@
-"""A plugin calls its own handler on a server. The server checks rights, size and time."""
+"""A plugin calls its own handler on a server. The server checks permissions, size and time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from registry.errors import (
 )
 from registry.hooks import CallHandler, PluginContext, hookimpl
 from registry.plugins import calls
-from registry.server.rpc.calls import with_token
+from registry.server.peers.calls import with_token
 from registry.testing.in_process import agent_in_process
 from support.guarded import ACL, ROOT, guarded_agent
 from support.waiting import until

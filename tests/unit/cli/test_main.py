@@ -404,8 +404,8 @@ def test_flags_before_the_command(cli: RunCommand, words: list[str]) -> None:
     "words", [["kv", "get", "-nope"], ["members", "-wan=x"], ["lock", "-n"]], ids=" ".join
 )
 def test_the_help_follows_a_bad_flag(cli: RunCommand, words: list[str]) -> None:
-    problem, usage, *_ = cli(*words).err.splitlines()
-    assert "flag" in problem or "invalid boolean value" in problem
+    error, usage, *_ = cli(*words).err.splitlines()
+    assert "flag" in error or "invalid boolean value" in error
     assert usage.startswith("Usage: registry ")
 
 

@@ -66,10 +66,10 @@ def test_an_operator_gets_the_reason_while_the_leader_resigns(tmp_path: Path) ->
         agent.client.put("/v1/operator/migrate", {"to": "switched"})
         (tmp_path / "down").touch()
 
-        def problem() -> Any:
+        def error() -> Any:
             return agent.client.get("/v1/operator/log", {"token": "root"}).json()["Problem"]
 
-        wait_until(lambda: problem() and not agent.client.get("/v1/status/leader").json(), "outage")
+        wait_until(lambda: error() and not agent.client.get("/v1/status/leader").json(), "outage")
 
 
 def test_the_old_log_stays_while_a_server_is_behind(cli: RunCommand, stub: Stub) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from registry.connector import Connector, Settings
+from registry.client.connector import Connector, Settings
 from registry.testing.command_line import RunCommand
 from registry.testing.process import AgentProcess
 from support.reverse_proxy import reverse_proxy

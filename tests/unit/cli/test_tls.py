@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from registry.certificates import dns_names_of
 from registry.cli.main import main
+from registry.runtime.certificates import dns_names_of
 from registry.testing.agent_thread import agent_thread
 from registry.testing.ports import free_ports
 

@@ -6,14 +6,14 @@ import msgspec
 import pytest
 
 from registry.config import decoding
+from registry.config.error_collector import ErrorCollector, KeyProblem
 from registry.config.key_table import KEYS
 from registry.config.merging import flattened, key_name, named_section
-from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.values import DEV, AgentConfig
 
 
 def decode(mapping: dict[str, Any]) -> decoding.Decoded:
-    mistakes = Mistakes()
+    mistakes = ErrorCollector()
     decoded = decoding.decode(mapping, mistakes)
     mistakes.raise_any()
     return decoded

@@ -27,12 +27,12 @@ from registry.agent.process.listening import configured_listeners
 from registry.agent.server_or_client import network_settings, raft_settings
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.address_templates import Interface
+from registry.config.finalize import HostFacts
 from registry.config.flags import AgentFlags
 from registry.config.key_table import KEYS, OLD_NAMES, Key
 from registry.config.key_verdicts import ROWS
 from registry.config.loading import LoadedConfig, load_flags
 from registry.config.merging import merged
-from registry.config.settling import HostFacts
 from registry.config.web_ui import serves_ui
 from registry.features.dns.rules import Rules
 from support.authorities import FileAuthority
@@ -117,7 +117,7 @@ SHOWN_BY = {
         "acl_datacenter acl_default_policy acl_master_token acl_replication_token "
         "enable_acl_replication acl_enable_key_list_policy"
     ),
-    "security/test_gate.py::test_the_list_policy_covers_searches_and_streams": (
+    "security/test_authorizer.py::test_the_list_policy_covers_searches_and_streams": (
         "acl.enable_key_list_policy"
     ),
     "cluster/test_agent_life.py::test_sighup_reloads_and_sigterm_ends_cleanly": "pid_file",
@@ -252,7 +252,9 @@ SHOWN_BY = {
     "unit/http/endpoints/test_endpoints.py::test_cached_reads_can_be_disabled": (
         "http_config.use_cache"
     ),
-    "unit/http/test_kept.py::test_a_repeated_request_runs_no_query": "performance.kept_answers_mb",
+    "unit/http/test_response_cache.py::test_a_repeated_request_runs_no_query": (
+        "performance.response_cache_mb"
+    ),
     "unit/http/endpoints/test_endpoints.py::test_profiles": "enable_debug",
     "unit/http/endpoints/test_endpoints.py::test_prometheus_text": (
         "telemetry.prometheus_retention_time"

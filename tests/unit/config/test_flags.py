@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from registry.config.decoding import decode
+from registry.config.error_collector import ErrorCollector
 from registry.config.flags import AGENT_FLAGS, agent_help, parse_agent_flags
-from registry.config.mistakes import Mistakes
 from registry.errors import ConfigError
-from registry.goflags import HelpWanted
+from registry.values.goflags import HelpWanted
 
 OURS = {"plugin-dir", "storage-engine"}
 
@@ -35,7 +35,7 @@ def test_a_flag_sets_a_known_key_of_its_type(entry: Any) -> None:
     value = example_of(entry.flag.convert)
     flags = parse_agent_flags([f"-{entry.flag.name}={value}"])
     assert bool(flags.values) == bool(entry.key)
-    mistakes = Mistakes()
+    mistakes = ErrorCollector()
     decoded = decode(flags.values, mistakes)
     assert not mistakes.found
     assert bool(decoded.values or decoded.ignored) == bool(entry.key)

@@ -27,12 +27,12 @@ from registry.http.api import ApiRequest
 from registry.http.query_string import Parameters
 from registry.http.targets import parse_options
 from registry.rpc.server import RpcServer
-from registry.server.rpc.calls import FactsCall
+from registry.server.peers.calls import FactsCall
 from registry.testing.serving import make_facade
 
 
 class FakeNode:
-    """Replaces a node, its event loop and its `Ending`. Records whether the node left."""
+    """Replaces a node, its event loop and its `ShutdownWatchdog`. Records whether the node left."""
 
     def __init__(self, config: AgentConfig) -> None:
         self.config = config

@@ -15,6 +15,7 @@ from registry.agent.process.startup import load_plugins, prepare
 from registry.app.validation import validate_paths
 from registry.config.address_templates import Interface
 from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.config.finalize import HostFacts
 from registry.config.findings import Verdict
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.loading import (
@@ -24,7 +25,6 @@ from registry.config.loading import (
     plugin_selection,
     reload_definitions,
 )
-from registry.config.settling import HostFacts
 from registry.errors import ConfigError
 from registry.hooks import CheckType, DefinitionSource, WatchHandler, hookimpl
 from registry.plugins import Plugins
@@ -1030,8 +1030,8 @@ def test_validate_and_the_agent_agree(tmp_path: Path, content: Any, reason: str)
     flags = parse_agent_flags([*more, f"-config-file={file}"])
     try:
         prepare(flags, load_plugins(flags, builtins.load()))
-    except ConfigError as problem:
-        outcomes.append(str(problem))
+    except ConfigError as error:
+        outcomes.append(str(error))
     else:
         outcomes.append("")
     assert all(reason in outcome if reason else not outcome for outcome in outcomes), outcomes
@@ -1050,7 +1050,7 @@ def test_all_errors_in_all_files_are_reported_at_once(tmp_path: Path) -> None:
     write(tmp_path / "d.json", {"node_name": "x"})
     with pytest.raises(ConfigError) as caught:
         load("-dev", f"-config-dir={tmp_path}", "-dns-port=70000")
-    found = [str(problem).removeprefix(f"{tmp_path}/") for problem in caught.value.problems]
+    found = [str(error).removeprefix(f"{tmp_path}/") for error in caught.value.problems]
     assert [text.partition(": ")[::2] for text in found] == [
         ("a.json:2", "invalid config key ports.htp; did you mean ports.http?"),
         ("a.json:3", "'ports.http' expected type 'int', got unconvertible type 'string'"),
@@ -1067,7 +1067,7 @@ def test_unsupported_keys_are_reported_with_other_errors() -> None:
     text = "verify_outgoing = true protocol = 9 plugins { settings { x {} } }"
     with pytest.raises(ConfigError) as caught:
         load("-dev", "-hcl", text, plugins=Plugins())
-    assert {problem.field for problem in caught.value.problems} == {
+    assert {error.field for error in caught.value.problems} == {
         "verify_outgoing",
         "protocol",
         "plugins.settings",
@@ -1078,7 +1078,7 @@ def test_all_wrong_addresses_are_reported_at_once() -> None:
     addresses = 'bind_addr = "x" client_addr = "y" addresses { dns = "z" } ui_content_path = "/v1/"'
     with pytest.raises(ConfigError) as caught:
         load("-data-dir=/x", "-bootstrap", "-hcl", addresses, host=HostFacts("box"))
-    assert [problem.field for problem in caught.value.problems] == [
+    assert [error.field for error in caught.value.problems] == [
         "bind_addr",
         "client_addr",
         "addresses.dns",
@@ -1092,7 +1092,7 @@ def test_an_unreadable_file_does_not_hide_errors_in_others(tmp_path: Path) -> No
     write(tmp_path / "b.json", {"nope": 1})
     with pytest.raises(ConfigError) as caught:
         load(f"-config-dir={tmp_path}")  # data_dir may be in the unreadable file
-    assert [problem.file for problem in caught.value.problems] == [
+    assert [error.file for error in caught.value.problems] == [
         f"{tmp_path}/a.json:1:2",
         f"{tmp_path}/b.json:1",
     ]

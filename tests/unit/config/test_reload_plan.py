@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from registry.config.address_templates import Interface
+from registry.config.finalize import HostFacts
 from registry.config.key_table import KEYS
 from registry.config.loading import LoadedConfig, load_config
 from registry.config.reload_plan import (
@@ -16,7 +17,6 @@ from registry.config.reload_plan import (
     plan_reload,
     reloaded_config,
 )
-from registry.config.settling import HostFacts
 from registry.config.values import AgentConfig
 
 HOST = HostFacts("box", (Interface(name="eth0", address="10.0.0.5"),))

@@ -16,7 +16,7 @@ from registry.config.loading import LoadedConfig, load_config
 from registry.config.reload_plan import plan_reload
 from registry.config.tls import server_context
 from registry.errors import ConfigError
-from registry.http.shapes.debug_config import debug_config
+from registry.http.schemas.debug_config import debug_config
 from support.authorities import FileAuthority
 from support.secure_agents import config_of
 

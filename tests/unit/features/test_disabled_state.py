@@ -9,7 +9,7 @@ import dns.rcode
 from registry.features.mesh.entries import SetConfigEntry
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.features.queries.state import CreateQuery
-from registry.server.rpc.calls import CommandCall
+from registry.server.peers.calls import CommandCall
 from registry.state.base import Command
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.guarded import Guarded

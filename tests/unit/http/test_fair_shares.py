@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
-from registry import listener, open_files
 from registry.agent.process.listening import ListenAddress
 from registry.http import memory
 from registry.http.api import ApiRequest, ApiResponse, Routes
 from registry.http.deadlines import Deadlines
 from registry.http.routing import Router
 from registry.http.server import HttpServer
+from registry.runtime import listener, open_files
 from registry.testing.serving import make_facade
 from support.authorities import FileAuthority
 from support.secure_agents import config_of

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from registry.http.api import HttpError
 from registry.http.filter import TOO_LARGE
-from registry.http.shapes.catalog_views import InstanceView, NodeServiceView, ServiceNodeView
+from registry.http.schemas.catalog_views import InstanceView, NodeServiceView, ServiceNodeView
 from registry.server.reading import filters
 from registry.server.reading.filters import DEPTH_MAX, LENGTH_MAX
 from support.campaign import assert_in_time

@@ -9,10 +9,10 @@ import httpx
 import msgspec
 import pytest
 
-from registry.background import Pace
+from registry.http.schemas import overviews
+from registry.http.schemas.overviews import summary_json
 from registry.http.server import HttpServer
-from registry.http.shapes import overviews
-from registry.http.shapes.overviews import summary_json
+from registry.runtime.background import Throttle
 from registry.server.reading import long_reads
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
@@ -121,7 +121,7 @@ async def test_long_summaries_are_made_with_pauses(
         return summary_json(summary)
 
     monkeypatch.setattr(overviews, "summary_json", show_and_tell)
-    monkeypatch.setattr(Pace, "step", lambda _: done.append("step"))
+    monkeypatch.setattr(Throttle, "step", lambda _: done.append("step"))
     async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         found = (await client.get("/v1/internal/ui/services")).json()
     assert [each["Name"] for each in found] == ["a", "b", "c"]

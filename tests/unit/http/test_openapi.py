@@ -18,7 +18,7 @@ from openapi_spec_validator import validate
 import registry.http
 from registry import builtins
 from registry.http import openapi, pipeline
-from registry.http.operations import Operation, Parameter, Refusal, matches
+from registry.http.operations import ErrorResponse, Operation, Parameter, matches
 from registry.http.query_string import Parameters
 from registry.http.routing import RoutedPattern, Router
 from registry.http.server import HttpServer
@@ -125,7 +125,7 @@ def test_body_schemas_match_the_readers() -> None:
 
 
 def test_errors_from_500_up_have_a_pattern() -> None:
-    refusals = [Refusal(500, "Bad limit: …"), Refusal(404)]
+    refusals = [ErrorResponse(500, "Bad limit: …"), ErrorResponse(404)]
     assert matches(refusals, 500, "Bad limit: x\ny")
     assert matches(refusals, 404, "")
     assert not matches(refusals, 500, "Bad limit")

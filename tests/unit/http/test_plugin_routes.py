@@ -238,7 +238,7 @@ async def test_a_body_with_two_lengths_is_rejected(serve: Serve) -> None:
 # Streams
 
 
-async def test_a_stream_that_loses_its_rights_is_incomplete(protocol: str) -> None:
+async def test_a_stream_that_loses_its_permissions_is_incomplete(protocol: str) -> None:
     async def lines() -> AsyncIterator[bytes]:
         yield b"first"
         await asyncio.Future()

@@ -17,7 +17,7 @@ from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.params import DATACENTER
 from registry.http.pipeline import ERROR_LINES_MAX, RequestPipeline
 from registry.http.routing import Router
-from registry.server.rpc.calls import Call
+from registry.server.peers.calls import Call
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
@@ -258,12 +258,12 @@ async def test_an_unknown_datacenter(client: httpx.AsyncClient) -> None:
         assert answer.headers["Content-Type"] == "text/plain; charset=utf-8"
 
 
-def _table(problem: Exception) -> Routes:
+def _table(error: Exception) -> Routes:
     routes = Routes()
 
     @routes.get("/v1/fails")
     async def fails(request: ApiRequest) -> ApiResponse:
-        raise problem
+        raise error
 
     @routes.get("/v1/works")
     async def works(request: ApiRequest) -> ApiResponse:
@@ -285,18 +285,18 @@ def _table(problem: Exception) -> Routes:
 async def test_exceptions_of_handlers_become_responses(
     serve: Any,
     caplog: pytest.LogCaptureFixture,
-    problem: Exception,
+    error: Exception,
     status: int,
     text: str,
 ) -> None:
-    request_pipeline = RequestPipeline(make_facade(), Router([_table(problem)]))
+    request_pipeline = RequestPipeline(make_facade(), Router([_table(error)]))
     server = await serve(server={"request_pipeline": request_pipeline})
     async with plain_client(f"http://127.0.0.1:{server.port}") as session:
         answer = await session.get("/v1/fails")
         assert (answer.status_code, answer.text) == (status, text)
         assert (await session.get("/v1/works")).json() == "yes"
     tracebacks = [record for record in caplog.records if record.exc_info]
-    assert bool(tracebacks) == isinstance(problem, KeyError)
+    assert bool(tracebacks) == isinstance(error, KeyError)
 
 
 async def test_request_lines_hide_tokens(

@@ -10,7 +10,7 @@ from registry.agent.local.anti_entropy import node_registration
 from registry.agent.process.banner import start_banner
 from registry.config.loading import load_config
 from registry.errors import ConfigError
-from registry.http.shapes.debug_config import debug_config
+from registry.http.schemas.debug_config import debug_config
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 

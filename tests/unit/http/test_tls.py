@@ -13,7 +13,7 @@ import pytest
 import uvloop
 
 from registry.agent.process.listening import ListenAddress
-from registry.config.mistakes import KeyProblem
+from registry.config.error_collector import KeyProblem
 from registry.config.tls import server_context
 from registry.http.server import HttpServer
 from registry.testing.serving import make_facade

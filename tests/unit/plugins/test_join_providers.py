@@ -16,7 +16,7 @@ from registry.config.loading import LoadedConfig, load_config
 from registry.config.reload_plan import plan_reload
 from registry.errors import ConfigError, Unavailable
 from registry.hooks import DiscoveryFailed, DiscoveryProvider, hookimpl
-from registry.http.shapes.debug_config import debug_config
+from registry.http.schemas.debug_config import debug_config
 from registry.plugins import Plugins
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent

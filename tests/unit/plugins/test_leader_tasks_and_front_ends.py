@@ -13,7 +13,7 @@ import pytest
 
 from registry.hooks import FrontEnd, LeaderTask, PluginContext, hookimpl
 from registry.plugins import supervisor
-from registry.plugins.leader_tasks import guard_leader_task
+from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.record import PluginRecord
 from registry.plugins.supervisor import Supervisor
 from registry.testing.in_process import InProcessAgent, agent_in_process
@@ -144,7 +144,7 @@ async def test_a_leader_task_waits_for_the_end_of_the_one_before() -> None:
 
     record = PluginRecord("mine", "test", on_event=lambda event: None)
     record.set_context(SimpleNamespace(tasks=Supervisor(record)))
-    run = guard_leader_task(LeaderTask(name="lead", run=lead), record, "hook").run
+    run = isolate_leader_task(LeaderTask(name="lead", run=lead), record, "hook").run
     async with asyncio.TaskGroup() as group:
         first = group.create_task(run(SimpleNamespace(term=1)))
         await until(lambda: notes)

@@ -22,7 +22,7 @@ from registry.values.recorder import NullRecorder
 
 
 class Settings(msgspec.Struct, frozen=True):
-    pace: int = 1
+    throttle: int = 1
 
 
 class Recorder:
@@ -39,11 +39,11 @@ class Recorder:
     @hookimpl
     async def registry_start(self, context: PluginContext) -> None:
         self.context = context
-        self.notes.append(("start", context.settings.pace, threading.current_thread().name))
+        self.notes.append(("start", context.settings.throttle, threading.current_thread().name))
 
     @hookimpl
     async def registry_settings_changed(self, context: PluginContext) -> None:
-        self.notes.append(("changed", context.settings.pace))
+        self.notes.append(("changed", context.settings.throttle))
 
     @hookimpl
     async def registry_stop(self, context: PluginContext) -> None:

@@ -23,7 +23,7 @@ from registry.plugins.record import (
     PluginRecord,
 )
 from registry.plugins.threads import OUTSTANDING_MAX
-from registry.shares import current_caller
+from registry.runtime.shares import current_caller
 from support.campaign import assert_in_time
 from support.wire import outcome_of
 
@@ -125,14 +125,14 @@ async def test_a_hook_that_keeps_failing_is_paused(
 ) -> None:
     for _ in range(FAILURES_MAX):
         with pytest.raises(PluginError, match="nobody"):
-            await record.call_guarded(HOOK, fail, limit_s=5)
+            await record.call_isolated(HOOK, fail, limit_s=5)
     calls = record.calls
     with pytest.raises(PluginError, match="failed too often and is paused"):
-        await record.call_guarded(HOOK, fail, limit_s=5)
+        await record.call_isolated(HOOK, fail, limit_s=5)
     assert record.calls == calls
     assert f"plugin hook is paused plugin=mine hook={HOOK} failures={FAILURES_MAX}" in caplog.text
     assert 0 < record.report()["LeftAlone"][HOOK] <= PAUSE_S
-    await record.call_guarded("registry_other", time.monotonic, limit_s=5)
+    await record.call_isolated("registry_other", time.monotonic, limit_s=5)
 
 
 async def test_cancelling_a_call_ends_it_in_the_plugin(record: PluginRecord) -> None:
@@ -172,9 +172,9 @@ async def test_a_hanging_call_counts_as_several_failures(record: PluginRecord) -
     go_on = threading.Event()
     for _ in range(2):
         with pytest.raises(PluginError, match="took longer"):
-            await record.call_guarded(HOOK, go_on.wait, limit_s=0.01)
+            await record.call_isolated(HOOK, go_on.wait, limit_s=0.01)
     with pytest.raises(PluginError, match="is paused"):
-        await record.call_guarded(HOOK, go_on.wait, limit_s=0.01)
+        await record.call_isolated(HOOK, go_on.wait, limit_s=0.01)
     go_on.set()
 
 
@@ -193,7 +193,7 @@ async def test_many_calls_at_once_wait_for_their_turn(record: PluginRecord) -> N
     count = OUTSTANDING_MAX * 4
     async with asyncio.TaskGroup() as group:
         calls = [
-            group.create_task(record.call_guarded(HOOK, check, number, limit_s=10))
+            group.create_task(record.call_isolated(HOOK, check, number, limit_s=10))
             for number in range(count)
         ]
     assert [call.result() for call in calls] == list(range(count))
@@ -217,7 +217,7 @@ async def test_one_client_cannot_take_all_calls_of_a_plugin(record: PluginRecord
         assert isinstance(await flood[0], Overloaded)
         current_caller.set(("other",))
         assert await record.call_for_client(HOOK, answer, limit_s=60) == "answered"
-        assert await record.call_guarded(HOOK, answer, limit_s=60) == "answered"
+        assert await record.call_isolated(HOOK, answer, limit_s=60) == "answered"
         assert record.errors == []
         for task in flood:
             task.cancel()
@@ -229,7 +229,7 @@ async def test_waiting_calls_end_when_the_breaker_opens(record: PluginRecord) ->
     try:
         async with asyncio.timeout(10):
             results = await asyncio.gather(
-                *(record.call_guarded(HOOK, go_on.wait, limit_s=0.05) for _ in range(2000)),
+                *(record.call_isolated(HOOK, go_on.wait, limit_s=0.05) for _ in range(2000)),
                 return_exceptions=True,
             )
     finally:

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from registry.backoff import Backoff
 from registry.plugins import supervisor
 from registry.plugins.record import HookEvent, PluginRecord
 from registry.plugins.supervisor import Supervisor
+from registry.runtime.backoff import Backoff
 from support.waiting import until
 
 

@@ -16,7 +16,6 @@ import msgspec
 import pytest
 
 from registry.agent.telemetry.metrics import Metrics
-from registry.background import Pace
 from registry.errors import (
     Corrupt,
     LocalProtocolError,
@@ -43,6 +42,7 @@ from registry.raft.shell.reports import NEVER_MS
 from registry.raft.shell.requests import GROUP_ENTRIES
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import FileSnapshots, write_snapshot
+from registry.runtime.background import Throttle
 from registry.storage.keys import STATE, decode_u64, encode_u64
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
@@ -84,7 +84,7 @@ class WordMachine:
     def first_slow_entry(self, entries: Sequence[Entry]) -> int:
         return len(entries)
 
-    def preparation(self, entry: Entry) -> Callable[[Pace], object] | None:
+    def preparation(self, entry: Entry) -> Callable[[Throttle], object] | None:
         raise AssertionError("no entry takes long")
 
     def dump(self, snapshot: Snapshot) -> Iterator[bytes]:
@@ -153,10 +153,10 @@ class LongEntryMachine(WordMachine):
     def first_slow_entry(self, entries: Sequence[Entry]) -> int:
         return next((at for at, entry in enumerate(entries) if entry.data == b"long"), len(entries))
 
-    def preparation(self, entry: Entry) -> Callable[[Pace], object] | None:
+    def preparation(self, entry: Entry) -> Callable[[Throttle], object] | None:
         assert self.applied_index == entry.index - 1, "all before it has been applied"
 
-        def prepare(pace: Pace) -> None:
+        def prepare(throttle: Throttle) -> None:
             assert self.may_prepare.wait(20)
             self.prepared.append(entry.index)
 

@@ -1086,7 +1086,7 @@ def test_30_it_votes_for_candidates_that_have_all_its_entries() -> None:
     position, term = LogPosition(cores["a"].term, index), cores["a"].term
     cores.crash("a")
     cores.lose_disk("c", last_index=1, silent=True)
-    cores["c"].take_part(term, position)
+    cores["c"].resume(term, position)
     assert cores["c"].hard_state == HardState(term, ABSTAINS)
     cores.heal()
     cores.run(6 * T, "b", "c")
@@ -1101,7 +1101,7 @@ def test_30_it_votes_for_candidates_that_have_all_its_entries() -> None:
 def test_30_it_does_not_vote_while_an_election_with_its_lost_vote_may_run() -> None:
     cores = Cores("a", "b", "c", pre_vote=False, check_quorum=False)
     cores.lose_disk("c", last_index=1, silent=True)
-    cores["c"].take_part(1, LogPosition(1, 1))
+    cores["c"].resume(1, LogPosition(1, 1))
     cores["c"].campaign()
     assert cores["c"].role is FOLLOWER
     cores.isolate("a")

@@ -82,7 +82,7 @@ def test_a_report_commits_only_the_same_seal(cores: Cores) -> None:
 
 def test_a_copy_that_knows_of_a_later_segment_does_not_campaign(cores: Cores) -> None:
     cores.restart("b", silent=True)
-    cores["b"].take_part(LATER, LogPosition())
+    cores["b"].resume(LATER, LogPosition())
     cores["b"].tick(200)
     assert cores["b"].role is RaftRole.FOLLOWER
 
@@ -169,7 +169,7 @@ async def test_a_deposed_founder_stops_its_calls() -> None:
             log = AsyncMock(claim=hang)
             member.engines = {"one": Mock(open=Mock(return_value=log))}
         opens: dict[Any, Any] = {each: each.engines["one"].open for each in cluster.members}
-        with patch("registry.raft.logged.migration._LIMIT_S", 60):
+        with patch("registry.raft.external_log.migration._LIMIT_S", 60):
             await until(lambda: any(each.called for each in opens.values()))
         for member in cluster.members:
             member.engines = cluster.engines

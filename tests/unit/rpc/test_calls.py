@@ -12,7 +12,6 @@ from typing import Any, NoReturn
 
 import pytest
 
-from registry import shares
 from registry.errors import (
     ConfigError,
     ConnectionLost,
@@ -30,6 +29,7 @@ from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
 from registry.rpc.server import Caller, RpcServer, RpcServerSettings
 from registry.rpc.stream import PREFACE, ConnectionLimits, Hello, Side, Stream
+from registry.runtime import shares
 from registry.values.recorder import NullRecorder
 from support.waiting import until
 from support.wire import outcome_of
@@ -204,8 +204,8 @@ async def test_a_disconnected_caller_cancels_its_handlers(address: str, handlers
 async def _outcome(call: Awaitable[bytes]) -> bytes | RegistryError:
     try:
         return await call
-    except RegistryError as problem:
-        return problem
+    except RegistryError as error:
+        return error
 
 
 async def test_when_a_server_ends_its_open_calls_fail(

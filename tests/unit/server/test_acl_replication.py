@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.acl.rules import parse_rules
 from registry.errors import NoPath, Overloaded, PermissionDenied, PrimaryChanged
 from registry.features.acl.expiry import reap_tokens
@@ -23,7 +23,7 @@ from registry.server.acl.primary_grants import PrimaryGrants
 from registry.server.acl.primary_identity import ACCEPT_FILE, PrimaryIdentity
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
-from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of, rights_of
+from registry.state.acl.grants import PERMISSIONS_TOPIC, Grant, grant_of, permissions_of
 from registry.state.acl.replicas import (
     DropReplicas,
     GetReplicas,
@@ -101,7 +101,9 @@ class Pair:
 
 
 def reads(grant: Grant | None, default_policy: str = "deny") -> bool:
-    return grant is not None and rights_of(grant, default_policy, "dc2").allows("key", "a", "read")
+    return grant is not None and permissions_of(grant, default_policy, "dc2").allows(
+        "key", "a", "read"
+    )
 
 
 async def found(grants: PrimaryGrants, secret: str) -> Grant | None:
@@ -228,7 +230,7 @@ async def test_the_leader_deletes_expired_tokens() -> None:
         state.now_ms = 1
         state.apply_all([CreateToken(token=Token(), ttl_ns=HOUR)] * 70)
         state.now_ms += 3_600_000
-        with state.machine.topics.waiting((RIGHTS_TOPIC,)) as reaped:
+        with state.machine.topics.waiting((PERMISSIONS_TOPIC,)) as reaped:
             await reaped.event.wait()
         leading.cancel()
     assert [each.accessor_id for each in state.ask(ListTokens())][1:] == [later.accessor_id]
@@ -246,7 +248,7 @@ def test_change_sinks_get_no_rows_of_access_control() -> None:
 @pytest.mark.parametrize("query", [VERSIONS, GetReplicas(kind="token", ids=()), ListLegacyTokens()])
 def test_acl_read_does_not_open_secrets(query: Query) -> None:
     with pytest.raises(PermissionDenied):
-        query.authorize(Rights(parse_rules('acl = "read"')), Replica().machine.reader)
+        query.authorize(Permissions(parse_rules('acl = "read"')), Replica().machine.reader)
 
 
 @pytest.mark.parametrize(
@@ -260,7 +262,7 @@ def test_acl_read_does_not_open_secrets(query: Query) -> None:
 )
 def test_no_token_allows_a_duty_of_the_leader(command: Command) -> None:
     with pytest.raises(PermissionDenied):
-        command.authorize(ALL_RIGHTS, Replica().machine.reader)
+        command.authorize(ALL_PERMISSIONS, Replica().machine.reader)
 
 
 async def test_a_malformed_token_never_gets_the_down_policy() -> None:

@@ -17,7 +17,7 @@ from registry.server import autopilot
 from registry.server.autopilot import (
     DEFAULT_SETTINGS,
     Autopilot,
-    Outlook,
+    AutopilotInput,
     failure_tolerance,
     is_healthy,
     min_quorum,
@@ -137,7 +137,7 @@ class TestHealth:
     def test_a_follower(
         self, follower: FollowerView | None, member: Member, expected: bool
     ) -> None:
-        outlook = Outlook(
+        outlook = AutopilotInput(
             settings=DEFAULT_SETTINGS,
             leader_id=server_id("a"),
             last_index=1000,

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from registry.errors import NotLeader, PluginError
-from registry.hooks import Change, ChangeSink, Origin, PlaceLost
-from registry.http.shapes.catalog_views import show_record
+from registry.hooks import Change, ChangeSink, CursorLost, Origin
+from registry.http.schemas.catalog_views import show_record
 from registry.server import change_feed
 from registry.server.change_feed import ChangeFeed
 from registry.state import base
@@ -337,7 +337,7 @@ async def test_a_sink_that_lost_its_place_receives_the_whole_state(
             failures += 1
             is_lost = failures < 3
         if is_lost:
-            raise PlaceLost
+            raise CursorLost
         await recording.deliver(changes)
 
     fed = Fed(ChangeSink(name="recording", deliver=deliver, where="server"), replica=replica)

@@ -10,7 +10,7 @@ import pytest
 from registry.errors import NoPath, OutcomeUnknown, Unavailable
 from registry.rpc.server import Caller
 from registry.server.datacenters import DatacenterClients, nearest_first
-from registry.server.rpc import calls
+from registry.server.peers import calls
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.state.kv import KvGet, KvSet

@@ -20,8 +20,8 @@ from registry.raft.ready import RaftRole
 from registry.raft.shell.settings import RaftSettings
 from registry.server import autopilot
 from registry.server.autopilot import DEFAULT_SETTINGS
-from registry.server.rpc import calls
-from registry.server.rpc.network import ServerNetwork
+from registry.server.peers import calls
+from registry.server.peers.network import ServerNetwork
 from registry.server.server import Server
 from registry.state.base import ReadOptions
 from registry.state.catalog.queries import ListNodes

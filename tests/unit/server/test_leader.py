@@ -15,7 +15,7 @@ from registry.raft.messages import Configuration, VotingRole
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.settings import RaftSettings
-from registry.server.rpc.calls import AutopilotCall, DumpCall, FactsCall, PeersCall
+from registry.server.peers.calls import AutopilotCall, DumpCall, FactsCall, PeersCall
 from registry.server.server import Server
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register

@@ -122,7 +122,7 @@ async def test_an_engine_that_lost_entries_is_not_continued(cluster: LocalCluste
     with pytest.raises((OutcomeUnknown, NoLeader)):  # a duty may notice the loss first
         await write(cluster, b"lost")
     healths = [each.driver.engine_health for each in cluster.alive]
-    await until(lambda: all("restored from a backup" in each.problem for each in healths))
+    await until(lambda: all("restored from a backup" in each.error for each in healths))
     assert log.end == end
 
 
@@ -135,7 +135,7 @@ async def test_a_server_with_another_database_never_leads() -> None:
         with pytest.raises(EngineUnavailable, match="the same database"):
             await odd.driver.validate_seal(seal)
         await leader.driver.change_configuration(seal)
-        await until(lambda: "the same database" in odd.driver.engine_health.problem)
+        await until(lambda: "the same database" in odd.driver.engine_health.error)
         assert not odd.engines["one"].logs[seal.name].epoch
 
 

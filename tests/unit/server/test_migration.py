@@ -8,11 +8,11 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from registry.acl.rights import NO_RIGHTS
+from registry.acl.permissions import NO_PERMISSIONS
 from registry.errors import EngineUnavailable, PermissionDenied, RegistryError, Rejected, TimedOut
 from registry.raft.membership import Seal
 from registry.raft.shell.reports import FollowerView, LogStatus
-from registry.server.rpc.calls import FactsCall, MigrateCall, MovedCall, SealCall
+from registry.server.peers.calls import FactsCall, MigrateCall, MovedCall, SealCall
 from registry.testing.memory_engine import MemoryEngine
 from support.servers import LocalCluster, cluster_of
 from support.waiting import until
@@ -101,5 +101,5 @@ async def test_only_operators_read_why_an_engine_fails(cluster: LocalCluster) ->
     await leader.server.ask(MigrateCall(to="one"))
     leader.driver.engine_health.failed(EngineUnavailable("one", "db.example refuses"))
     facts = await leader.server.ask(FactsCall())
-    assert facts.log.problem == "db.example refuses"
-    assert FactsCall().visible(NO_RIGHTS, facts).log == LogStatus("one", available=False)
+    assert facts.log.error == "db.example refuses"
+    assert FactsCall().visible(NO_PERMISSIONS, facts).log == LogStatus("one", available=False)

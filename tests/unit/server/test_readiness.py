@@ -7,8 +7,8 @@ import pytest
 from registry.errors import EngineUnavailable
 from registry.raft.shell.reports import LogStatus
 from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
+from registry.server.peers.calls import AutopilotCall, ReadinessCall
 from registry.server.readiness import judge
-from registry.server.rpc.calls import AutopilotCall, ReadinessCall
 from support.servers import cluster_of
 
 DOWN = Readiness("does not answer")
@@ -81,11 +81,11 @@ async def test_a_server_reports_why_it_is_not_ready() -> None:
     async with cluster_of(1) as cluster:
         only = await cluster.leader()
 
-        async def problem(server_id: str = only.id, index: int = 1) -> str:
-            return (await only.server.ask(ReadinessCall(server_id, index))).problem
+        async def error(server_id: str = only.id, index: int = 1) -> str:
+            return (await only.server.ask(ReadinessCall(server_id, index))).error
 
-        assert await problem() == ""
-        assert await problem(index=1000) == "has not caught up with the log"
-        assert "another server" in await problem("another-id")
+        assert await error() == ""
+        assert await error(index=1000) == "has not caught up with the log"
+        assert "another server" in await error("another-id")
         only.driver.engine_health.failed(EngineUnavailable("etcd", "refused"))
-        assert await problem() == "cannot use the log engine"
+        assert await error() == "cannot use the log engine"

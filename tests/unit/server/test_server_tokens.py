@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from registry.server.access.server_tokens import ServerTokens
-from registry.server.rpc.calls import ServerTokenCall
+from registry.server.peers.calls import ServerTokenCall
 
 
 class TwoServers:

@@ -134,8 +134,8 @@ def test_every_query_returns_quickly(filled: StateMachine, query: Query) -> None
     began = time.process_time()
     try:
         answer(filled, decode_query(encode_query(query)))
-    except RegistryError as problem:
-        assert isinstance(problem, OutOfRange)  # noqa: PT017 - an error is not required
+    except RegistryError as error:
+        assert isinstance(error, OutOfRange)  # noqa: PT017 - an error is not required
     assert_in_time(time.process_time() - began, 0.5, "the query")
 
 

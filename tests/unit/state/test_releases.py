@@ -86,16 +86,16 @@ def test_sessions_that_end_together_share_the_limit() -> None:
 class Histories:
     """Random commands for two replicas. One releases locks immediately, the other one by one."""
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random) -> None:
+        self._rng = rng
         self._sessions = 0
         self.now_ms = START_MS
 
     def _one(self, *choices: Any) -> Any:
-        return self._chance.choice(choices)
+        return self._rng.choice(choices)
 
     def _session(self) -> str:
-        return session_id(self._chance.randint(max(1, self._sessions - 2), max(1, self._sessions)))
+        return session_id(self._rng.randint(max(1, self._sessions - 2), max(1, self._sessions)))
 
     def draw(self) -> Command:
         self.now_ms += self._one(0, 0, 1, 5_000, 16_000)

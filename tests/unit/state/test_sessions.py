@@ -136,12 +136,12 @@ def test_an_invalid_session_is_refused(
         pytest.param("z" * 36, "encoding/hex: invalid byte: U+007A 'z'", id="no digits"),
     ],
 )
-def test_an_invalid_id_is_refused(replica: Replica, session_id: str, problem: str) -> None:
+def test_an_invalid_id_is_refused(replica: Replica, session_id: str, error: str) -> None:
     for question in (SessionDestroy(id=session_id), SessionRenew(id=session_id)):
         refused = replica.apply(question)
         assert isinstance(refused, Refused)
         assert refused.reason.startswith("failed session lookup: index error: ")
-        assert problem in refused.reason
+        assert error in refused.reason
     assert isinstance(replica.ask(SessionInfo(id=session_id)), Refused)
     assert SessionInfo(id=session_id).topics(replica.machine.reader) == ()
 

@@ -179,7 +179,7 @@ ACL_QUERIES = (
     *asked(tokens.GetToken, accessor=ACL_IDS),
     *asked(tokens.GetExpandedToken, accessor=ACL_IDS),
     *asked(explaining.GetGrant, accessor=ACL_IDS),
-    explaining.GetCallerRights(),
+    explaining.GetCallerPermissions(),
     *asked(tokens.ListTokens, policy=("", ACL_IDS[0])),
     *asked(policies.GetPolicy, link=ACL_LINKS),
     *asked(policies.GetRole, link=ACL_LINKS),

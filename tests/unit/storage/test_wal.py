@@ -317,14 +317,14 @@ def test_a_few_zeros_do_not_hide_the_next_log(two_logs: Path, zeros: int) -> Non
     assert len(content(two_logs)) == written
 
 
-def lose_sectors(log: Path, start: int, chance: random.Random) -> None:
+def lose_sectors(log: Path, start: int, rng: random.Random) -> None:
     """Append zeros to the log, and turn some sectors into zeros from the offset `start` on."""
     raw = bytearray(log.read_bytes())
     sectors = range(start // 512 * 512, len(raw), 512)
     raw += bytes(2 * BLOCK_BYTES + -len(raw) % BLOCK_BYTES)
-    share = chance.choice([0.02, 0.5, 0.9])
+    share = rng.choice([0.02, 0.5, 0.9])
     for sector in sectors:
-        if chance.random() < share:
+        if rng.random() < share:
             begin = max(start, sector)
             raw[begin : sector + 512] = bytes(sector + 512 - begin)
     log.write_bytes(raw)
@@ -335,10 +335,10 @@ def test_a_power_failure_may_lose_any_unsynced_sectors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     monkeypatch.setattr(rocks, "_WRITE_BUFFER_BYTES", 64 * 1024)
-    chance, live = random.Random(seed), tmp_path / "live"
-    sizes = [chance.randrange(chance.choice([40, 40, 2000, 40_000])) for _ in range(20)]
-    pairs = [(b"%02d" % number, chance.randbytes(size)) for number, size in enumerate(sizes)]
-    synced = chance.randrange(len(pairs))
+    rng, live = random.Random(seed), tmp_path / "live"
+    sizes = [rng.randrange(rng.choice([40, 40, 2000, 40_000])) for _ in range(20)]
+    pairs = [(b"%02d" % number, rng.randbytes(size)) for number, size in enumerate(sizes)]
+    synced = rng.randrange(len(pairs))
     with contextlib.closing(RocksStore.open(live)) as store:
         store._database.set_options({"max_write_buffer_number": "16"})
         store._database.cancel_all_background(True)  # keeps all logs, as in `two_logs`
@@ -349,16 +349,16 @@ def test_a_power_failure_may_lose_any_unsynced_sectors(
                 ends = {log.name: log.stat().st_size for log in log_files(live)}
         crashed = Path(shutil.copytree(live, tmp_path / "crashed", copy_function=copy_if_there))
     for log in log_files(crashed):
-        lose_sectors(log, ends.get(log.name, 0), chance)
+        lose_sectors(log, ends.get(log.name, 0), rng)
     damaged = Path(shutil.copytree(crashed, tmp_path / "damaged"))
 
     found = pairs_after_opening(crashed)
     assert len(found) > synced
     assert found == pairs[: len(found)] == pairs_after_opening(crashed)
 
-    name = chance.choice(sorted(ends))
+    name = rng.choice(sorted(ends))
     with (damaged / name).open("r+b") as file:
-        file.seek(chance.randrange(0, ends[name] - 8, 512))
+        file.seek(rng.randrange(0, ends[name] - 8, 512))
         file.write(bytes(512))
     with pytest.raises(Corrupt):
         RocksStore.open(damaged)

@@ -1,1 +1,2 @@
-"""The endpoints under `/v1/acl`. They read and show values; the servers decide about rights."""
+"""The endpoints under `/v1/acl`. They read and show values; the servers decide about
+permissions."""

@@ -9,20 +9,22 @@ from registry.features.acl.http.common import AclRoutes
 from registry.features.acl.http.views import TokenObject, time_text, token_view
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
-from registry.http.operations import Refusal, rejections
+from registry.http.operations import ErrorResponse, rejections
 from registry.http.params import DATACENTER
-from registry.http.shapes.body_readers import (
+from registry.http.schemas.body_readers import (
     BodyError,
     fields_of,
     object_schema,
     read_fields,
 )
-from registry.http.shapes.views import View, derived_from
+from registry.http.schemas.views import View, derived_from
 from registry.values.acl import AclReplicationStatus
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
-_DONE: Final = Refusal(403, "Permission denied: ACL bootstrap no longer allowed (reset index: …)")
+_DONE: Final = ErrorResponse(
+    403, "Permission denied: ACL bootstrap no longer allowed (reset index: …)"
+)
 
 
 class BootstrapTokenObject(TokenObject, frozen=True):
@@ -58,8 +60,8 @@ async def bootstrap(request: ApiRequest) -> BootstrapTokenObject:
     body = decode_json(await json_bytes(request) or b"{}") or {}
     try:
         given = read_fields(body, _BOOTSTRAP_FIELDS, "BootstrapRequest")
-    except BodyError as problem:
-        raise UNDECODABLE.error(problem) from None
+    except BodyError as error:
+        raise UNDECODABLE.error(error) from None
     token = await request.agent.backend.ask(AclBootstrapCall(**given))
     return BootstrapTokenObject.of(token_view(token), id=token.secret_id)
 

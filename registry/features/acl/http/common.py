@@ -17,17 +17,17 @@ from registry.http.api import (
     index_headers,
 )
 from registry.http.errors import to_error
-from registry.http.operations import ACL_DISABLED, Body, Refusal
+from registry.http.operations import ACL_DISABLED, Body, ErrorResponse
 from registry.http.reads import ask, read_response
-from registry.http.shapes.body_readers import Fields, object_schema
+from registry.http.schemas.body_readers import Fields, object_schema
 from registry.state.base import Query, ReadResult, Refused
 from registry.values.acl import Token
 
 T = TypeVar("T")
 
-NOT_FOUND: Final = Refusal(403, "ACL not found")
-NO_UUID: Final = Refusal(500, "failed acl … lookup: index error: …")
-TOO_LARGE: Final = Refusal(413, "… too large…")
+NOT_FOUND: Final = ErrorResponse(403, "ACL not found")
+NO_UUID: Final = ErrorResponse(500, "failed acl … lookup: index error: …")
+TOO_LARGE: Final = ErrorResponse(413, "… too large…")
 
 
 class AclRoutes(Routes):
@@ -54,7 +54,7 @@ class AclRoutes(Routes):
         return register
 
 
-def object_body(table: Fields, invalid: Refusal) -> Body:
+def object_body(table: Fields, invalid: ErrorResponse) -> Body:
     return Body(object_schema(table), refusals=(invalid, TOO_LARGE))
 
 
@@ -62,7 +62,9 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-async def find_one(request: ApiRequest, query: Query, missing: Refusal = NOT_FOUND) -> ReadResult:
+async def find_one(
+    request: ApiRequest, query: Query, missing: ErrorResponse = NOT_FOUND
+) -> ReadResult:
     """Run a query for one object. Raise `missing` if there is none, or if it has expired."""
     meta = await ask(request, query)
     if isinstance(meta.value, Refused):
@@ -73,7 +75,7 @@ async def find_one(request: ApiRequest, query: Query, missing: Refusal = NOT_FOU
 
 
 async def answer_one(
-    request: ApiRequest, query: Query, show: Callable[[Any], T], missing: Refusal = NOT_FOUND
+    request: ApiRequest, query: Query, show: Callable[[Any], T], missing: ErrorResponse = NOT_FOUND
 ) -> ReadResponse[T]:
     meta = await find_one(request, query, missing)
     return read_response(query, meta, show(meta.value))

@@ -10,21 +10,21 @@ from typing import Final
 
 import msgspec
 
-from registry.acl.rights import ACCESSES, Need, Rights
+from registry.acl.permissions import ACCESSES, Permission, Permissions
 from registry.acl.rules import UNNAMED, parse_rules
-from registry.background import Pace, in_background
 from registry.errors import InvalidRules
 from registry.features.acl.http.common import NOT_FOUND, AclRoutes, now_ms, object_body
 from registry.features.acl.http.views import time_text
-from registry.features.acl.state.explaining import CallerRights, GetCallerRights, GetGrant
+from registry.features.acl.state.explaining import CallerPermissions, GetCallerPermissions, GetGrant
 from registry.features.acl.suggestion import suggest_rules
 from registry.features.acl.usage import GatherUsageCall, ServerUsage
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE
-from registry.http.operations import Refusal, argument
+from registry.http.operations import ErrorResponse, argument
 from registry.http.params import DATACENTER
-from registry.http.shapes.body_readers import fields, many, read_body, struct, text
-from registry.state.acl.grants import Grant, rights_of
+from registry.http.schemas.body_readers import fields, many, read_body, struct, text
+from registry.runtime.background import Throttle, in_background
+from registry.state.acl.grants import Grant, permissions_of
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
@@ -36,7 +36,7 @@ GIVEN_POLICY: Final = "(given rules)"
 #: Any caller may send rules. They get one thread, and leave the others to long answers.
 _parser: Final = ThreadPoolExecutor(1, thread_name_prefix="rules")
 
-_INVALID: Final = Refusal(400, "Cannot explain: …")
+_INVALID: Final = ErrorResponse(400, "Cannot explain: …")
 _ACCESSOR: Final = argument("accessor", "The accessor of the token.", "Missing token accessor")
 
 
@@ -78,12 +78,12 @@ class SuggestionObject(msgspec.Struct, rename="pascal"):
     servers: list[RecorderObject]
 
 
-def _need(resource: str = "", name: str = "", access: str = "") -> Need:
+def _need(resource: str = "", name: str = "", access: str = "") -> Permission:
     if resource not in ACCESSES:
         raise _INVALID.error(f"the resource must be one of {', '.join(ACCESSES)}")
     if access not in ACCESSES[resource]:
         raise _INVALID.error(f"the access to {resource} must be {' or '.join(ACCESSES[resource])}")
-    return Need(resource, "" if resource in UNNAMED else name, access)
+    return Permission(resource, "" if resource in UNNAMED else name, access)
 
 
 _NEED: Final = struct(_need, fields(resource=text, name=text, access=text))
@@ -103,8 +103,10 @@ async def explain(request: ApiRequest) -> ExplanationObject:
     accessor, given = body.get("accessor_id", "").lower(), body.get("rules")
     if len(needs := body.get("requests", ())) > REQUESTS_MAX:
         raise _INVALID.error(f"more than {REQUESTS_MAX} requests")
-    caller: CallerRights = (await request.agent.read(GetCallerRights(), request.options)).value
-    grant: Grant | None  # None: the caller's own rights
+    caller: CallerPermissions = (
+        await request.agent.read(GetCallerPermissions(), request.options)
+    ).value
+    grant: Grant | None  # None: the caller's own permissions
     if accessor and accessor != caller.accessor:
         grant = await _grant(request, accessor)
     else:
@@ -117,11 +119,17 @@ async def explain(request: ApiRequest) -> ExplanationObject:
     except InvalidRules as error:
         raise _INVALID.error(error) from error
 
-    def answer(pace: Pace) -> ExplanationObject:
+    def answer(throttle: Throttle) -> ExplanationObject:
         default = caller.default_policy
-        subject = caller if grant is None else rights_of(grant, default, request.agent.datacenter)
-        rights = Rights((*subject.rules, *added), subject.default_policy, subject.accessor)
-        return _explanation(rights, needs, "observe" if caller.observes else "enforce", pace)
+        subject = (
+            caller if grant is None else permissions_of(grant, default, request.agent.datacenter)
+        )
+        permissions = Permissions(
+            (*subject.rules, *added), subject.default_policy, subject.accessor
+        )
+        return _explanation(
+            permissions, needs, "observe" if caller.observes else "enforce", throttle
+        )
 
     return await in_background(answer)
 
@@ -134,13 +142,15 @@ async def _grant(request: ApiRequest, accessor: str) -> Grant:
     return grant
 
 
-def _explanation(rights: Rights, needs: Sequence[Need], mode: str, pace: Pace) -> ExplanationObject:
-    decisions = map(rights.explain, pace.through(needs))
+def _explanation(
+    permissions: Permissions, needs: Sequence[Permission], mode: str, throttle: Throttle
+) -> ExplanationObject:
+    decisions = map(permissions.explain, throttle.through(needs))
     return ExplanationObject(
-        rights.accessor,
-        rights.default_policy,
+        permissions.accessor,
+        permissions.default_policy,
         mode,
-        [RuleObject(*rule) for rule in sorted(rights.rules)],
+        [RuleObject(*rule) for rule in sorted(permissions.rules)],
         [DecisionObject(*each.need, each.allowed, each.rule, each.policy) for each in decisions],
     )
 
@@ -153,10 +163,10 @@ async def suggest(request: ApiRequest) -> SuggestionObject:
     """
     accessor = _ACCESSOR.of(request).lower()
     records = await request.agent.backend.ask(GatherUsageCall(accessor, request.token))
-    used = {Need(*need) for each in records if each.usage for need in each.usage.needs}
+    used = {Permission(*need) for each in records if each.usage for need in each.usage.needs}
     if not used:
         await _grant(request, accessor)  # a mistyped accessor must not look like an idle token
-    lines = await in_background(lambda pace: suggest_rules(used))
+    lines = await in_background(lambda throttle: suggest_rules(used))
     servers = list(map(_recorder, records))
     is_complete = not any(server.error for server in servers)
     return SuggestionObject(accessor, "".join(f"{line}\n" for line in lines), is_complete, servers)

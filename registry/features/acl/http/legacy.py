@@ -14,11 +14,11 @@ from registry.features.acl.state.legacy import (
 from registry.features.acl.state.tokens import GetOwnToken
 from registry.http.api import ApiRequest, Parts, ReadResponse, index_headers
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
-from registry.http.operations import Refusal, argument, rejections
+from registry.http.operations import ErrorResponse, argument, rejections
 from registry.http.params import KNOWN_DATACENTER, READ
 from registry.http.reads import answer, ask, read_response
-from registry.http.shapes.body_readers import BodyError, fields_of, object_schema, read_fields
-from registry.http.shapes.views import View
+from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, read_fields
+from registry.http.schemas.views import View
 from registry.http.targets import write
 from registry.values.acl import Token
 
@@ -39,9 +39,9 @@ class LegacyIdObject(TypedDict):
 
 
 _SECRET: Final = argument("id", "The secret of the token.", "Missing ACL")
-_NO_ID: Final = Refusal(400, "ACL ID must be set")
-_DENIED: Final = Refusal(403, "Permission denied")
-_ANONYMOUS: Final = Refusal(403, "Permission denied: Cannot delete anonymous token")
+_NO_ID: Final = ErrorResponse(400, "ACL ID must be set")
+_DENIED: Final = ErrorResponse(403, "Permission denied")
+_ANONYMOUS: Final = ErrorResponse(403, "Permission denied: Cannot delete anonymous token")
 _FIELDS: Final = fields_of(LegacyTokenObject)
 _SET: Final[Parts] = (
     KNOWN_DATACENTER,
@@ -59,8 +59,8 @@ def _view(token: Token) -> LegacyTokenObject:
 async def _command(request: ApiRequest) -> SetLegacyToken:
     try:
         given = read_fields(decode_json(await json_bytes(request) or b"{}"), _FIELDS, "ACL")
-    except BodyError as problem:
-        raise UNDECODABLE.error(problem) from None
+    except BodyError as error:
+        raise UNDECODABLE.error(error) from None
     secret, name, kind, rules = (given.get(each, "") for each in ("id", "name", "type", "rules"))
     return SetLegacyToken(secret=secret, name=name, kind=kind or "client", rules=rules)
 

@@ -29,10 +29,10 @@ from registry.features.acl.state.login import (
 )
 from registry.features.acl.state.tokens import GetOwnToken
 from registry.http.api import ApiRequest, Part, ReadResponse
-from registry.http.operations import Parameter, Refusal, argument, rejections
+from registry.http.operations import ErrorResponse, Parameter, argument, rejections
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import answer
-from registry.http.shapes.body_readers import (
+from registry.http.schemas.body_readers import (
     BodyError,
     anything,
     fields_of,
@@ -40,7 +40,7 @@ from registry.http.shapes.body_readers import (
     read_body,
     reader,
 )
-from registry.http.shapes.views import View, derived_from
+from registry.http.schemas.views import View, derived_from
 from registry.http.targets import in_datacenter, write
 from registry.state.base import ReadOptions
 from registry.values.durations import format_duration
@@ -98,12 +98,12 @@ _NAME: Final = argument("name", "The method's name.", "Bad request: Missing auth
 _RULE_ID: Final = argument("id", "The id of the rule.", "Bad request: Missing binding rule ID")
 _BY_METHOD: Final = Parameter("authmethod", "List only the rules of this auth method.")
 
-_BAD_METHOD: Final = Refusal(400, "Bad request: AuthMethod decoding failed: …")
-_BAD_RULE: Final = Refusal(400, "Bad request: BindingRule decoding failed: …")
-_BAD_LOGIN: Final = Refusal(400, "Bad request: Failed to decode request body: …")
-_MISMATCH: Final = Refusal(400, "Bad request: … in URL and payload do not match")
-_MISSING: Final = Refusal(404)
-_DENIED: Final = Refusal(403, "Permission denied")
+_BAD_METHOD: Final = ErrorResponse(400, "Bad request: AuthMethod decoding failed: …")
+_BAD_RULE: Final = ErrorResponse(400, "Bad request: BindingRule decoding failed: …")
+_BAD_LOGIN: Final = ErrorResponse(400, "Bad request: Failed to decode request body: …")
+_MISMATCH: Final = ErrorResponse(400, "Bad request: … in URL and payload do not match")
+_MISSING: Final = ErrorResponse(404)
+_DENIED: Final = ErrorResponse(403, "Permission denied")
 
 _METHOD_FIELDS: Final = fields_of(AclAuthMethod, config=_config_text)
 _RULE_FIELDS: Final = fields_of(BindingRule)
@@ -195,7 +195,7 @@ async def delete_binding_rule(request: ApiRequest) -> bool:
     *rejections("missing jwt", "error …", "no …", "the …", "computed …", "Invalid Auth Method: …"),
 )
 async def login(request: ApiRequest) -> TokenObject:
-    """Exchange a bearer token for an ACL token. This needs no right."""
+    """Exchange a bearer token for an ACL token. This needs no permission."""
     given = await read_body(request, _LOGIN_FIELDS, "ACLLoginParams", _BAD_LOGIN)
     return token_view(await request.agent.backend.ask(LoginCall(**given)))
 

@@ -27,10 +27,10 @@ from registry.features.acl.state.policies import (
     SetRole,
 )
 from registry.http.api import ApiRequest, Parts, ReadResponse
-from registry.http.operations import Parameter, Refusal, argument, rejections
+from registry.http.operations import ErrorResponse, Parameter, argument, rejections
 from registry.http.params import KNOWN_DATACENTER, READ
 from registry.http.reads import answer
-from registry.http.shapes.body_readers import fields_of, read_body, text
+from registry.http.schemas.body_readers import fields_of, read_body, text
 from registry.http.targets import write
 from registry.values.acl import AclLink, AclRole, Policy
 
@@ -46,14 +46,16 @@ _POLICY_NAME: Final = argument("name", "The policy's name.", "Bad request: Missi
 _ROLE_ID: Final = argument("id", "The id of the role.", "Bad request: Missing role ID")
 _ROLE_NAME: Final = argument("name", "The role's name.", "Bad request: Missing role Name")
 
-_BAD_POLICY: Final = Refusal(400, "Bad request: Policy decoding failed: …")
-_BAD_ROLE: Final = Refusal(400, "Bad request: Role decoding failed: …")
-_ID_GIVEN: Final = Refusal(400, "Bad request: Cannot specify the ID when creating a new policy")
-_OTHER_ID: Final = Refusal(400, "Bad request: … ID in URL and payload do not match")
-_BUILTIN: Final = Refusal(500, "… the builtin … policy…")
+_BAD_POLICY: Final = ErrorResponse(400, "Bad request: Policy decoding failed: …")
+_BAD_ROLE: Final = ErrorResponse(400, "Bad request: Role decoding failed: …")
+_ID_GIVEN: Final = ErrorResponse(
+    400, "Bad request: Cannot specify the ID when creating a new policy"
+)
+_OTHER_ID: Final = ErrorResponse(400, "Bad request: … ID in URL and payload do not match")
+_BUILTIN: Final = ErrorResponse(500, "… the builtin … policy…")
 # All clients read a 404 as a missing name. By id, old ones expect "403 (ACL not found)".
-_NO_NAME: Final = Refusal(404, "Requested policy does not exist: ACL not found")
-_NO_ROLE: Final = Refusal(404)
+_NO_NAME: Final = ErrorResponse(404, "Requested policy does not exist: ACL not found")
+_NO_ROLE: Final = ErrorResponse(404)
 
 # Clients send back what they have read. The hash and the indexes are ignored.
 _POLICY_FIELDS: Final = fields_of(Policy, hash=text)
@@ -63,7 +65,7 @@ _SET: Final[Parts] = (KNOWN_DATACENTER, _OTHER_ID, *rejections("Invalid …", "c
 _SET_POLICY: Final[Parts] = (
     *_SET,
     object_body(_POLICY_FIELDS, _BAD_POLICY),
-    Refusal(500, "Failed to parse ACL rules: …"),
+    ErrorResponse(500, "Failed to parse ACL rules: …"),
     _ID_GIVEN,
 )
 _SET_ROLE: Final[Parts] = (*_SET, object_body(_ROLE_FIELDS, _BAD_ROLE), *INVALID_LINKS)

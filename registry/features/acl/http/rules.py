@@ -1,4 +1,5 @@
-"""Endpoints about rules: they translate legacy rules, and check the rights of the own token."""
+"""Endpoints about rules: they translate legacy rules, and check the permissions of the own
+token."""
 
 from __future__ import annotations
 
@@ -6,7 +7,7 @@ import asyncio
 from typing import Final
 
 from registry.acl.legacy import translate_rules
-from registry.acl.rights import ACCESSES, Need, Rights
+from registry.acl.permissions import ACCESSES, Permission, Permissions
 from registry.acl.rules import RULES_LENGTH_MAX
 from registry.errors import InvalidRules
 from registry.features.acl.http.common import NO_UUID, NOT_FOUND, TOO_LARGE, AclRoutes, find_one
@@ -14,10 +15,10 @@ from registry.features.acl.http.tokens import ACCESSOR
 from registry.features.acl.state.tokens import GetToken
 from registry.http.api import ApiRequest, ApiResponse, index_headers, text_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
-from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, Body, Refusal
+from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, Body, ErrorResponse
 from registry.http.params import READ
-from registry.http.shapes.body_readers import BodyError, many, record
-from registry.http.shapes.views import View
+from registry.http.schemas.body_readers import BodyError, many, record
+from registry.http.schemas.views import View
 
 routes = AclRoutes()
 
@@ -33,18 +34,20 @@ class AuthorizationObject(View, frozen=True, kw_only=True, omit_defaults=True):
 
 _read_questions = many(record(AuthorizationObject, "allow"))
 
-_BAD_RULES: Final = Refusal(400, "Bad request: …")
-_NO_RULES: Final = Refusal(500, "The specified token does not have any rules set")
-_TOO_MANY: Final = Refusal(400, f"Bad request: send at most {_QUESTIONS_MAX} requests at once")
-_BAD_RESOURCE: Final = Refusal(400, 'Bad request: Invalid ACL resource requested: "…"')
-_BAD_ACCESS: Final = Refusal(400, "Bad request: Invalid access level for … resource: …")
+_BAD_RULES: Final = ErrorResponse(400, "Bad request: …")
+_NO_RULES: Final = ErrorResponse(500, "The specified token does not have any rules set")
+_TOO_MANY: Final = ErrorResponse(
+    400, f"Bad request: send at most {_QUESTIONS_MAX} requests at once"
+)
+_BAD_RESOURCE: Final = ErrorResponse(400, 'Bad request: Invalid ACL resource requested: "…"')
+_BAD_ACCESS: Final = ErrorResponse(400, "Bad request: Invalid access level for … resource: …")
 _RULES: Final = Body(TEXT, media=TEXT_MEDIA, required=False, refusals=(_BAD_RULES, TOO_LARGE))
 
 
 @routes.post("/v1/acl/rules/translate", _RULES, PLAIN_TEXT, is_namespaced=True, has_secret_ids=True)
 async def translate(request: ApiRequest) -> ApiResponse:
     """Rewrite legacy rules in the syntax of policies."""
-    (await request.agent.rights()).validate("acl", "", "read")
+    (await request.agent.permissions()).validate("acl", "", "read")
     return await _translation((await request.body(RULES_LENGTH_MAX)).decode("utf-8", "replace"))
 
 
@@ -70,8 +73,8 @@ async def translate_token(request: ApiRequest) -> ApiResponse:
 async def _translation(rules: str) -> ApiResponse:
     try:
         return text_response(await asyncio.to_thread(translate_rules, rules))
-    except InvalidRules as problem:
-        raise _BAD_RULES.error(problem) from None
+    except InvalidRules as error:
+        raise _BAD_RULES.error(error) from None
 
 
 @routes.post(
@@ -88,16 +91,16 @@ async def authorize(request: ApiRequest) -> list[AuthorizationObject]:
         raise _TOO_MANY.error()
     try:
         questions = _read_questions(given, "Requests")
-    except BodyError as problem:
-        raise UNDECODABLE.error(problem) from None
-    rights = await request.agent.rights()
-    return [AuthorizationObject.of(each, allow=_allows(rights, each)) for each in questions]
+    except BodyError as error:
+        raise UNDECODABLE.error(error) from None
+    permissions = await request.agent.permissions()
+    return [AuthorizationObject.of(each, allow=_allows(permissions, each)) for each in questions]
 
 
-def _allows(rights: Rights, question: AuthorizationObject) -> bool:
+def _allows(permissions: Permissions, question: AuthorizationObject) -> bool:
     resource, access = question.resource, question.access.lower().replace("-prefix", "-tree")
     if resource not in ACCESSES:
         raise _BAD_RESOURCE.error(resource)
     if access not in ACCESSES[resource]:
         raise _BAD_ACCESS.error(resource, question.access)
-    return rights.explain(Need(resource, question.segment, access)).allowed
+    return permissions.explain(Permission(resource, question.segment, access)).allowed

@@ -10,9 +10,9 @@ from registry.features.acl.http.common import AclRoutes
 from registry.features.acl.http.views import PolicyObject, synthetic_policy_view
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
-from registry.http.operations import Refusal, argument
-from registry.http.shapes.body_readers import BodyError, fields_of, object_schema, read_fields
-from registry.http.shapes.views import View
+from registry.http.operations import ErrorResponse, argument
+from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, read_fields
+from registry.http.schemas.views import View
 from registry.values.acl import TemplatedPolicy, TemplateVariables
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
@@ -20,8 +20,8 @@ routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 _NAME: Final = argument(
     "name", "The template, such as builtin/dns.", "Bad request: Missing templated policy Name"
 )
-_UNKNOWN: Final = Refusal(400, "Bad request: Invalid templated policy Name: …")
-_INVALID: Final = Refusal(400, "Bad request: validation error for templated policy …")
+_UNKNOWN: Final = ErrorResponse(400, "Bad request: Invalid templated policy Name: …")
+_INVALID: Final = ErrorResponse(400, "Bad request: validation error for templated policy …")
 _VARIABLES: Final = fields_of(TemplateVariables)
 _NAME_SCHEMA: Final = json.dumps(
     {
@@ -47,7 +47,7 @@ def _view(name: str) -> TemplateObject:
 
 
 async def _requested_name(request: ApiRequest) -> str:
-    (await request.agent.rights()).validate("acl", "", "read")
+    (await request.agent.permissions()).validate("acl", "", "read")
     name: str = _NAME.of(request)
     if name not in TEMPLATES:
         raise _UNKNOWN.error(name)
@@ -57,7 +57,7 @@ async def _requested_name(request: ApiRequest) -> str:
 @routes.get("/v1/acl/templated-policies")
 async def list_templates(request: ApiRequest) -> dict[str, TemplateObject]:
     """List the templates of policies, by name."""
-    (await request.agent.rights()).validate("acl", "", "read")
+    (await request.agent.permissions()).validate("acl", "", "read")
     return {name: _view(name) for name in TEMPLATES}
 
 

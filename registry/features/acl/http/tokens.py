@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.background import in_background
 from registry.features.acl.http.common import (
     NO_UUID,
     NOT_FOUND,
@@ -36,10 +35,10 @@ from registry.features.acl.state.tokens import (
     UpdateToken,
 )
 from registry.http.api import ApiRequest, Parts, ReadResponse
-from registry.http.operations import Parameter, QueryFlag, Refusal, argument, rejections
+from registry.http.operations import ErrorResponse, Parameter, QueryFlag, argument, rejections
 from registry.http.params import DATACENTER, KNOWN_DATACENTER, NO_PATH, READ
 from registry.http.reads import answer, read_response
-from registry.http.shapes.body_readers import (
+from registry.http.schemas.body_readers import (
     BodyError,
     duration,
     fields_of,
@@ -48,6 +47,7 @@ from registry.http.shapes.body_readers import (
     text,
 )
 from registry.http.targets import in_datacenter, write
+from registry.runtime.background import in_background
 from registry.state.base import ReadOptions
 from registry.values.acl import Token
 
@@ -63,8 +63,10 @@ _FILTERS: Final = (BY_POLICY, _BY_ROLE, _BY_METHOD, _BY_SERVICE)
 _EXPANDED: Final = QueryFlag("expanded", "Add all policies and roles of the token. Needs acl read.")
 _CLONE: Final = "/clone"
 
-_BAD_BODY: Final = Refusal(400, "Bad request: Token decoding failed: …")
-_OTHER_ID: Final = Refusal(400, "Bad request: Token Accessor ID in URL and payload do not match")
+_BAD_BODY: Final = ErrorResponse(400, "Bad request: Token decoding failed: …")
+_OTHER_ID: Final = ErrorResponse(
+    400, "Bad request: Token Accessor ID in URL and payload do not match"
+)
 _INVALID: Final = rejections(
     "Invalid Token: …",
     "Failed acl token lookup by accessor: …",
@@ -76,7 +78,7 @@ _INVALID: Final = rejections(
     "cannot toggle local mode of …",
     "Cannot …",
 )
-_SEVERAL_FILTERS: Final = Refusal(
+_SEVERAL_FILTERS: Final = ErrorResponse(
     500, "can only filter by one of policy, role, serviceName, or methodName at a time"
 )
 _UNDELETABLE: Final = rejections("… not permitted…", "Accessor ID is missing or an invalid UUID")
@@ -123,7 +125,7 @@ _SET: Final[Parts] = (
 @routes.put("/v1/acl/token/", ACCESSOR, *_SET, _OTHER_ID)
 @routes.put("/v1/acl/token/", ACCESSOR, _CLONE, *_SET, NOT_FOUND, summary="Clone a token")
 async def set_token(request: ApiRequest) -> TokenObject:
-    """Replace the description and the rights of a token."""
+    """Replace the description and the permissions of a token."""
     given = await read_body(request, _FIELDS, "ACLToken", _BAD_BODY)
     token = msgspec.convert(given | given.get("expiration_time", {}), Token)
     if token.local:  # only a global token may ignore an unknown datacenter
@@ -168,7 +170,7 @@ async def _expanded(request: ApiRequest, accessor: str) -> ReadResponse[TokenObj
     if meta.value.token.is_expired(now_ms()):
         raise NOT_FOUND.error()
     view = await in_background(
-        lambda pace: expanded_token_view(meta.value, config.acl.down_policy, config.node_name)
+        lambda throttle: expanded_token_view(meta.value, config.acl.down_policy, config.node_name)
     )
     return read_response(query, meta, view)
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from registry.acl.templates import RenderedPolicy, rendered_policies
 from registry.features.acl.state.tokens import ExpandedToken
-from registry.http.shapes.views import View, derived_from
+from registry.http.schemas.views import View, derived_from
 from registry.state.acl.tables import content_hash
 from registry.values.acl import (
     AclLink,

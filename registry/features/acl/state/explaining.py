@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule
 from registry.state.access import any_token
 from registry.state.acl.grants import Grant, grant_of_token
@@ -12,8 +12,8 @@ from registry.state.acl.tables import AclQuery, acl_index, find_token
 from registry.storage.store import Reader
 
 
-class CallerRights(msgspec.Struct, frozen=True):
-    """The rights of the caller, with the settings of the server that decides."""
+class CallerPermissions(msgspec.Struct, frozen=True):
+    """The permissions of the caller, with the settings of the server that decides."""
 
     accessor: str = ""
     default_policy: str = "allow"
@@ -21,16 +21,21 @@ class CallerRights(msgspec.Struct, frozen=True):
     observes: bool = True
 
 
-class GetCallerRights(AclQuery, tag="acl-caller-rights", frozen=True):
-    """The caller's own rights. A server without a gate answers that it enforces nothing."""
+class GetCallerPermissions(AclQuery, tag="acl-caller-rights", frozen=True):
+    """The caller's own permissions. A server without a gate answers that it enforces nothing."""
 
     authorize = any_token
 
-    def visible(self, rights: Rights, value: CallerRights) -> CallerRights:
-        return CallerRights(rights.accessor, rights.default_policy, rights.rules, rights.observes)
+    def visible(self, permissions: Permissions, value: CallerPermissions) -> CallerPermissions:
+        return CallerPermissions(
+            permissions.accessor,
+            permissions.default_policy,
+            permissions.rules,
+            permissions.observes,
+        )
 
-    def run(self, reader: Reader) -> tuple[int, CallerRights]:
-        return acl_index(reader), CallerRights()
+    def run(self, reader: Reader) -> tuple[int, CallerPermissions]:
+        return acl_index(reader), CallerPermissions()
 
 
 class GetGrant(AclQuery, tag="acl-grant", frozen=True, kw_only=True):

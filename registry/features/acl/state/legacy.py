@@ -6,7 +6,7 @@ from collections.abc import Generator
 
 from msgspec.structs import replace
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.acl.rules import rules_error
 from registry.features.acl.state.bootstrap import BOOTSTRAPPED
 from registry.features.acl.state.validation import size_refusal
@@ -94,8 +94,8 @@ class ListLegacyTokens(AclQuery, Listing, tag="acl-legacy-tokens", frozen=True, 
     reads_tokens = True
     waits_for = (TOKENS_TOPIC,)
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        rights.validate("acl", "", "write")
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("acl", "", "write")
 
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
         yield from (token for token in TOKENS.scan(reader) if legacy_type_of(token))

@@ -20,7 +20,7 @@ from typing import Final, Self
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.tokens import LIFETIME_NS_MAX, LIFETIME_NS_MIN
@@ -255,12 +255,12 @@ class CompleteLogin(AclDuty, TokenMaker, tag="acl-login", frozen=True, kw_only=T
 
 
 class Logout(AclCommand, tag="acl-logout", frozen=True, kw_only=True):
-    """Delete the token of the request, if it comes from a login. This needs no right."""
+    """Delete the token of the request, if it comes from a login. This needs no permission."""
 
     accessor: str
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        if not self.accessor or self.accessor != rights.accessor:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        if not self.accessor or self.accessor != permissions.accessor:
             raise PermissionDenied
         token = find_token(reader, self.accessor)
         if token is not None and not token.auth_method:

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.acl.templates import SERVICE_TEMPLATE
 from registry.errors import Rejected
 from registry.features.acl.state.validation import (
@@ -144,7 +144,7 @@ def _is_local(reader: Reader, accessor: str) -> bool:
 
 
 class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True):
-    """Replace the description and the rights of a token. A legacy token loses its rules."""
+    """Replace the description and the permissions of a token. A legacy token loses its rules."""
 
     token: Token
     ttl_ns: int = 0
@@ -179,7 +179,7 @@ class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True)
 
 
 class CloneToken(TokenMaker, tag="acl-token-clone", frozen=True, kw_only=True):
-    """Create a token with the rights and the expiry of another."""
+    """Create a token with the permissions and the expiry of another."""
 
     accessor: str
     description: str = ""
@@ -209,9 +209,9 @@ class DeleteToken(AclCommand, tag="acl-token-delete", frozen=True, kw_only=True)
 
     rpc_name, timer = "ACL.TokenDelete", "acl.token.delete"
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        super().authorize(rights, reader)
-        if self.accessor.lower() == rights.accessor.lower():
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        super().authorize(permissions, reader)
+        if self.accessor.lower() == permissions.accessor.lower():
             raise Rejected("Deletion of the request's authorization token is not permitted")
 
     def is_global(self, reader: Reader) -> bool:
@@ -237,8 +237,8 @@ class ReapTokens(AclDuty, tag="acl-token-reap", frozen=True, kw_only=True):
             remove_token(tx, token.accessor_id)
 
 
-def _shown(rights: Rights, token: Token) -> Token:
-    return token if rights.allows("acl", "", "write") else replace(token, secret_id=HIDDEN)
+def _shown(permissions: Permissions, token: Token) -> Token:
+    return token if permissions.allows("acl", "", "write") else replace(token, secret_id=HIDDEN)
 
 
 class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
@@ -250,8 +250,8 @@ class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
 
     accessor: str
 
-    def visible(self, rights: Rights, value: Any) -> Any:
-        return _shown(rights, value) if isinstance(value, Token) else value
+    def visible(self, permissions: Permissions, value: Any) -> Any:
+        return _shown(permissions, value) if isinstance(value, Token) else value
 
     def run(self, reader: Reader) -> tuple[int, Token | Refused | None]:
         if error := lookup_error("token", self.accessor):
@@ -280,11 +280,11 @@ class GetExpandedToken(AclQuery, tag="acl-token-expanded", frozen=True, kw_only=
 
     accessor: str
 
-    def visible(self, rights: Rights, value: Any) -> Any:
+    def visible(self, permissions: Permissions, value: Any) -> Any:
         if not isinstance(value, ExpandedToken):
             return value
-        token = _shown(rights, value.token)
-        return replace(value, token=token, default_policy=rights.default_policy)
+        token = _shown(permissions, value.token)
+        return replace(value, token=token, default_policy=permissions.default_policy)
 
     def is_local(self, value: Any) -> bool:
         return isinstance(value, ExpandedToken) and value.token.local
@@ -311,7 +311,7 @@ class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
 
     secret: str
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """The secret in the query is the proof."""
 
     def run(self, reader: Reader) -> tuple[int, Token | None]:
@@ -338,8 +338,8 @@ class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True)
     auth_method: str = ""
     service: str = ""
 
-    def visible(self, rights: Rights, value: Any) -> Any:
-        return [_shown(rights, token) for token in value]
+    def visible(self, permissions: Permissions, value: Any) -> Any:
+        return [_shown(permissions, token) for token in value]
 
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
         for stored in TOKENS.scan(reader):

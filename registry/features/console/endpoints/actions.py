@@ -22,7 +22,7 @@ from registry.features.console.state.agent_actions import (
 )
 from registry.http import subjects
 from registry.http.api import ApiRequest, HttpError, Routes
-from registry.http.operations import Parameter, Refusal
+from registry.http.operations import ErrorResponse, Parameter
 from registry.http.params import DATACENTER, ENABLE, REASON
 from registry.http.targets import with_origin, write
 from registry.state.base import Command, ReadOptions
@@ -38,18 +38,18 @@ DONE_S: Final = 3.0
 _NODE: Final = Parameter(
     "node",
     "The name of the node.",
-    missing=Refusal(400, "Missing node name"),
-    refusals=(Refusal(404, "there is no node …"),),
+    missing=ErrorResponse(400, "Missing node name"),
+    refusals=(ErrorResponse(404, "there is no node …"),),
 )
 _SERVICE: Final = Parameter(
     "service",
     "The id of the service instance; by default the node itself.",
     refusals=(
-        Refusal(404, "there is no service with the id …"),
-        Refusal(409, "the servers keep their own service …"),
+        ErrorResponse(404, "there is no service with the id …"),
+        ErrorResponse(409, "the servers keep their own service …"),
     ),
 )
-_TOO_OLD: Final = Refusal(409, "server … is too old for this change…")
+_TOO_OLD: Final = ErrorResponse(409, "server … is too old for this change…")
 
 _Source = Literal["file", "http", "catalog"]
 
@@ -93,7 +93,7 @@ async def origins(request: ApiRequest) -> dict[str, OriginObject]:
     _SERVICE,
     REASON,
     _TOO_OLD,
-    Refusal(409, "the agent of … is running…"),
+    ErrorResponse(409, "the agent of … is running…"),
 )
 async def remove(request: ApiRequest) -> RemovedObject:
     """Remove a service instance or a node permanently.
@@ -225,9 +225,9 @@ async def _remove_node(request: ApiRequest, target: _Target) -> str:
         text = f"the agent of {target.name} is running, and would register it again: stop it first"
         raise HttpError(409, text)
     if target.agent is not None and agent.datacenter == agent.config.datacenter:
-        rights = await agent.rights()
-        rights.validate("node", target.name, "write")
-        rights.validate("operator", "", "write")  # as for force-leave
+        permissions = await agent.permissions()
+        permissions.validate("node", target.name, "write")
+        permissions.validate("operator", "", "write")  # as for force-leave
         with suppress(NotFound):
             await agent.membership.force_leave(target.name)
     elif target.agent is not None:

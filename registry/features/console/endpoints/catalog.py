@@ -14,14 +14,14 @@ from registry.http.api import (
     index_headers,
 )
 from registry.http.endpoints.catalog import NODE_NAME
-from registry.http.operations import Refusal
+from registry.http.operations import ErrorResponse
 from registry.http.params import FILTER, READ
 from registry.http.reads import answer, apply_filter, ask, ask_filtered, read_response
-from registry.http.shapes.catalog_views import (
+from registry.http.schemas.catalog_views import (
     InstanceView,
     instance_view,
 )
-from registry.http.shapes.overviews import SUMMARIES, UiNodeView, encode_summaries, node_view
+from registry.http.schemas.overviews import SUMMARIES, UiNodeView, encode_summaries, node_view
 from registry.state.catalog.health import AllHealth, NodeHealth
 from registry.state.catalog.summaries import ServiceSummary, SumUpServices, sum_up
 from registry.values.catalog import InstanceHealth
@@ -36,7 +36,7 @@ async def nodes(request: ApiRequest) -> ReadResponse[list[UiNodeView]]:
     return await answer(request, NodeHealth(), node_view, UiNodeView)
 
 
-@routes.get("/v1/internal/ui/node/", NODE_NAME, *READ, Refusal(404))
+@routes.get("/v1/internal/ui/node/", NODE_NAME, *READ, ErrorResponse(404))
 async def node(request: ApiRequest) -> ReadResponse[UiNodeView]:
     """Show a node with its services and checks."""
     query = NodeHealth(node=NODE_NAME.of(request))

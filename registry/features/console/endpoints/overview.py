@@ -14,12 +14,12 @@ from registry.features.console.state.times import ChangeTimes
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
-from registry.http.operations import OPEN, Answer, Parameter, Refusal
+from registry.http.operations import OPEN, Answer, ErrorResponse, Parameter
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
-from registry.http.shapes.views import View
+from registry.http.schemas.views import View
 from registry.server.autopilot import AutopilotReport, ServerHealth
-from registry.server.rpc.calls import AutopilotCall
+from registry.server.peers.calls import AutopilotCall
 from registry.state.catalog.queries import CountUsage
 from registry.state.recent import LastChange
 from registry.values.certificate_expiry import announced_expiries
@@ -187,12 +187,12 @@ async def overview(request: ApiRequest) -> OverviewObject:
     found = await request.agent.read(query, request.options)
     agent = request.agent
     pending = agent.pending_restart
-    if pending and not (await agent.rights()).allows("agent", agent.node_name, "read"):
+    if pending and not (await agent.permissions()).allows("agent", agent.node_name, "read"):
         pending = ()
     return OverviewObject(list(map(FlappingObject.of, found.value)), pending)
 
 
-_OTHER_DATACENTER = Refusal(400, "Bad request: ask an agent of that datacenter")
+_OTHER_DATACENTER = ErrorResponse(400, "Bad request: ask an agent of that datacenter")
 _OWN_DATACENTER = Parameter("dc", "Only the agent's own datacenter is accepted.")
 
 
@@ -207,8 +207,8 @@ async def certificates(request: ApiRequest) -> list[ExpiryObject]:
     if _OWN_DATACENTER.of(request) not in ("", agent.config.datacenter):
         raise _OTHER_DATACENTER.error()
     request.declare(subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes"))
-    rights, found = await agent.rights(), announced_expiries(agent.membership.members())
-    shown = [each for each in found if rights.allows("node", each.node, "read")]
+    permissions, found = await agent.permissions(), announced_expiries(agent.membership.members())
+    shown = [each for each in found if permissions.allows("node", each.node, "read")]
     return list(map(ExpiryObject.of, shown[:EXPIRIES_MAX]))
 
 

@@ -10,7 +10,7 @@ from registry.features.console.state.search import KvSearch, SearchHits
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.kv import key_json
-from registry.http.operations import Parameter, Parsed, Refusal, one_of
+from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
 from registry.http.params import READ, parse_uint
 from registry.http.reads import ask, read_response
 
@@ -37,7 +37,7 @@ def _parse_limit(text: str) -> int:
     return limit
 
 
-_BAD_PLACE = Refusal(400, f"Invalid value for in: it has to be {', '.join(PLACES)}")
+_BAD_PLACE = ErrorResponse(400, f"Invalid value for in: it has to be {', '.join(PLACES)}")
 _TEXT = Parameter("text", "The text to find. An empty text finds nothing.")
 _PREFIX = Parameter("prefix", "Search only keys with this prefix.")
 _IN = Parameter("in", "Search names, values or both.", one_of(*PLACES), refusals=(_BAD_PLACE,))
@@ -46,7 +46,7 @@ _LIMIT = Parsed(
     f"Most keys to return, by default {_HITS}.",
     {"type": "integer", "minimum": 1, "maximum": HITS_MAX},
     parse=_parse_limit,
-    invalid=Refusal(400, f"Invalid limit: it has to be between 1 and {HITS_MAX}"),
+    invalid=ErrorResponse(400, f"Invalid limit: it has to be between 1 and {HITS_MAX}"),
 )
 
 

@@ -17,9 +17,9 @@ from typing import Final
 
 import msgspec
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.state.access import (
-    has_right,
+    has_permission,
     unfiltered,
 )
 from registry.state.access.catalog import (
@@ -129,8 +129,8 @@ class RequestAction(AgentRequest, tag="order-give", frozen=True, kw_only=True):
     is_contested = True
     has_size_limits = False
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        validate_owner_write(rights, reader, self.node, self.service_id)
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_owner_write(permissions, reader, self.node, self.service_id)
 
     def apply(self, tx: Transaction) -> int | Refused:
         node = get_node(tx, self.node)
@@ -202,20 +202,20 @@ class ActionsOfNode(Query, tag="orders-of-node", frozen=True, kw_only=True):
 
     visible = unfiltered
 
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        validate_on_node(rights, reader, "node", self.node, "read")
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_on_node(permissions, reader, "node", self.node, "read")
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, PendingActions]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, PendingActions]:
         """The node's agent, which has write on the node, sees all. Others see their services."""
         index, found = self.run(reader)
-        is_agent = has_right(rights, "node", self.node, "write")
-        if is_agent or rights.allows_all("service", "read"):
+        is_agent = has_permission(permissions, "node", self.node, "write")
+        if is_agent or permissions.allows_all("service", "read"):
             return index, found
 
         def may_read(service_id: str) -> bool:
             if (service := get_service(reader, self.node, service_id)) is None:
-                return not service_id or rights.allows("node", self.node, "write")
-            return may_read_service(rights, service)
+                return not service_id or permissions.allows("node", self.node, "write")
+            return may_read_service(permissions, service)
 
         actions = tuple(action for action in found.actions if may_read(action.service_id))
         sources = found.sources and {

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state import kv
 from registry.state.access import any_token, rows_where, unfiltered
 from registry.state.base import Query
@@ -30,12 +30,12 @@ class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
     visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, int]:
-        return self.run_as(ALL_RIGHTS, reader)
+        return self.run_as(ALL_PERMISSIONS, reader)
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, int]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, int]:
         rows = rows_under(reader, kv.ENTRIES)
-        if not rights.allows_all("key", "read"):
-            rows = (row for row in rows if rights.allows("key", row[0], "read"))
+        if not permissions.allows_all("key", "read"):
+            rows = (row for row in rows if permissions.allows("key", row[0], "read"))
         return kv.table_index(reader), sum(1 for _ in islice(rows, COUNTED_MAX))
 
 
@@ -54,15 +54,15 @@ class LastChanges(MemoryQuery, tag="last-changes", frozen=True, kw_only=True):
     visible = unfiltered
 
     def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[LastChange]]:
-        return self.find_as(ALL_RIGHTS, memory, cluster_id)
+        return self.find_as(ALL_PERMISSIONS, memory, cluster_id)
 
     def find_as(
-        self, rights: Rights, memory: StateMemory, cluster_id: str
+        self, permissions: Permissions, memory: StateMemory, cluster_id: str
     ) -> tuple[int, list[LastChange]]:
         readable = (
             each
             for each in islice(memory.recent.latest(), LATEST_MAX)
-            if may_read_item(rights, memory.reader, each.kind, each.name)
+            if may_read_item(permissions, memory.reader, each.kind, each.name)
         )
         found = list(islice(readable, max(0, min(self.limit, LATEST_MAX))))
         return max((change.index for change in found), default=0), found
@@ -78,7 +78,7 @@ class LockWaits(MemoryQuery, tag="lock-waits", frozen=True, kw_only=True):
     session: str
 
     authorize = any_token
-    visible = rows_where(lambda rights, row: rights.allows("key", row[0], "read"))
+    visible = rows_where(lambda permissions, row: permissions.allows("key", row[0], "read"))
 
     def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[tuple[bytes, int]]]:
         keys = kv.held_keys(memory.reader, self.session, KEYS_NAMED_MAX)

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.access import (
     any_token,
     unfiltered,
@@ -76,17 +76,17 @@ class KvSearch(Query, tag="kv-search", frozen=True, kw_only=True):
     def listed_prefixes(self) -> list[bytes]:
         return [self.prefix]
 
-    def may_hide(self, rights: Rights) -> bool:
-        return rights.hides_some("key", self.prefix)
+    def may_hide(self, permissions: Permissions) -> bool:
+        return permissions.hides_some("key", self.prefix)
 
-    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
-        return self.may_hide(rights)
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return self.may_hide(permissions)
 
     def run(self, reader: Reader) -> tuple[int, SearchHits]:
-        return self.run_as(ALL_RIGHTS, reader)
+        return self.run_as(ALL_PERMISSIONS, reader)
 
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, SearchHits]:
-        return table_index(reader), search(self, UNREAD, reader, rights)
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, SearchHits]:
+        return table_index(reader), search(self, UNREAD, reader, permissions)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_prefix_topic(self.prefix),)
@@ -236,7 +236,10 @@ def _text_of(value: KvValue) -> str:
 
 
 def search(
-    query: KvSearch, parts: Iterable[SearchPart], reader: Reader, rights: Rights = ALL_RIGHTS
+    query: KvSearch,
+    parts: Iterable[SearchPart],
+    reader: Reader,
+    permissions: Permissions = ALL_PERMISSIONS,
 ) -> SearchHits:
     """The readable keys in the parts that match `query`.
 
@@ -255,7 +258,7 @@ def search(
                 found.update(
                     (key, None)
                     for key in keys
-                    if key.startswith(query.prefix) and rights.allows("key", key, "read")
+                    if key.startswith(query.prefix) and permissions.allows("key", key, "read")
                 )
         if len(names) > query.limit or (not query.in_names and len(values) > query.limit):
             break

@@ -32,7 +32,7 @@ def test_an_endpoint_of_the_agent_cannot_omit_its_guard() -> None:
         Routes().put("/v1/agent/new")(forgetful)
 
 
-async def test_no_operation_serves_a_token_without_rights(agent: ClosedAgent) -> None:
+async def test_no_operation_serves_a_token_without_permissions(agent: ClosedAgent) -> None:
     await agent.root("PUT /v1/event/fire/payroll")
     token, asked = await agent.grant(), 0
     tables = (item for routes in TABLES for item in routes.table.items())
@@ -78,7 +78,7 @@ async def test_a_registration_cannot_take_over_the_records_of_others(agent: Clos
     assert (await agent.ask(token, "GET /v1/agent/health/service/id/web")).json()["Checks"] == []
 
 
-async def test_waits_and_streams_end_when_rights_are_revoked(agent: ClosedAgent) -> None:
+async def test_waits_and_streams_end_when_permissions_are_revoked(agent: ClosedAgent) -> None:
     token = await agent.grant("agent_prefix::read", "service:payroll:read", "event:e:read")
     await agent.root("PUT /v1/event/fire/e")
     index = (await agent.ask(token, "GET /v1/event/list")).headers["X-Consul-Index"]
@@ -88,7 +88,7 @@ async def test_waits_and_streams_end_when_rights_are_revoked(agent: ClosedAgent)
         events = group.create_task(agent.ask(token, f"GET /v1/event/list?index={index}"))
         async with agent.running.http.stream("GET", f"/v1/agent/monitor?token={token}") as log:
             ended = group.create_task(log.aread())
-            await agent.grant()  # the rights of another token end nothing
+            await agent.grant()  # the permissions of another token end nothing
             assert not any(task.done() for task in (service, events, ended))
             await agent.change(token)
             await ended

@@ -1,4 +1,5 @@
-"""Plugins open nothing by default, and those of this repository respect the rights of a token."""
+"""Plugins open nothing by default, and those of this repository respect the permissions of a
+token."""
 
 from __future__ import annotations
 

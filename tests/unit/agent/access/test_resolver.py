@@ -24,7 +24,7 @@ class Cluster:
 
     def __init__(self, *, server: bool = False, **keys: Any) -> None:
         self.grants = {"t": GRANT}
-        self.problem: Exception | None = None
+        self.error: Exception | None = None
         self.has_leader = True
         self.clock = ManualClock()
         acl = Acl(enabled=True, default_policy="deny", **keys)
@@ -32,18 +32,18 @@ class Cluster:
         self.resolver = TokenResolver(config, AgentTokens(acl), cast("Any", self), clock=self.clock)
 
     async def read(self, query: ResolveToken, options: ReadOptions) -> ReadResult:
-        if self.problem is not None:
-            raise self.problem
+        if self.error is not None:
+            raise self.error
         return ReadResult(
             index=1, value=self.grants.get(query.secret), known_leader=self.has_leader
         )
 
     async def allows(self, token: str = "t") -> bool:
-        return (await self.resolver.rights(token)).allows("operator", "", "read")
+        return (await self.resolver.permissions(token)).allows("operator", "", "read")
 
 
 @pytest.mark.parametrize("key", ["token_ttl_ns", "policy_ttl_ns", "role_ttl_ns"])
-async def test_rights_are_kept_for_the_shortest_ttl(key: str) -> None:
+async def test_permissions_are_kept_for_the_shortest_ttl(key: str) -> None:
     """`acl_ttl` is the old name of the first."""
     cluster = Cluster(**{key: 5 * SECOND})
     cluster.grants["t"] = replace(GRANT, has_roles=key == "role_ttl_ns")
@@ -71,10 +71,10 @@ async def test_the_down_policy_decides_without_servers(
     """Also under its old name, `acl_down_policy`."""
     cluster = Cluster(down_policy=policy)
     assert await cluster.allows()
-    cluster.problem = NoLeader()
+    cluster.error = NoLeader()
     await cluster.clock.advance(3600)
     assert (await cluster.allows(), await cluster.allows("other")) == (known, unknown)
-    assert not (await cluster.resolver.rights("other")).allows("acl", "", "read")
+    assert not (await cluster.resolver.permissions("other")).allows("acl", "", "read")
 
 
 @pytest.mark.parametrize(("policy", "allowed"), [("deny", False), ("extend-cache", True)])
@@ -99,7 +99,7 @@ async def test_no_cache_extends_an_expired_token() -> None:
     cluster = Cluster()
     cluster.grants["t"] = replace(GRANT, expires_ms=int(cluster.clock.wall() + 10) * 1000)
     assert await cluster.allows()
-    cluster.problem = NoLeader()
+    cluster.error = NoLeader()
     for seconds in (11, 60):  # within the TTL, and after it
         await cluster.clock.advance(seconds)
         with pytest.raises(TokenNotFound):
@@ -108,7 +108,7 @@ async def test_no_cache_extends_an_expired_token() -> None:
 
 async def test_a_flood_of_requests_does_not_bring_the_down_policy_into_force() -> None:
     cluster = Cluster(down_policy="allow")
-    cluster.problem = Overloaded("rpc rate limit exceeded")
+    cluster.error = Overloaded("rpc rate limit exceeded")
     with pytest.raises(Overloaded):
         await cluster.allows("other")
 
@@ -116,7 +116,7 @@ async def test_a_flood_of_requests_does_not_bring_the_down_policy_into_force() -
 async def test_the_agent_master_token_needs_no_server() -> None:
     """Also under its old names, `agent_master` and `acl_agent_master_token`."""
     cluster = Cluster(tokens=Tokens(agent_recovery="towel"))
-    cluster.problem = NoLeader()
-    rights = await cluster.resolver.rights("towel")
-    assert rights.allows("agent", "n1", "write")
-    assert not rights.allows("node", "n1", "write")
+    cluster.error = NoLeader()
+    permissions = await cluster.resolver.permissions("towel")
+    assert permissions.allows("agent", "n1", "write")
+    assert not permissions.allows("node", "n1", "write")

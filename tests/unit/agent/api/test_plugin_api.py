@@ -1,4 +1,4 @@
-"""`context.api` on one agent: its operations, the declared rights, watches and snapshots."""
+"""`context.api` on one agent: its operations, the declared permissions, watches and snapshots."""
 
 from __future__ import annotations
 
@@ -346,7 +346,7 @@ class WithRoute(ActingPlugin):
         return [HttpRoute(route, needs=("key", "{each}", "write"))]
 
 
-async def test_a_route_has_the_rights_of_its_client_and_not_those_of_the_plugin() -> None:
+async def test_a_route_has_the_permissions_of_its_client_and_not_those_of_the_plugin() -> None:
     blocked = {"block_endpoints": ["/v1/kv/blocked"]}
     async with closed_agent({"mine": WithRoute(*EVERYTHING)}, http_config=blocked) as agent:
         token = await agent.grant("key:a1:write")

@@ -84,9 +84,9 @@ def test_a_new_type_is_known_everywhere(tmp_path: Path) -> None:
         {"cache": "redis"},
         True,
     ]
-    for database, problem in ((3, ""), (-1, "redis_database is negative")):
+    for database, error in ((3, ""), (-1, "redis_database is negative")):
         check = {"name": "x", "interval": "10s", "redis": "h:1", "redis_database": database}
         (tmp_path / "check.json").write_text(json.dumps({"check": check}))
         validated = run("-m", "registry", "validate", "check.json")
-        assert (validated.returncode == 0) == (not problem)
-        assert problem in validated.stderr + validated.stdout
+        assert (validated.returncode == 0) == (not error)
+        assert error in validated.stderr + validated.stdout

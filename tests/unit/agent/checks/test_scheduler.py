@@ -137,8 +137,8 @@ async def test_results_below_the_threshold_are_not_reported() -> None:
     ("problem", "output"),
     [(ValueError("no such record"), "no such record"), (KeyError(), "KeyError")],
 )
-async def test_a_check_that_raises_is_critical(problem: Exception, output: str) -> None:
-    assert await run_once(Scripted(problem), "c", SECOND) == CheckResult("critical", output)
+async def test_a_check_that_raises_is_critical(error: Exception, output: str) -> None:
+    assert await run_once(Scripted(error), "c", SECOND) == CheckResult("critical", output)
 
 
 @pytest.mark.parametrize("result", [None, "passing", CheckResult("odd", "")])

@@ -15,7 +15,7 @@ import pytest
 
 from registry.agent.server_or_client import AgentRole
 from registry.errors import Rejected, Unreachable
-from registry.server.rpc import calls
+from registry.server.peers import calls
 from registry.state.base import ReadOptions
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
 from registry.testing.agent_cluster import loopback_address

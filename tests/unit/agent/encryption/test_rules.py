@@ -52,8 +52,8 @@ async def attempt(port: int, security: RpcSecurity) -> str:
     """Return "encrypted", "plain", or the reason for the failure."""
     try:
         connection = await dial(f"127.0.0.1:{port}", HELLO, security=security)
-    except Unreachable as problem:
-        return problem.reason
+    except Unreachable as error:
+        return error.reason
     with closing(connection):
         assert await connection.call("echo", bytes(100_000)) == bytes(100_000)
     return "encrypted" if connection.is_encrypted else "plain"

@@ -64,11 +64,11 @@ def random_changes(local: LocalState, seed: int) -> Iterator[Awaitable[object]]:
             if each in local.services and local.services[each].definition.name != name:
                 raise Rejected("denied")
 
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     for _ in range(1000):
-        name, owner, check = map(chance.choice, ("xy", "abcde", "12345"))
+        name, owner, check = map(rng.choice, ("xy", "abcde", "12345"))
         both, of_service = partial(authorize, name, owner, check), partial(authorize, name, owner)
-        match chance.randrange(7):
+        match rng.randrange(7):
             case 0 | 1 as replaces:
                 definition = service(name, ttl(check), id=owner)
                 yield local.add_service(definition, replace_checks=bool(replaces), authorize=both)

@@ -12,7 +12,7 @@ import pytest
 from registry.agent.local import record_file
 from registry.agent.local.record_file import EncodedRecords, RecordFile, encode_record
 from registry.errors import Corrupt
-from registry.guarded_files import guard_of
+from registry.runtime.checksummed_files import crc_path
 
 
 @pytest.fixture
@@ -92,15 +92,15 @@ def test_removals_succeed_on_a_full_disk(path: Path, monkeypatch: pytest.MonkeyP
     file.append([change(a=None)])
     opened(path).append([change(b=None)])  # after a restart
     assert stored(path) == {"c": 3}
-    assert set(path.parent.iterdir()) == {path, guard_of(path)}
+    assert set(path.parent.iterdir()) == {path, crc_path(path)}
 
 
 def test_without_the_guard_damage_costs_only_its_changes(path: Path) -> None:
     opened(path).append([change(a=1), change(a=None, b=2), change(c=3)])
     path.write_bytes(path.read_bytes().replace(b'"b",2', b'"b",3'))
-    guard_of(path).unlink()
+    crc_path(path).unlink()
     opened(path).append([change(d=4)])
-    assert guard_of(path).exists()
+    assert crc_path(path).exists()
     assert stored(path) == {"a": 1, "c": 3, "d": 4}
 
 

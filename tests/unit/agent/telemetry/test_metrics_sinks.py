@@ -12,7 +12,7 @@ from registry.agent.telemetry import sinks as metrics_sinks
 from registry.agent.telemetry.metrics import Metrics
 from registry.hooks import Metric, MetricsSink, hookimpl
 from registry.plugins import Plugins
-from registry.server.standing_tasks import StandingTasks
+from registry.runtime.task_supervisor import TaskSupervisor
 from support.waiting import until
 
 
@@ -92,7 +92,7 @@ async def test_sinks_that_are_added_later_receive_metrics(monkeypatch: pytest.Mo
     async def deliver(metrics: Sequence[Metric]) -> None:
         received.append(metrics)
 
-    feed = StandingTasks(partial(metrics_sinks.feed, Metrics()))
+    feed = TaskSupervisor(partial(metrics_sinks.feed, Metrics()))
     async with asyncio.TaskGroup() as group:
         running = group.create_task(feed.run())
         await asyncio.sleep(0)

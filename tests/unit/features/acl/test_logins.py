@@ -22,7 +22,7 @@ from registry.features.acl.state.login import GROUP_MAX, CompleteLogin, Logout
 from registry.hooks import LoginClaims, LoginType, hookimpl
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.rpc.calls import CallTarget, CommandCall, with_token
+from registry.server.peers.calls import CallTarget, CommandCall, with_token
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.acl import ServiceIdentity, Token
 from support.issuer import Issuer

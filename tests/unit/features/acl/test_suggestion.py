@@ -6,9 +6,9 @@ import itertools
 import random
 from collections.abc import Iterator
 
-from registry.acl.rights import ACCESSES, NO_RIGHTS, Need, Rights
+from registry.acl.permissions import ACCESSES, NO_PERMISSIONS, Permission, Permissions
 from registry.acl.rules import parse_rules
-from registry.acl.usage import NEEDS_MAX, TOKEN_NEEDS_MAX, RecordingRights, UsageLog
+from registry.acl.usage import NEEDS_MAX, TOKEN_NEEDS_MAX, RecordingPermissions, UsageLog
 from registry.features.acl.suggestion import suggest_rules
 
 NAMES = [
@@ -38,17 +38,17 @@ def weakened(lines: list[str]) -> Iterator[list[str]]:
         yield from ([*others, line.replace(*pair)] for pair in WEAKER if pair[0] in line)
 
 
-def suffices(lines: list[str], needs: set[Need]) -> bool:
-    rights = Rights(parse_rules("\n".join(lines)))
-    return all(rights.allows(*need) for need in needs)
+def suffices(lines: list[str], needs: set[Permission]) -> bool:
+    permissions = Permissions(parse_rules("\n".join(lines)))
+    return all(permissions.allows(*need) for need in needs)
 
 
 def test_the_rules_suffice_and_none_can_be_dropped_or_lowered() -> None:
-    chance = random.Random(14)
+    rng = random.Random(14)
     for _ in range(200):
         needs = {
-            Need(each, chance.choice(NAMES) * (each != "acl"), chance.choice(ACCESSES[each]))
-            for each in chance.choices(["key", "service", "intention", "acl"], [6, 1, 1, 1], k=7)
+            Permission(each, rng.choice(NAMES) * (each != "acl"), rng.choice(ACCESSES[each]))
+            for each in rng.choices(["key", "service", "intention", "acl"], [6, 1, 1, 1], k=7)
         }
         lines = suggest_rules(needs)
         assert suffices(lines, needs), needs
@@ -56,30 +56,34 @@ def test_the_rules_suffice_and_none_can_be_dropped_or_lowered() -> None:
 
 
 def test_a_reader_of_all_names_gets_a_prefix_rule() -> None:
-    used: list[Need] = []
-    rights = RecordingRights(NO_RIGHTS, used.append, lambda denial: None)
-    assert not rights.enforced.reads_all("service")
-    assert rights.reads_all("node")
-    assert rights.allows("node", "a", "read")
+    used: list[Permission] = []
+    permissions = RecordingPermissions(NO_PERMISSIONS, used.append, lambda denial: None)
+    assert not permissions.enforced.reads_all("service")
+    assert permissions.reads_all("node")
+    assert permissions.allows("node", "a", "read")
     assert suggest_rules(used) == ['node_prefix "" { policy = "read" }']
 
 
 def test_the_record_is_bounded_and_says_what_it_lacks() -> None:
     log = UsageLog(itertools.count().__next__)
     for token in range(NEEDS_MAX // TOKEN_NEEDS_MAX):
-        log.add("busy", Need("key", "a", "read"))
+        log.add("busy", Permission("key", "a", "read"))
         for number in range(TOKEN_NEEDS_MAX + 1):
-            log.add(str(token), Need("key", str(number), "read"))
+            log.add(str(token), Permission("key", str(number), "read"))
     assert (len(log.of("1").needs), log.of("1").is_complete) == (TOKEN_NEEDS_MAX, False)
     assert (log.of("0").needs, log.of("0").since_ms) == (set(), 1)
     assert (log.of("busy").since_ms, log.of("busy").is_complete) == (0, True)
-    log.add("busy", Need("key", "\udcff", "read"))
+    log.add("busy", Permission("key", "\udcff", "read"))
     assert not log.of("busy").is_complete
 
 
 def test_a_report_cannot_claim_what_observe_mode_keeps_closed() -> None:
-    used: list[Need] = []
-    claims = [Need("key", "a", "read-secret"), Need("acl", "", "write"), Need("x\n", "", "read")]
-    rights = RecordingRights(NO_RIGHTS, used.append, lambda denial: None)
-    rights.record([*claims, Need("key", "a", "read")])
-    assert used == [Need("key", "a", "read")]
+    used: list[Permission] = []
+    claims = [
+        Permission("key", "a", "read-secret"),
+        Permission("acl", "", "write"),
+        Permission("x\n", "", "read"),
+    ]
+    permissions = RecordingPermissions(NO_PERMISSIONS, used.append, lambda denial: None)
+    permissions.record([*claims, Permission("key", "a", "read")])
+    assert used == [Permission("key", "a", "read")]

@@ -9,7 +9,7 @@ import httpx
 import pytest
 import pytest_asyncio
 
-from registry.acl.rights import ACCESSES
+from registry.acl.permissions import ACCESSES
 from registry.acl.rules import parse_rules
 from registry.testing.in_process import InProcessAgent, agent_in_process
 
@@ -38,7 +38,7 @@ async def new_token(agent: InProcessAgent, **body: Any) -> Any:
     return (await send(agent, "PUT token", **body)).raise_for_status().json()
 
 
-async def rights(agent: InProcessAgent, token: Any, name: str) -> set[str]:
+async def permissions(agent: InProcessAgent, token: Any, name: str) -> set[str]:
     """Each resource with the highest access that the token has on a name."""
     requests = [{"Resource": each, "Access": access, "Name": name} for each, access in NEEDS]
     answer = (await send(agent, "POST explain", token["SecretID"], Requests=requests)).json()
@@ -61,10 +61,12 @@ def templated(template: str, name: str = "web", **more: Any) -> dict[str, Any]:
         ("nomad-client", "agent:read node:read service:write key:read", None),
     ],
 )
-async def test_rights(agent: InProcessAgent, template: str, own: str, other: str | None) -> None:
+async def test_permissions(
+    agent: InProcessAgent, template: str, own: str, other: str | None
+) -> None:
     token = await new_token(agent, TemplatedPolicies=[templated(template)])
-    assert await rights(agent, token, "web") == {*own.split()}
-    assert await rights(agent, token, "web2") == {*(other or own).split()}
+    assert await permissions(agent, token, "web") == {*own.split()}
+    assert await permissions(agent, token, "web2") == {*(other or own).split()}
 
 
 async def test_a_role_gives_its_templates_in_their_datacenters(agent: InProcessAgent) -> None:
@@ -72,9 +74,9 @@ async def test_a_role_gives_its_templates_in_their_datacenters(agent: InProcessA
     role = (await send(agent, "PUT role", Name="r", TemplatedPolicies=given * 2)).json()
     assert role["TemplatedPolicies"] == given
     token = await new_token(agent, Roles=[{"Name": "r"}])
-    assert await rights(agent, token, "web") == {"node:write", "service:read"}
+    assert await permissions(agent, token, "web") == {"node:write", "service:read"}
     await send(agent, f"PUT role/{role['ID']}", Name="r")
-    assert await rights(agent, token, "web") == set()
+    assert await permissions(agent, token, "web") == set()
 
 
 @pytest.mark.parametrize("name", ["", 'a" {} acl = "write" x "', "a\n", "a\\", "${a}", "a" * 257])
@@ -112,7 +114,7 @@ async def test_a_token_reads_back_as_it_was_written(agent: InProcessAgent) -> No
 async def test_the_read_only_policy(agent: InProcessAgent) -> None:
     policy = (await send(agent, "GET policy/name/builtin%252Fglobal-read-only")).json()
     token = await new_token(agent, Policies=[{"ID": policy["ID"]}])
-    assert await rights(agent, token, "a") == {f"{each}:read" for each in ACCESSES} - {
+    assert await permissions(agent, token, "a") == {f"{each}:read" for each in ACCESSES} - {
         "intention:read"
     }
     listed = (await send(agent, "GET tokens", token["SecretID"])).json()
@@ -123,7 +125,7 @@ async def test_the_read_only_policy(agent: InProcessAgent) -> None:
         assert "not permitted" in (await send(agent, f"PUT {READ_ONLY}", **policy | change)).text
     assert "not permitted" in (await send(agent, f"DELETE {READ_ONLY}")).text
     both = await new_token(agent, Policies=[{"ID": policy["ID"]}, {"Name": "global-management"}])
-    assert "mesh:write" in await rights(agent, both, "")
+    assert "mesh:write" in await permissions(agent, both, "")
 
 
 @pytest.mark.parametrize("name", ["a/b/c", "/a", "builtin/a", "Builtin/a", "a/" + "b" * 127])

@@ -16,7 +16,7 @@ from registry.errors import Rejected
 from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import GetAuthMethod, SetAuthMethod
 from registry.server.access import gate
-from registry.server.rpc.calls import CommandCall, QueryCall, with_token
+from registry.server.peers.calls import CommandCall, QueryCall, with_token
 from registry.state.acl.replicas import ListAclVersions
 from registry.state.base import Query, ReadOptions
 from support.guarded import ACL, ROOT, Guarded, guarded_agent, rules
@@ -117,7 +117,7 @@ async def test_a_secondary_datacenter_follows_revocations(replicates_tokens: boo
                 await wait_for(403, issued.secret)
 
 
-def test_recording_the_use_of_rights_is_reported_as_useless() -> None:
+def test_recording_the_use_of_permissions_is_reported_as_useless() -> None:
     flags = ["-dev", "-hcl=acl { enabled = true, record_usage = true }"]
     usual = load_config(flags).warnings
     warnings = load_config([*flags, '-hcl=plugins { disable = ["acl"] }']).warnings

@@ -8,7 +8,7 @@ from typing import Any
 
 from registry.http.server import HttpServer
 from registry.server.autopilot import AutopilotReport, ServerHealth
-from registry.server.rpc.calls import AutopilotCall
+from registry.server.peers.calls import AutopilotCall
 from registry.state.topics import kv_topic
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client

@@ -15,7 +15,7 @@ import pytest
 
 from registry.config.values import AgentConfig, UiConfig
 from registry.hooks import PanelRequest, UiPanel, hookimpl
-from registry.plugins import Plugins, guards, record
+from registry.plugins import Plugins, isolation, record
 from registry.testing.serving import builtin_plugins, make_facade, serving
 
 Client = httpx.AsyncClient
@@ -249,8 +249,8 @@ async def test_a_failed_panel_shows_its_error(
     render: Callable[[PanelRequest], Any],
     reason: str,
 ) -> None:
-    monkeypatch.setattr(guards, "PANEL_LIMIT_S", 0.1)
-    monkeypatch.setattr(guards, "PANEL_BYTES_MAX", 1000)
+    monkeypatch.setattr(isolation, "PANEL_LIMIT_S", 0.1)
+    monkeypatch.setattr(isolation, "PANEL_BYTES_MAX", 1000)
     broken = Panels(render=render, title="<i>It</i>")
     async with agent(broken=broken, mine=Panels(panel())) as (client, plugins):
         answer = await client.get("/ui/panels/broken/it")

@@ -8,7 +8,7 @@ import pytest
 from starlette.responses import Response
 from starlette.routing import Route
 
-from registry.acl.rights import Rights
+from registry.acl.permissions import Permissions
 from registry.agent.build import AgentParts
 from registry.agent.process.banner import start_banner
 from registry.agent.protocols import Backend
@@ -72,9 +72,9 @@ async def test_a_server_answers_the_same_with_and_without_the_caches(
     def record_use(cache: type[SearchCache | SummaryCache]) -> None:
         find = cache.find
 
-        async def recorded(self: Any, query: Any, rights: Rights) -> tuple[int, Any]:
+        async def recorded(self: Any, query: Any, permissions: Permissions) -> tuple[int, Any]:
             cached.append(query)
-            return await find(self, query, rights)
+            return await find(self, query, permissions)
 
         monkeypatch.setattr(cache, "find", recorded)
 

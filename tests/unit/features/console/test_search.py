@@ -112,27 +112,25 @@ def test_cached_text_gives_the_same_results_as_the_store(monkeypatch: pytest.Mon
     """After any changes, and for any amount of cached text."""
     monkeypatch.setattr(module, "PART_KEYS", 4)
     monkeypatch.setattr(module, "PART_TEXT", 30)
-    chance = random.Random(5)
+    rng = random.Random(5)
     replica, cached = Replica(), UNREAD
     changed = changes_of(replica)
     for _ in range(300):
-        key = b"%d/%d" % (chance.randrange(10), chance.randrange(20))
-        command = chance.choice(
-            [KvSet(key=key, value=b"v%d" % chance.randrange(100))] * 8
-            + [KvDelete(key=key), KvDeleteTree(prefix=key[: chance.randrange(1, 4)])]
+        key = b"%d/%d" % (rng.randrange(10), rng.randrange(20))
+        command = rng.choice(
+            [KvSet(key=key, value=b"v%d" % rng.randrange(100))] * 8
+            + [KvDelete(key=key), KvDeleteTree(prefix=key[: rng.randrange(1, 4)])]
         )
         replica.apply(command)
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             continue
-        cached = read(
-            replica, forget_changed(cached, changed), text_max=chance.choice([50, 10_000])
-        )
+        cached = read(replica, forget_changed(cached, changed), text_max=rng.choice([50, 10_000]))
         changed.clear()
         assert cached[0].start == b""
         assert cached[-1].stop is None
         assert all(one.stop == other.start for one, other in pairwise(cached))
         for text in ("1", "/1", "v7"):
-            query = KvSearch(text=text, prefix=chance.choice([b"", b"3", b"3/1"]), limit=7)
+            query = KvSearch(text=text, prefix=rng.choice([b"", b"3", b"3/1"]), limit=7)
             assert search(query, cached, replica.machine.reader) == replica.ask(query)
 
 

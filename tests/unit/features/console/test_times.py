@@ -19,10 +19,10 @@ DAY = 24 * 60 * MINUTE
 
 def test_the_error_of_a_time_is_limited_and_the_table_is_small() -> None:
     replica, made = Replica(), dict[int, int]()
-    chance = random.Random(7)
+    rng = random.Random(7)
     for step in (2 * DAY, MINUTE, 1000):  # rarely at first, then often
         for _ in range(3000):
-            replica.now_ms += chance.randrange(2 * step)
+            replica.now_ms += rng.randrange(2 * step)
             replica.apply(KvSet(key=b"a", value=b"%d" % replica.index))
             made[replica.index] = replica.now_ms
     rows = replica.ask(ChangeTimes())

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion, hookimpl
-from registry.plugins import Plugins, guards
+from registry.plugins import Plugins, isolation
 
 QUESTION = DnsQuestion(name="web.service.consul.", type="A", client="127.0.0.1")
 
@@ -100,7 +100,7 @@ async def test_a_failing_filter_keeps_all_answers_and_is_suspended(plugins: Plug
 
 
 async def test_a_slow_filter_times_out(plugins: Plugins, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(guards, "FILTER_LIMIT_S", 0.05)
+    monkeypatch.setattr(isolation, "FILTER_LIMIT_S", 0.05)
     plugins.add("mine", FilterPlugin(lambda question, answers: time.sleep(0.5)))
     assert await chosen(plugins) == ["n1", "n2", "n3"]
     (entry,) = plugins.report()

@@ -327,14 +327,14 @@ def test_random_packets(packet: bytes) -> None:
 
 @given(st.integers(0, 1 << 32))
 def test_questions_with_changed_bytes(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     option = dns.edns.ECSOption("198.51.100.0", 24)
     query = dns.message.make_query(NAME, "SRV", use_edns=0, options=[option])
     packet = bytearray(query.to_wire())
-    for _ in range(chance.randrange(1, 6)):
-        packet[chance.randrange(2, len(packet))] = chance.randrange(256)
+    for _ in range(rng.randrange(1, 6)):
+        packet[rng.randrange(2, len(packet))] = rng.randrange(256)
     _read_or_refused(bytes(packet))
-    _read_or_refused(bytes(packet[: chance.randrange(12, len(packet) + 1)]))
+    _read_or_refused(bytes(packet[: rng.randrange(12, len(packet) + 1)]))
 
 
 def _read_or_refused(packet: bytes) -> None:
@@ -343,8 +343,8 @@ def _read_or_refused(packet: bytes) -> None:
         question = read_question(packet, "127.0.0.1", over_tcp=False)
     except Unanswerable:
         return
-    except Malformed as problem:
-        dns.message.from_wire(problem.answer)
+    except Malformed as error:
+        dns.message.from_wire(error.answer)
         return
     answer = encode_reply(question, services(3), rules())
     dns.message.from_wire(answer)

@@ -130,14 +130,14 @@ async def test_tcp_responses_have_more_records() -> None:
 
 
 async def test_invalid_packets_do_no_harm(caplog: pytest.LogCaptureFixture) -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     async with serving(make_facade(backend=await backend_with())) as running:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
             good = dns.message.make_query(WEB, "SRV", use_edns=0).to_wire()
             for number in range(400):
-                packet = bytearray(good if number % 2 else os.urandom(chance.randrange(100)))
+                packet = bytearray(good if number % 2 else os.urandom(rng.randrange(100)))
                 for _ in range(3 if packet else 0):
-                    packet[chance.randrange(len(packet))] = chance.randrange(256)
+                    packet[rng.randrange(len(packet))] = rng.randrange(256)
                 client.sendto(packet, (HOST, running.port))
                 await asyncio.sleep(0)  # keeps the kernel's buffer from overflowing
         for head in (b"", b"\0", b"\0\5abc", b"\xff\xffabc", b"\0\0"):
@@ -298,24 +298,24 @@ class ScriptedBackend(InstantBackend):
             await self._changed.wait_for(lambda: len(self.options) >= count)
 
 
-def raises(problem: Exception) -> Callable[[], Any]:
+def raises(error: Exception) -> Callable[[], Any]:
     def act() -> Any:
-        raise problem
+        raise error
 
     return act
 
 
 @pytest.mark.parametrize("problem", [NoLeader(), LookupError("a bug")], ids=["leader", "bug"])
 async def test_a_failed_read_is_servfail(
-    problem: Exception, caplog: pytest.LogCaptureFixture
+    error: Exception, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with serving(make_facade(backend=ScriptedBackend(raises(problem)))) as running:
+    async with serving(make_facade(backend=ScriptedBackend(raises(error)))) as running:
         answer = await ask(running.port)
         assert answer.rcode() == Rcode.SERVFAIL
         assert not answer.answer
         await ask(running.port)
     errors = [each for each in caplog.records if each.levelno == logging.ERROR]
-    assert len(errors) == (1 if isinstance(problem, NoLeader) else 2)
+    assert len(errors) == (1 if isinstance(error, NoLeader) else 2)
     assert ("No cluster leader" in caplog.text) or ("a bug" in caplog.text)
 
 

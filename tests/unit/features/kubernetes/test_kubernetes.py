@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from registry.certificates import new_authority, new_key
 from registry.features.kubernetes.login import value_names, verify
 from registry.hooks import LoginRefused
+from registry.runtime.certificates import new_authority, new_key
 from registry.testing.in_process import agent_in_process
 
 pytestmark = pytest.mark.asyncio

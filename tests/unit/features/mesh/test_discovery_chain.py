@@ -28,8 +28,8 @@ def routes(*services: str) -> Settings:
 def chain_error(entries: Entries, service: str = "a") -> str:
     try:
         validate_chain(lambda kind, name: entries.get(f"{kind}/{name}"), service)
-    except ChainError as problem:
-        return str(problem)
+    except ChainError as error:
+        return str(error)
     return ""
 
 

@@ -30,19 +30,19 @@ from registry.errors import ConfigError
 from registry.hooks import Secret, hookimpl
 from registry.http.caching import AnswerCache
 from registry.http.deadlines import Deadlines
+from registry.http.schemas.debug_config import shown_config
 from registry.http.server import HttpServer
-from registry.http.shapes.debug_config import shown_config
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
 from registry.server.autopilot import AutopilotReport, ServerHealth
-from registry.server.rpc.calls import AutopilotCall, FactsCall, ServerFacts
+from registry.server.peers.calls import AutopilotCall, FactsCall, ServerFacts
 from registry.state import kv
 from registry.storage.store import Batch
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import OneMember
 from registry.values.coordinates import Coordinate
-from registry.watch_views import event_index
+from registry.values.watch_views import event_index
 from support.state import Replica
 from support.waiting import until
 from support.wire import connect

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from registry.http.endpoints import autopilot, operator
-from registry.server.rpc.calls import FactsCall, ServerFacts
+from registry.server.peers.calls import FactsCall, ServerFacts
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade

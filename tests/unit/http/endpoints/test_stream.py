@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 
 import pytest
 
+from registry.client.event_stream import StreamEvent, read_events
 from registry.errors import NoLeader
-from registry.event_stream import StreamEvent, read_events
 from registry.http.endpoints import stream
 from registry.raft.messages import Entry, EntryKind
 from registry.state import kv
@@ -162,16 +162,16 @@ async def test_a_client_has_the_state_that_plain_reads_give(
     number: int, backend: InstantBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", 2)  # a larger tree is deleted as a whole
-    chance = random.Random(f"{SEED} {number}")
-    made = RandomCommands(chance, START_MS)
+    rng = random.Random(f"{SEED} {number}")
+    made = RandomCommands(rng, START_MS)
     client = Client(backend, *PLAIN)
     await client.connect()
     resets = client.mirror.resets
     assert resets == len(PLAIN)
     while (index := backend.machine.applied_index) < COMMANDS_EACH:
-        commands = [made.draw(index + each) for each in range(1, chance.choice((2, 2, 5)))]
+        commands = [made.draw(index + each) for each in range(1, rng.choice((2, 2, 5)))]
         apply(backend, *commands)
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             await client.connect()
         for topic in PLAIN:
             expected = await client.plain(topic)

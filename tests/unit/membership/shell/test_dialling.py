@@ -21,5 +21,5 @@ from registry.membership.shell.streams import dial_error
         ),
     ],
 )
-def test_a_dial_error_has_a_clear_text(problem: Exception, expected: str) -> None:
-    assert dial_error(problem) == expected
+def test_a_dial_error_has_a_clear_text(error: Exception, expected: str) -> None:
+    assert dial_error(error) == expected

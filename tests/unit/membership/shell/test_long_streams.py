@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from registry.membership.shell.streams import SHORT_BYTES, count_received
-from registry.shares import Budget, Claim
+from registry.runtime.shares import Budget, Claim
 
 
 def test_long_messages_share_a_memory_limit_and_short_ones_are_free() -> None:

@@ -34,7 +34,12 @@ async def test_reads_and_the_cache_follow_the_same_rules(
     machine = StateMachine(MemoryStore(), report=log_failure)
     consensus = AlwaysLeader(machine)
     reads = Reads(
-        machine, consensus, hold_timeout_s=1.0, access=None, other_gates=None, has_own_checks=None
+        machine,
+        consensus,
+        hold_timeout_s=1.0,
+        access=None,
+        acl_mode_check=None,
+        has_own_checks=None,
     )
     read_barrier = AsyncMock(side_effect=NotLeader(None))
     with patch.multiple(

@@ -9,15 +9,15 @@ from itertools import pairwise
 
 import pytest
 
-from registry.background import Pace
 from registry.errors import TimedOut
 from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
+from registry.runtime.background import Throttle
+from registry.server.peers import result_cursors
+from registry.server.peers.result_cursors import ResultCursors
 from registry.server.reading import long_reads
 from registry.server.reading.long_reads import answer_on_snapshot
 from registry.server.reading.reads import Reads
-from registry.server.rpc import kept_pages
-from registry.server.rpc.kept_pages import KeptPages
 from registry.state import pages
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register
@@ -138,7 +138,7 @@ async def test_a_long_read_pauses_between_pages(
 
     monkeypatch.setattr(pages, "PAGE_BYTES", 1)  # one row per page
     monkeypatch.setattr(long_reads, "encode_pages", encode_and_record)
-    monkeypatch.setattr(Pace, "step", lambda _: done.append("step"))
+    monkeypatch.setattr(Throttle, "step", lambda _: done.append("step"))
     await answer_on_snapshot(query, replica.machine.snapshot(), takes_pages=True)
     assert done.count("page") == ROWS
     assert ("page", "page") not in pairwise(done)
@@ -154,7 +154,7 @@ async def test_a_long_read_restarts_when_the_state_is_replaced() -> None:
         AlwaysLeader(old.machine),
         hold_timeout_s=1.0,
         access=None,
-        other_gates=None,
+        acl_mode_check=None,
         has_own_checks=None,
     )
     with every_read_is_long():
@@ -173,7 +173,7 @@ async def test_a_change_during_a_long_read_wakes_it() -> None:
         AlwaysLeader(replica.machine),
         hold_timeout_s=1.0,
         access=None,
-        other_gates=None,
+        acl_mode_check=None,
         has_own_checks=None,
     )
     options = ReadOptions(min_index=replica.machine.index, wait_ms=600_000)
@@ -195,12 +195,12 @@ class TestKeptPages:
         return Caller(Hello("dc1", "n1"), "127.0.0.1")
 
     async def test_pages_are_returned_in_parts(self, caller: Caller) -> None:
-        kept, pages = KeptPages(), pages_of(10_000)
+        kept, pages = ResultCursors(), pages_of(10_000)
         expected = list(pages.pieces)
         handle = kept.keep(caller, pages)
         found = []
         while part := kept.take(caller, handle):
-            assert sum(map(len, part)) < kept_pages.PART_BYTES + 2 * PAGE_BYTES
+            assert sum(map(len, part)) < result_cursors.PART_BYTES + 2 * PAGE_BYTES
             found += part
         assert found == expected
         with pytest.raises(TimedOut):
@@ -209,15 +209,15 @@ class TestKeptPages:
     async def test_abandoned_answers_make_room_for_new_ones(
         self, caller: Caller, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(kept_pages, "KEPT_BYTES_MAX", 1 << 20)
-        kept = KeptPages()
+        monkeypatch.setattr(result_cursors, "KEPT_BYTES_MAX", 1 << 20)
+        kept = ResultCursors()
         handles = [kept.keep(caller, pages_of(1)) for _ in range(200)]
         assert kept.take(caller, handles[-1])
         with pytest.raises(TimedOut):
             kept.take(caller, handles[0])
 
     async def test_pages_are_dropped_when_the_caller_disconnects(self, caller: Caller) -> None:
-        kept = KeptPages()
+        kept = ResultCursors()
         handle = kept.keep(caller, pages_of(1))
         for call in caller.on_end:
             call()
@@ -227,8 +227,8 @@ class TestKeptPages:
     async def test_pages_are_dropped_after_a_time_without_requests(
         self, caller: Caller, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(kept_pages, "KEPT_S", 0.0)
-        kept = KeptPages()
+        monkeypatch.setattr(result_cursors, "KEPT_S", 0.0)
+        kept = ResultCursors()
         handle = kept.keep(caller, pages_of(1))
         await asyncio.sleep(0.001)  # the expiry timer
         with pytest.raises(TimedOut):

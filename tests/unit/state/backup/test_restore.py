@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from registry.background import in_background
 from registry.raft.messages import Entry, EntryKind
+from registry.runtime.background import in_background
 from registry.server.skipping import log_failure
 from registry.state.backup.restore import (
     DropRestore,

@@ -194,9 +194,9 @@ def test_a_damaged_row_is_rejected_with_its_name() -> None:
     ],
 )
 def test_an_invalid_row_is_rejected(pair: Pair, reason: str) -> None:
-    with pytest.raises(BadRow) as problem:
+    with pytest.raises(BadRow) as error:
         list(RowReader(SCHEMA.modules).validate_rows([pair]))
-    assert reason in str(problem.value)
+    assert reason in str(error.value)
 
 
 QUERIES: list[Query] = [

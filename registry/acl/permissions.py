@@ -1,0 +1,253 @@
+"""The permissions of one token: decides whether its rules allow an access.
+
+An exact rule beats each prefix, and the longest prefix beats the others. Among rules for the same
+name, deny beats write beats list beats read. Without a rule the default policy decides, but it
+never opens `acl` or secret values.
+
+The accesses are "read", "list" and "write". Keys have two more. "write-tree" needs write on each
+key that could be below a prefix. "read-secret" needs read on the key, and `secrets = "read"` in the
+most specific rule that has this attribute.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from registry.acl.rules import OPERATOR_PARTS, UNNAMED, AclRule
+from registry.errors import Decision, Permission, PermissionDenied
+
+__all__ = [
+    "ACCESSES",
+    "ALL_PERMISSIONS",
+    "NO_PERMISSIONS",
+    "CommonPermissions",
+    "Decision",
+    "Permission",
+    "Permissions",
+]
+
+_READ_WRITE: Final = ("read", "write")
+
+#: Resource -> the accesses that it has.
+ACCESSES: Final[dict[str, tuple[str, ...]]] = {
+    "key": ("read", "list", "write", "write-tree", "read-secret"),
+    **dict.fromkeys(("service", "node", "session", "event", "query", "agent"), _READ_WRITE),
+    **dict.fromkeys(("intention", "operator", "keyring", "acl", *OPERATOR_PARTS), _READ_WRITE),
+}
+
+#: Level of a rule -> the accesses that it allows. A later level beats an earlier one.
+_ALLOWED: Final = {
+    "read": ("read",),
+    "list": ("read", "list"),
+    "write": ("read", "list", "write", "write-tree"),
+    "deny": (),
+}
+_RANK: Final = {level: rank for rank, level in enumerate(_ALLOWED)}
+
+
+class _RuleTable:
+    """The rules for one resource."""
+
+    __slots__ = ("_exact", "_lengths", "_prefixes", "everywhere", "rules")
+
+    def __init__(self, rules: list[AclRule]) -> None:
+        self.rules = rules
+        self._exact = {rule.name: rule for rule in rules if not rule.prefix}
+        self._prefixes = {rule.name: rule for rule in rules if rule.prefix}
+        self._lengths = sorted(set(map(len, self._prefixes)), reverse=True)
+        #: The accesses that each rule allows.
+        self.everywhere = set(_ALLOWED["write"]).intersection(*(_ALLOWED[r.access] for r in rules))
+
+    def find(self, name: str) -> AclRule | None:
+        return self._exact.get(name) or self.longest_prefix(name)
+
+    def longest_prefix(self, name: str) -> AclRule | None:
+        for length in self._lengths:
+            if rule := self._prefixes.get(name[:length]):
+                return rule
+        return None
+
+    def find_for_tree(self, prefix: str) -> AclRule | None:
+        """A rule below the prefix that forbids writing, or else the rule that covers the prefix."""
+        # Bytes are compared, because a prefix may end in the middle of a character.
+        start = prefix.encode("utf-8", "surrogateescape")
+        for rule in self.rules:
+            if rule.access != "write" and rule.name.encode().startswith(start):
+                return rule
+        return self.longest_prefix(prefix)
+
+
+_NO_RULES: Final = _RuleTable([])
+
+
+class Permissions:
+    """What one token may do. It never changes. A name is a text, or the bytes of a key.
+
+    `rules` has the winning rule for each name and prefix. A subclass can record or observe
+    decisions by overriding `allows` and `allows_all`; `explain` calls neither.
+    """
+
+    __slots__ = ("_tables", "accessor", "default_policy", "rules")
+
+    def __init__(
+        self, rules: Iterable[AclRule] = (), default_policy: str = "deny", accessor: str = ""
+    ) -> None:
+        self.accessor = accessor
+        self.default_policy = default_policy
+        self.rules = _merged(rules)
+        by_resource: dict[str, list[AclRule]] = {}
+        for rule in (*_implied_intentions(self.rules), *self.rules):  # the later rule wins
+            by_resource.setdefault(rule.resource, []).append(rule)
+        self._tables = {resource: _RuleTable(found) for resource, found in by_resource.items()}
+        if "operator" in self._tables:
+            self._tables = dict.fromkeys(OPERATOR_PARTS, self._tables["operator"]) | self._tables
+
+    @property
+    def observes(self) -> bool:
+        """Whether `allows` passes most of what the rules deny (`acl.mode = "observe"`)."""
+        return False
+
+    @property
+    def enforced(self) -> Permissions:
+        """These permissions for a decision that observe mode must not open."""
+        return self
+
+    def record(self, used: Iterable[Permission]) -> None:
+        """Record what another gate has allowed, if these permissions record
+        (`registry.acl.usage`)."""
+
+    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+        return self._decide(resource, name, access)[0]
+
+    def allows_all(self, resource: str, access: str) -> bool:
+        """Whether the access is allowed for every name, so that a list needs no filter."""
+        if resource == "key" and access == "read-secret":
+            return self._covers("key", "read") and self._covers("secret", "read")
+        return self._covers(resource, access)
+
+    def reads_all(self, resource: str) -> bool:
+        """Like `allows_all`, for a caller that cannot filter: it needs read on every name."""
+        return self.allows_all(resource, "read")
+
+    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+        """Whether reading is denied for some name with this prefix."""
+        return not self.observes and not all(self._readable_below(resource, prefix))
+
+    def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
+        """Whether reading is denied for each name with this prefix."""
+        return not self.observes and not any(self._readable_below(resource, prefix))
+
+    def _readable_below(self, resource: str, prefix: bytes) -> Iterator[bool]:
+        """The decision for names without a rule below the prefix, then that of each such rule."""
+        yield self._decide(resource, prefix + b"\0", "read")[0]
+        for rule in self._tables.get(resource, _NO_RULES).rules:
+            if rule.name.encode().startswith(prefix):
+                yield rule.access != "deny"
+
+    def validate(self, resource: str, name: str | bytes, access: str) -> None:
+        """Raise `PermissionDenied` unless the access is allowed."""
+        if not self.allows(resource, name, access):
+            text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
+            raise PermissionDenied(decision=self.explain(Permission(resource, text, access)))
+
+    def explain(self, need: Permission) -> Decision:
+        """The decision about `need`, with the rule that made it."""
+        allowed, rule = self._decide(*need)
+        if rule is None:
+            return Decision(need, allowed, self.accessor, "", "")
+        return Decision(need, allowed, self.accessor, rule.text, rule.policy)
+
+    def _decide(self, resource: str, name: str | bytes, access: str) -> tuple[bool, AclRule | None]:
+        if isinstance(name, bytes):
+            name = name.decode("utf-8", "surrogateescape")
+        if access == "read-secret" and resource == "key":
+            readable, rule = self._decide("key", name, "read")
+            return self._decide("secret", name, "read") if readable else (False, rule)
+        table = self._tables.get(resource, _NO_RULES)
+        if access == "write-tree":
+            rule = table.find_for_tree(name)
+        else:
+            rule = table.find("" if resource in UNNAMED else name)
+        if rule is None:
+            return self._default(resource, access), None
+        return access in _ALLOWED[rule.access], rule
+
+    def _covers(self, resource: str, access: str) -> bool:
+        if resource in UNNAMED:
+            return self._decide(resource, "", access)[0]
+        table = self._tables.get(resource, _NO_RULES)
+        return access in table.everywhere and (
+            table.longest_prefix("") is not None or self._default(resource, access)
+        )
+
+    def _default(self, resource: str, access: str) -> bool:
+        is_open = self.default_policy == "allow" and resource != "acl"
+        return is_open and access in ACCESSES.get(resource, ())
+
+
+class _AllPermissions(Permissions):
+    __slots__ = ()
+
+    def allows_all(self, resource: str, access: str) -> bool:
+        return True
+
+    def _decide(self, resource: str, name: str | bytes, access: str) -> tuple[bool, AclRule | None]:
+        return True, None
+
+
+class CommonPermissions(Permissions):
+    """Allows what both `first` and `second` allow."""
+
+    __slots__ = ("_parts",)
+
+    def __init__(self, first: Permissions, second: Permissions) -> None:
+        super().__init__(accessor=first.accessor or second.accessor)
+        self._parts = first, second
+
+    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+        return all(part.allows(resource, name, access) for part in self._parts)
+
+    def allows_all(self, resource: str, access: str) -> bool:
+        return all(part.allows_all(resource, access) for part in self._parts)
+
+    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+        return any(part.hides_some(resource, prefix) for part in self._parts)
+
+    def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
+        """False if the parts show different names, and none in common."""
+        return any(part.hides_all(resource, prefix) for part in self._parts)
+
+    def explain(self, need: Permission) -> Decision:
+        first, second = (part.explain(need) for part in self._parts)
+        return second if first.allowed else first
+
+    @property
+    def observes(self) -> bool:
+        return any(part.observes for part in self._parts)
+
+    @property
+    def enforced(self) -> Permissions:
+        return CommonPermissions(*(part.enforced for part in self._parts))
+
+
+def _merged(rules: Iterable[AclRule]) -> tuple[AclRule, ...]:
+    winners: dict[tuple[str, str, bool], AclRule] = {}
+    for rule in rules:
+        if _RANK[rule.access] > _RANK[winners.setdefault(rule[:3], rule).access]:
+            winners[rule[:3]] = rule
+    return tuple(winners.values())
+
+
+def _implied_intentions(rules: tuple[AclRule, ...]) -> list[AclRule]:
+    """The permission to read a service includes the permission to read its intentions."""
+    return [
+        rule._replace(resource="intention", access="deny" if rule.access == "deny" else "read")
+        for rule in rules
+        if rule.resource == "service"
+    ]
+
+
+#: The permissions of a server's own duties, and of each request while access control is off.
+ALL_PERMISSIONS: Final[Permissions] = _AllPermissions(default_policy="allow")
+NO_PERMISSIONS: Final = Permissions()

@@ -1,0 +1,102 @@
+"""The permissions that the services and checks of this node need.
+
+A service goes by its name, a check by its service, or by the node if it has none. Ids are shared
+by all clients, so a registration also needs the permission for each record that it would replace.
+"""
+
+from __future__ import annotations
+
+from registry.acl.permissions import ALL_PERMISSIONS, Permission, Permissions
+from registry.agent.local.maintenance import is_maintenance_id, maintenance_id
+from registry.agent.local.preparing import service_checks
+from registry.agent.local.records import LocalCheck
+from registry.agent.local.state import LocalState
+from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.errors import Decision, PermissionDenied, Rejected
+from registry.values.acl import HIDDEN
+from registry.values.catalog import SERF_CHECK_ID
+from registry.values.quote import quote
+
+
+class LocalPermissions:
+    """What one token may do with the local records. `validate_*` raise `PermissionDenied`."""
+
+    def __init__(self, local: LocalState, permissions: Permissions) -> None:
+        self._local, self._permissions = local, permissions
+
+    def shows(self, check: LocalCheck) -> bool:
+        return self._permissions.allows(*self._need(check.service_id, "read"))
+
+    def validate_service(self, service_id: str, access: str) -> None:
+        """With access control on, an unknown id raises `Rejected`, as in Consul."""
+        if self._local.service(service_id):
+            self._validate_owner(service_id, access)
+        elif self._permissions is not ALL_PERMISSIONS:
+            raise Rejected(f"Unknown service {{{quote(service_id)} {{}}}}")
+
+    def validate_check_change(self, check_id: str) -> None:
+        """With access control on, an unknown id raises `Rejected`, as in Consul."""
+        if check := self._local.check(check_id):
+            self._validate_owner(check.service_id, "write")
+        elif self._permissions is not ALL_PERMISSIONS:
+            raise Rejected(f"Unknown check {quote(check_id)}")
+
+    def validate_new_service(self, service: ServiceDefinition) -> None:
+        if self._permissions is ALL_PERMISSIONS:
+            return
+        if self._permissions.observes and any(check.args for check in service_checks(service)):
+            self._enforced().validate_new_service(service)
+        self._permissions.validate("service", service.name, "write")
+        if self._local.service(service_id := service.id or service.name):
+            self._validate_owner(service_id, "write")
+        if destination := (service.proxy or {}).get("DestinationServiceName"):
+            self._permissions.validate("service", str(destination), "write")
+        for check in service_checks(service):
+            self._validate_check_id(check)
+
+    def validate_new_check(self, check: CheckDefinition) -> None:
+        """Raises `Rejected` if the check's service does not exist."""
+        if self._permissions is ALL_PERMISSIONS:
+            return
+        if self._permissions.observes and check.args:
+            self._enforced().validate_new_check(check)
+        self._local.validate_owner(check.service_id)
+        try:
+            self._validate_owner(check.service_id, "write")
+        except PermissionDenied as denied:
+            name = check.service_id if denied.name == HIDDEN else denied.name
+            text = f"{denied}: Missing {denied.resource}:write on {name}"
+            raise PermissionDenied(text, denied.decision) from None
+        self._validate_check_id(check)
+
+    def _enforced(self) -> LocalPermissions:
+        """Return the permissions for a check that runs a program: observe mode does not open
+        that."""
+        return LocalPermissions(self._local, self._permissions.enforced)
+
+    def _validate_check_id(self, check: CheckDefinition) -> None:
+        check_id = check.id or check.name
+        if self._local.check(check_id):
+            self.validate_check_change(check_id)
+        folded = check_id.lower()  # as the catalog compares ids
+        # A check with such an id would hide the node's failure, or block another's maintenance.
+        is_reserved = folded == SERF_CHECK_ID.lower() or is_maintenance_id(folded)
+        if is_reserved and check_id != maintenance_id(check.service_id):
+            self._validate_owner("", "write")
+
+    def _need(self, service_id: str, access: str) -> Permission:
+        if not service_id:
+            return Permission("node", self._local.node_name, access)
+        service = self._local.services[self._local.service_ids.of(service_id)]
+        return Permission("service", service.definition.name, access)
+
+    def _validate_owner(self, service_id: str, access: str) -> None:
+        """Validate the permission on a service, or on the node if `service_id` is ""."""
+        permissions, need = self._permissions, self._need(service_id, access)
+        if permissions.allows(*need):
+            return
+        if service_id and not permissions.explain(need._replace(access="read")).allowed:
+            # The client sent an id, and must not learn the name behind it.
+            hidden = Decision(need._replace(name=HIDDEN), False, permissions.accessor, "", "")
+            raise PermissionDenied(decision=hidden)
+        raise PermissionDenied(decision=permissions.explain(need))

@@ -1,0 +1,105 @@
+"""`auto_encrypt.tls`: a client agent fetches its certificate from the servers, and renews it.
+
+It asks at each start, after about two thirds of the lifetime, and when a server rejects the
+certificate. The private key is made here and never leaves the data directory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from registry.agent.client_backend import ClientBackend
+from registry.agent.facade import AgentFacade
+from registry.config.encryption import is_ip_address
+from registry.config.tls import issued_file
+from registry.errors import RegistryError
+from registry.rpc.connection import dial
+from registry.rpc.security import RpcSecurity, TlsPurpose
+from registry.rpc.stream import Hello
+from registry.runtime.certificates import new_key, public_key
+from registry.runtime.private_files import make_private_directory, replace_private_file
+from registry.server.peers.calls import CertificateCall, IssuedCertificate, with_token
+
+logger = logging.getLogger("registry.agent")
+
+#: The part of the lifetime after which the agent renews; random, to spread the agents' requests.
+RENEW_AFTER = (0.6, 0.7)
+
+#: The pause between two requests. It doubles while they follow each other closely.
+PAUSE_S, PAUSE_S_MAX = 0.25, 15.0
+ANSWER_S = 30.0
+
+
+@dataclass(eq=False)
+class AutoEncryptClient:
+    """Keeps the certificate of one agent valid."""
+
+    agent: AgentFacade
+    backend: ClientBackend
+    security: RpcSecurity
+    #: Makes all parts of the agent read the certificate file again.
+    on_renewed: Callable[[], None]
+
+    async def run(self) -> None:
+        """Fetch certificates until cancelled."""
+        pause_s = PAUSE_S
+        while True:
+            lifetime_s = await self._renew(await self.backend.wait_for_server())
+            renewed_at = time.monotonic()
+            await asyncio.sleep(pause_s)
+            self.security.rejected.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(lifetime_s * random.uniform(*RENEW_AFTER)):
+                    await self.security.rejected.wait()
+            was_calm = time.monotonic() - renewed_at > 4 * PAUSE_S_MAX
+            pause_s = PAUSE_S if was_calm else min(2 * pause_s, PAUSE_S_MAX)
+
+    async def _renew(self, server: str) -> float:
+        """Fetch and use a certificate. Returns its lifetime in seconds, or 0 after a failure."""
+        key = new_key()
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                issued = await self._ask(server, key)
+            await asyncio.to_thread(_store, issued_file(self.agent.config), key, issued)
+        except (RegistryError, OSError) as error:
+            why = str(error) or "no answer"
+            logger.warning(
+                "auto_encrypt got no certificate; the servers need auto_encrypt.allow_tls, and the"
+                " agent token needs node write: error=%s",
+                why,
+            )
+            self.backend.servers.failed(server)
+            return 0
+        self.on_renewed()
+        for address in self.backend.servers.servers:
+            self.backend.server_is_alive(address)
+        logger.info("auto_encrypt got a certificate: lifetime_s=%d", issued.lifetime_s)
+        return issued.lifetime_s
+
+    async def _ask(self, server: str, key: str) -> IssuedCertificate:
+        config = self.agent.config
+        call = CertificateCall(
+            node=config.node_name,
+            public_key=public_key(key),
+            dns_names=config.auto_encrypt.dns_san,
+            addresses=tuple(filter(is_ip_address, config.auto_encrypt.ip_san)),
+        )
+        rules = replace(self.security.rules, purpose=TlsPurpose.APPLYING, awaits_certificate=False)
+        security = replace(self.security, rules=rules)
+        hello = Hello(config.datacenter, config.node_name)
+        with closing(await dial(server, hello, security=security)) as connection:
+            return await call.send(with_token(connection, self.agent.tokens.agent))
+
+
+def _store(path: Path, key: str, issued: IssuedCertificate) -> None:
+    make_private_directory(path.parent)
+    replace_private_file(path.with_name("ca.pem"), issued.authority.encode())
+    # One file, so that a crash cannot leave a key with the wrong certificate.
+    replace_private_file(path, (issued.certificate + key).encode())

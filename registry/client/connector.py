@@ -1,0 +1,214 @@
+"""Connects `registry.client` to an agent: its address, the credentials, TLS and unix sockets."""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import os
+import socket
+import ssl
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from typing import Any, BinaryIO, NamedTuple
+from urllib.parse import quote, urlsplit
+
+from registry.errors import ConfigError, Unavailable
+from registry.redaction import INVALID_URL, redact_url
+
+DEFAULT_ADDRESS = "http://127.0.0.1:8500"
+
+#: Prefixes of environment variables; the first one found wins.
+PREFIXES = ("REGISTRY_", "CONSUL_")
+
+
+def environment(name: str, environ: Mapping[str, str] = os.environ) -> str:
+    """The value of `REGISTRY_<name>`, otherwise of `CONSUL_<name>`, otherwise ""."""
+    for prefix in PREFIXES:
+        if value := environ.get(prefix + name):
+            return value
+    return ""
+
+
+class AgentUnreachable(Unavailable):
+    """The connection to the agent failed or broke; `reason` comes from the operating system."""
+
+    def __init__(self, method: str, url: str, reason: str) -> None:
+        self.url, self.reason = url, reason
+        super().__init__(f'{method.capitalize()} "{url}": {reason}')
+
+
+class Settings(NamedTuple):
+    """The agent's address and how to connect to it. Empty fields are read from the environment."""
+
+    address: str = ""  # host:port, http(s)://host:port/prefix or unix:///path
+    token: str = ""
+    token_file: str = ""
+    ca_file: str = ""
+    ca_path: str = ""
+    client_cert: str = ""
+    client_key: str = ""
+    tls_server_name: str = ""
+    datacenter: str = ""
+    namespace: str = ""  # the client sends it, and agents reject it
+    stale: bool = False
+
+
+class Connector:
+    """Sends requests to one agent. Raises `ConfigError` if the settings cannot be used."""
+
+    def __init__(self, settings: Settings) -> None:
+        address = settings.address or environment("HTTP_ADDR") or DEFAULT_ADDRESS
+        self.url, self._unix = _parse_address(address)
+        self._prefix = urlsplit(self.url).path
+        self._settings, self._headers = settings, _fixed_headers(settings)
+        _validate_ca_files(settings)
+
+    @contextmanager
+    def send(
+        self,
+        method: str,
+        target: str,
+        timeout: float | None,
+        body: bytes | BinaryIO | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> Iterator[http.client.HTTPResponse]:
+        """Yield the response on a new connection. Raises `AgentUnreachable`, also for its body."""
+        with closing(self._connection(timeout)) as connection:
+            try:
+                all_headers = {**self._headers, **(headers or {})}
+                connection.request(method, self._prefix + target, body, all_headers)
+                yield connection.getresponse()
+            except (OSError, http.client.HTTPException) as error:
+                raise self._unreachable(method, target, error) from error
+
+    def _connection(self, timeout: float | None) -> http.client.HTTPConnection:
+        if self._unix:
+            return _UnixConnection(self._unix, timeout)
+        parts = urlsplit(self.url)
+        if parts.scheme == "https":
+            return _TlsConnection(parts.netloc, timeout, self._settings)
+        return http.client.HTTPConnection(parts.netloc, timeout=timeout)
+
+    def _unreachable(self, method: str, target: str, error: Exception) -> AgentUnreachable:
+        reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
+        if isinstance(error, ConnectionRefusedError | FileNotFoundError | PermissionError):
+            place = f"unix {self._unix}" if self._unix else f"tcp {urlsplit(self.url).netloc}"
+            reason = f"dial {place}: connect: {reason.lower()}"
+        # The URL has the socket's path in place of the host.
+        url = f"http://{quote(self._unix, safe='')}" if self._unix else self.url
+        return AgentUnreachable(method, url + target, reason)
+
+
+def _parse_address(address: str) -> tuple[str, str]:
+    """`(base url, unix socket path or "")`. Raises `ConfigError` if the address is invalid.
+
+    The path in an HTTP address is the prefix under which a reverse proxy serves the agent.
+    """
+    if address.startswith("unix://"):
+        return "http://unix", address.removeprefix("unix://")
+    scheme, separator, _ = address.partition("://")
+    if not separator:
+        scheme = "https" if environment("HTTP_SSL").lower() in ("1", "t", "true") else "http"
+        address = f"{scheme}://{address}"
+    elif scheme not in ("http", "https"):
+        raise ConfigError(f"Unknown protocol scheme: {scheme}")
+    shown = redact_url(address)
+    try:
+        parts = urlsplit(address)
+        port = parts.port
+    except ValueError as error:
+        raise ConfigError(f"not an address of an agent: {shown} ({INVALID_URL})") from error
+    if not parts.hostname:
+        raise ConfigError(
+            f"not an address of an agent: {shown} (want host:port, http://, https:// or unix://)"
+        )
+    host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
+    port = port or (443 if parts.scheme == "https" else 80)
+    prefix = quote(parts.path.rstrip("/"), safe="/%:@+=,;", errors="surrogateescape")
+    return f"{parts.scheme}://{host}:{port}{prefix}", ""
+
+
+def _fixed_headers(settings: Settings) -> dict[str, str]:
+    headers = {}
+    token_file = settings.token_file or environment("HTTP_TOKEN_FILE")
+    token = settings.token or environment("HTTP_TOKEN")
+    if token_file:
+        try:
+            with open(token_file, encoding="utf-8") as file:
+                token = file.read().strip() or token
+        except OSError as error:
+            reason = (error.strerror or str(error)).lower()
+            raise ConfigError(f"Error loading token file: open {token_file}: {reason}") from error
+        except UnicodeDecodeError as error:
+            raise ConfigError(f"Error loading token file: {token_file}: {error}") from error
+    if token:
+        if not (token.isascii() and token.isprintable()):
+            raise ConfigError("the ACL token contains invalid characters")
+        headers["X-Consul-Token"] = token
+    if credentials := environment("HTTP_AUTH"):
+        headers["Authorization"] = "Basic " + base64.b64encode(credentials.encode()).decode()
+    return headers
+
+
+def _validate_ca_files(settings: Settings) -> None:
+    """Raise `ConfigError` if the configured CA certificates are unreadable, even if not needed."""
+    try:
+        if ca_file := settings.ca_file or environment("CACERT"):
+            with open(ca_file, "rb") as file:
+                if b"-----BEGIN CERTIFICATE-----" not in file.read():
+                    raise ConfigError(f"Error loading CA File: Couldn't parse PEM in: {ca_file}")
+        elif ca_path := settings.ca_path or environment("CAPATH"):
+            os.lstat(ca_path)
+    except OSError as error:
+        reason = (error.strerror or str(error)).lower()
+        call = f"Error loading CA File: open {ca_file}" if ca_file else f"lstat {ca_path}"
+        raise ConfigError(f"{call}: {reason}") from error
+
+
+def _tls_context(settings: Settings) -> Any:
+    ca_file = settings.ca_file or environment("CACERT") or None
+    ca_path = settings.ca_path or environment("CAPATH") or None
+    try:
+        context = ssl.create_default_context(cafile=ca_file, capath=ca_path)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # it may be an intermediate
+        # OpenSSL finds only files that are named by the hash of their subject.
+        for folder, _, names in os.walk(ca_path) if ca_path else ():
+            for name in names:
+                with suppress(ssl.SSLError):  # not a certificate
+                    context.load_verify_locations(os.path.join(folder, name))
+        if environment("HTTP_SSL_VERIFY").lower() in ("0", "f", "false"):
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        if certificate := settings.client_cert or environment("CLIENT_CERT"):
+            key = settings.client_key or environment("CLIENT_KEY") or None
+            context.load_cert_chain(certificate, key, password="")
+    except OSError as error:
+        raise ConfigError(f"TLS files cannot be used: {error}") from error
+    return context
+
+
+class _TlsConnection(http.client.HTTPSConnection):
+    """HTTPS to an agent whose certificate may be for another name than its address."""
+
+    def __init__(self, address: str, timeout: float | None, settings: Settings) -> None:
+        self._tls = _tls_context(settings)
+        self._expected_name = settings.tls_server_name or environment("TLS_SERVER_NAME")
+        super().__init__(address, timeout=timeout, context=self._tls)
+
+    def connect(self) -> None:
+        http.client.HTTPConnection.connect(self)
+        name = self._expected_name or self.host
+        self.sock = self._tls.wrap_socket(self.sock, server_hostname=name)
+
+
+class _UnixConnection(http.client.HTTPConnection):
+    """HTTP over a unix socket."""
+
+    def __init__(self, path: str, timeout: float | None) -> None:
+        super().__init__("localhost", timeout=timeout)
+        self._path = path
+
+    def connect(self) -> None:
+        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self.sock.settimeout(self.timeout)
+        self.sock.connect(self._path)

@@ -1,0 +1,51 @@
+"""Collects the errors in a configuration, so that the user sees all of them at once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+
+from registry.errors import ConfigError, ConfigErrors
+
+_Locate = Callable[[ConfigError], ConfigError]
+
+
+class KeyProblem(ConfigError):
+    """One key is wrong. The reason contains the full key, so the message does not repeat it."""
+
+    def __init__(self, path: str, reason: str, *, file: str | None = None) -> None:
+        super().__init__(reason, file=file)
+        self.field = path
+
+
+class HostProblem(KeyProblem):
+    """This host lacks what a key names, such as a file or an address. Another host may have it."""
+
+
+@dataclass(slots=True)
+class ErrorCollector:
+    """The errors found so far, in order."""
+
+    found: list[ConfigError] = field(default_factory=list)
+
+    @contextmanager
+    def collect(self, located: _Locate | None = None) -> Iterator[None]:
+        """Add a `ConfigError` that the block raises. `located` adds its file and line."""
+        try:
+            yield
+        except ConfigError as error:
+            self.found += map(located, error.problems) if located else error.problems
+
+    def add(self, error: ConfigError) -> None:
+        self.found += error.problems
+
+    @property
+    def error(self) -> ConfigError:
+        """All errors as one exception."""
+        return self.found[0] if len(self.found) == 1 else ConfigErrors(self.found)
+
+    def raise_any(self) -> None:
+        """Raise all errors as one exception, if there are any."""
+        if self.found:
+            raise self.error

@@ -1,5 +1,0 @@
-"""Answers that are encoded once and sent to many clients (performance.md, "Kept answers").
-
-A kept answer has the same bytes that the handler would produce now. Start with `answers`, which
-decides how a read is answered. `table` stores the answers, and `watchers` groups blocking reads.
-"""

@@ -1,0 +1,88 @@
+"""Reads nodes, services and checks from request bodies, alone and in catalog registrations."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from registry.http.api import ApiRequest
+from registry.http.schemas.body_readers import (
+    Field,
+    fields_of,
+    many,
+    read_body,
+    record,
+    struct,
+    text,
+    unless_empty,
+    unsigned,
+)
+from registry.http.schemas.mesh_settings import read_connect, read_proxy
+from registry.state.catalog.commands import Deregister, Register
+from registry.values.catalog import Check, CheckSpec, Locality, Node, Service, ServicePort
+
+_read_locality = unless_empty(Locality)
+read_node = record(Node, locality=_read_locality)
+
+_SERVICE_FIELDS = {
+    **fields_of(
+        Service,
+        "node",
+        "name",
+        ports=unless_empty(tuple[ServicePort, ...]),
+        locality=_read_locality,
+        proxy=read_proxy,
+        connect=read_connect,
+        content_hash=text,
+        datacenter=text,
+    ),
+    "service": Field("name", text, "Service"),
+}
+
+
+def _service(content_hash: str = "", datacenter: str = "", **given: Any) -> Service:
+    """Ignore what an agent adds when it shows a service: clients send such a service back."""
+    return Service(**given)
+
+
+read_service = struct(_service, _SERVICE_FIELDS)
+_read_definition = struct(CheckSpec, fields_of(CheckSpec, output_max_size=unsigned), lenient=True)
+read_check = struct(Check, fields_of(Check, definition=_read_definition))
+
+REGISTER_FIELDS = fields_of(
+    Register,
+    "keep_node_details",
+    locality=_read_locality,
+    service=read_service,
+    check=read_check,
+    checks=many(read_check),
+    token=text,
+    create_index=unsigned,
+    modify_index=unsigned,
+)
+DEREGISTER_FIELDS = fields_of(
+    Deregister,
+    datacenter=text,
+    address=text,  # accepted but unused: the node's name identifies it
+    token=text,
+)
+
+
+async def read_registration(request: ApiRequest) -> Register:
+    """Read a registration from the body. The datacenter defaults to that of the request."""
+    given = await read_body(request, REGISTER_FIELDS, "RegisterRequest")
+    for unused in ("token", "create_index", "modify_index"):
+        given.pop(unused, None)
+    checks = list(given.pop("checks", ()))
+    if (check := given.pop("check", None)) is not None:
+        checks.append(check)
+    given["datacenter"] = given.get("datacenter") or request.agent.datacenter
+    given.setdefault("node", "")
+    return Register(**given, checks=tuple(checks))
+
+
+async def read_deregistration(request: ApiRequest) -> tuple[str, Deregister]:
+    """Read a deregistration. Return its datacenter ("" for the local one) and the command."""
+    given = await read_body(request, DEREGISTER_FIELDS, "DeregisterRequest")
+    for unused in ("address", "token"):
+        given.pop(unused, None)
+    return given.pop("datacenter", ""), Deregister(**{"node": "", **given})

@@ -1,0 +1,22 @@
+"""The log engine and its state, as several answers under `/v1/operator` show it."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+from registry.http.schemas.views import View, derived_from
+from registry.raft.shell.reports import LogStatus
+
+
+@derived_from(LogStatus)
+class LogStatusObject(View, frozen=True):
+    pass
+
+
+class WithLogStatus(TypedDict, total=False):
+    Log: LogStatusObject
+
+
+def log_field(status: LogStatus) -> WithLogStatus:
+    """The field `Log`. Answers on Raft lack it, so that they equal those of Consul."""
+    return {"Log": LogStatusObject.of(status)} if status.is_on_engine else {}

@@ -1,0 +1,107 @@
+"""Reads and shows the service mesh settings of a service.
+
+Settings are stored under the API's names, however the client spelled them. Some unset settings are
+shown, depending on the endpoint.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Any, Final
+
+from registry.http.schemas.body_readers import (
+    BodyError,
+    JsonReader,
+    anything,
+    flag,
+    integer,
+    many,
+    mapping,
+    mismatch,
+    reader,
+    text,
+)
+from registry.values.proxy_settings import PROXY_SETTINGS, folded
+
+#: Mesh settings of a service in an API object, with their fields for `?filter=`.
+ProxySettings = Annotated[dict[str, Any], PROXY_SETTINGS["Proxy"]]
+ConnectSettings = Annotated[dict[str, Any], PROXY_SETTINGS["Connect"]]
+
+
+def _table(kind: str, **unset: Any) -> dict[str, Any]:
+    """Return the fields of an object in order, with the value to show if unset or None."""
+    return {field.name: unset.get(field.name) for field in PROXY_SETTINGS[kind]}
+
+
+_PROXY, _EXPOSE, _PATH = _table("Proxy"), _table("Expose"), _table("ExposedPath")
+_PATH_OF_AGENT: Final = _table("ExposedPath", ParsedFromCheck=False)
+_UPSTREAM: Final = _table(
+    "Upstream",
+    DestinationType="",
+    DestinationName="",
+    Datacenter="",
+    LocalBindPort=0,
+    MeshGateway={},
+)
+_UPSTREAM_OF_AGENT: Final = _table("Upstream", DestinationName="", MeshGateway={})
+
+
+def proxy_view(proxy: Mapping[str, Any] | None, *, local: bool = False) -> dict[str, Any]:
+    """Return the mesh settings of a service. `MeshGateway` and `Expose` are always shown.
+
+    `local`: use the format of the agent endpoints, which omit other fields than the catalog.
+    """
+    if not proxy:
+        return {"MeshGateway": {}, "Expose": {}}
+    shown = _filled(proxy, _PROXY)
+    if upstreams := shown.get("Upstreams"):
+        table = _UPSTREAM_OF_AGENT if local else _UPSTREAM
+        shown["Upstreams"] = [_filled(each, table) for each in upstreams]
+    shown["MeshGateway"] = proxy.get("MeshGateway") or {}
+    shown["Expose"] = expose = _filled(proxy.get("Expose") or {}, _EXPOSE)
+    if paths := expose.get("Paths"):
+        table = _PATH_OF_AGENT if local else _PATH
+        expose["Paths"] = [_filled(each, table) for each in paths]
+    return shown
+
+
+def _filled(given: Mapping[str, Any], table: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of `table` that are set or have a value to show if unset."""
+    return {
+        name: value
+        for name, unset in table.items()
+        if (value := given.get(name) or unset) is not None
+    }
+
+
+_LEAVES: Final = {"text": text, "int": integer, "bool": flag, "any": anything}
+
+
+def _reader_of(kind: str) -> JsonReader:
+    """Return a reader of a kind of setting. An object keeps the order and the empty fields.
+
+    Only `Connect` ignores unknown fields.
+    """
+    if kind in _LEAVES:
+        return _LEAVES[kind]
+    readers = {each.name: each.as_type(_reader_of, many, mapping) for each in PROXY_SETTINGS[kind]}
+    names = {folded(name): name for name in readers}
+
+    @reader(type="object", properties={name: read.schema for name, read in readers.items()})
+    def read_settings(value: Any, path: str) -> dict[str, Any]:
+        if not isinstance(value, dict):
+            raise mismatch(value, path, "object")
+        found: dict[str, Any] = {}
+        for key, item in value.items():
+            name = names.get(folded(key), "")
+            if not name and kind != "Connect":
+                raise BodyError(f'json: unknown field "{key}"')
+            if name and item is not None:
+                found[name] = readers[name](item, f"{path}.{name}")
+        return found
+
+    return read_settings
+
+
+read_proxy: Final = _reader_of("Proxy")
+read_connect: Final = _reader_of("Connect")

@@ -1,0 +1,99 @@
+"""Nodes and services with their health, as `/v1/stream` and the web UI's endpoints show them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NotRequired, TypedDict
+
+import msgspec
+
+from registry.http.api import encode_json
+from registry.http.operations import INDEX_HEADERS, Answer
+from registry.http.schemas.catalog_views import CheckView, NodeServiceView, check_view, service_view
+from registry.http.schemas.views import View
+from registry.runtime.background import in_background
+from registry.state.base import ReadResult
+from registry.state.catalog.health import NodeOverview
+from registry.state.catalog.summaries import ServiceSummary
+from registry.state.pages import Pages
+
+
+class UiNodeView(View, frozen=True):
+    id: str
+    node: str
+    address: str
+    tagged_addresses: dict[str, str] | None
+    meta: dict[str, str] | None
+    services: list[NodeServiceView]
+    checks: list[CheckView]
+
+
+class SummaryObject(TypedDict):
+    Name: str
+    Kind: NotRequired[str]
+    Tags: list[str] | None
+    Nodes: list[str]
+    InstanceCount: int
+    ProxyFor: NotRequired[list[str]]
+    ConnectedWithProxy: NotRequired[bool]
+    ChecksPassing: int
+    ChecksWarning: int
+    ChecksCritical: int
+    ExternalSources: list[str] | None
+    GatewayConfig: dict[str, str]
+
+
+SUMMARIES = Answer(list[SummaryObject], headers=INDEX_HEADERS)
+
+
+def node_view(found: NodeOverview) -> UiNodeView:
+    node = found.node
+    return UiNodeView(
+        node.id,
+        node.node,
+        node.address,
+        node.tagged_addresses,
+        node.meta,
+        [service_view(service, null_tags=True) for service in found.services],
+        [check_view(check, null_tags=True) for check in found.checks],
+    )
+
+
+async def encode_summaries(
+    meta: ReadResult, summaries: Callable[[Iterable[Any]], Iterable[ServiceSummary]]
+) -> list[msgspec.Raw]:
+    """Return the JSON of each summary. `summaries` makes them from the rows of a read."""
+
+    def show(found: Iterable[Any]) -> Iterator[msgspec.Raw]:
+        return (msgspec.Raw(summary_json(each)) for each in summaries(found))
+
+    if not isinstance(meta.value, Pages):
+        return list(show(meta.value))
+    rows = meta.value.rows()
+    return await in_background(
+        lambda throttle: list(throttle.through(show(throttle.through(rows)), items_per_look=1))
+    )
+
+
+def summary_json(summary: ServiceSummary) -> bytes:
+    """Return one `SummaryObject`.
+
+    Summaries are encoded one by one: all together may have so many node names that encoding them
+    would block the event loop for too long.
+    """
+    shown: dict[str, Any] = {"Name": summary.name}
+    if summary.kind:
+        shown["Kind"] = summary.kind
+    shown["Tags"] = summary.tags or None
+    shown["Nodes"] = summary.nodes
+    shown["InstanceCount"] = summary.instances
+    if summary.proxy_for:
+        shown["ProxyFor"] = summary.proxy_for
+    if summary.has_proxy:
+        shown["ConnectedWithProxy"] = True
+    shown["ChecksPassing"] = summary.passing
+    shown["ChecksWarning"] = summary.warning
+    shown["ChecksCritical"] = summary.critical
+    shown["ExternalSources"] = summary.sources or None
+    shown["GatewayConfig"] = {}
+    return encode_json(shown)

@@ -1,0 +1,90 @@
+"""JSON data for the handlers of watches: the API's objects, respelled by
+`registry.values.watch_views`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+import msgspec
+
+from registry.config.definitions import WatchDefinition
+from registry.errors import Rejected
+from registry.http.endpoints.agent_services import agent_service_view, content_hash
+from registry.http.endpoints.catalog import tags_by_name
+from registry.http.endpoints.kv import entry_json
+from registry.http.reads import apply_filter
+from registry.http.schemas.catalog_views import (
+    CheckView,
+    InstanceView,
+    NodeView,
+    ServiceNodeView,
+    check_view,
+    instance_view,
+    node_view,
+)
+from registry.runtime.background import in_background
+from registry.server.reading.filters import InvalidFilter, compile_expression, compile_soon
+from registry.values.quote import quote
+from registry.values.watch_views import encode, view
+
+#: The object of the API for one item, by the type of the watch.
+_ITEM_VIEWS: Mapping[str, Callable[[Any], Any]] = {
+    "key": lambda pair: msgspec.json.decode(entry_json(*pair)),
+    "keyprefix": lambda pair: msgspec.json.decode(entry_json(*pair)),
+    "nodes": node_view,
+    "service": instance_view,
+    "checks": check_view,
+}
+
+
+#: The types whose fields a filter selects, by the type of the watch.
+_FILTERED: Mapping[str, type] = {
+    "services": ServiceNodeView,
+    "nodes": NodeView,
+    "service": InstanceView,
+    "checks": CheckView,
+}
+
+
+async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
+    """Return the JSON for a handler. `value` comes from the watch's source.
+
+    Raises `Rejected` if the watch's filter is invalid.
+    """
+    kind = watch.type
+    if watch.filter:
+        value = await _filtered(watch, value)
+    elif kind in _ITEM_VIEWS:
+        value = list(map(_ITEM_VIEWS[kind], value))
+    elif kind == "agent_service":
+        shown = agent_service_view(*value)
+        value = msgspec.structs.replace(shown, content_hash=content_hash(shown))
+    return encode(view(kind, msgspec.to_builtins(value))).encode()
+
+
+def filter_error(watch: WatchDefinition) -> str | None:
+    """Return what is wrong with the filter of a watch that has one, or None."""
+    try:
+        compile_expression(watch.filter, _FILTERED[watch.type])
+    except InvalidFilter as error:
+        return _invalid(watch, error)
+    return None
+
+
+def _invalid(watch: WatchDefinition, error: InvalidFilter) -> str:
+    return f"invalid filter {quote(watch.filter)}: {error}"
+
+
+async def _filtered(watch: WatchDefinition, items: Iterable[Any]) -> Any:
+    """Return the API's objects for the items that match the watch's filter."""
+    try:
+        fits = await compile_soon(watch.filter, _FILTERED[watch.type])
+    except InvalidFilter as error:
+        raise Rejected(_invalid(watch, error)) from None
+    if watch.type == "services":
+        return await tags_by_name(items, fits)
+    show = _ITEM_VIEWS[watch.type]
+    return await in_background(
+        lambda throttle: apply_filter(fits, map(show, throttle.through(items)))
+    )

@@ -1,0 +1,458 @@
+"""Wraps the contributions of a plugin, so that its failures cannot harm the agent.
+
+Each guard takes one contribution, the plugin's record and the name of the hook. It returns the same
+contribution with wrapped functions: they run in the plugin's threads, with a time limit, and their
+calls and failures are recorded. Built-in features are not wrapped. `RULES`, at the end, has one
+line for each type of contribution.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import Future, wait
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple, cast
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from registry.errors import ConfigError, PluginError, RegistryError
+from registry.hooks import (
+    AccessDenied,
+    AuthMethod,
+    CallHandler,
+    ChangeSink,
+    CheckResult,
+    CheckRunner,
+    CheckType,
+    CliCommand,
+    CursorLost,
+    DefinitionSource,
+    DiscoveryProvider,
+    DnsAnswer,
+    DnsFilter,
+    DnsQuestion,
+    FrontEnd,
+    HttpAnswer,
+    HttpMiddleware,
+    HttpRoute,
+    Identity,
+    KeyService,
+    KvValidator,
+    LeaderTask,
+    LogEngine,
+    LoginType,
+    MetricsSink,
+    PanelRequest,
+    ServiceSource,
+    ServiceTransform,
+    StorageEngine,
+    UiPanel,
+    WatchHandler,
+    WriteRefused,
+)
+from registry.plugins.applications import isolate_route
+from registry.plugins.calls import isolate_call_handler
+from registry.plugins.fields import answer_error
+from registry.plugins.front_ends import isolate_front_end
+from registry.plugins.join_providers import isolate_provider
+from registry.plugins.leader_tasks import isolate_leader_task
+from registry.plugins.login_isolation import isolate_login_type
+from registry.plugins.record import PluginRecord, timeout_text
+from registry.plugins.secret_isolation import isolate_key_service, without_error_text
+from registry.plugins.service_sources import isolate_service_source
+from registry.runtime.tasks import shielded
+
+#: Time limit for reading one configuration file.
+READ_LIMIT_S = 10.0
+
+#: How long a definition waits for its check or handler to be created. Creation then continues
+#: inside the plugin, and an error in the settings appears at the first run.
+MAKE_LIMIT_S = 0.02
+
+#: Time limit for one run of a watch handler.
+HANDLER_LIMIT_S = 60.0
+
+#: Time limit for HTTP middleware and authentication, because the client is waiting.
+MIDDLEWARE_LIMIT_S = 2.0
+
+#: Time limit for filtering the answers to a DNS question. Clients soon ask another server.
+FILTER_LIMIT_S = 1.0
+
+#: Time limit for changing one definition, because the registering client is waiting.
+TRANSFORM_LIMIT_S = 2.0
+
+#: Time limit for delivering the metrics of one interval.
+METRICS_LIMIT_S = 10.0
+
+#: Time limit for validating one write, because the client is waiting.
+VALIDATE_LIMIT_S = 2.0
+
+#: Time limit for rendering one panel. Until then the user sees an empty frame.
+PANEL_LIMIT_S = 5.0
+#: The largest size of a panel: it is a page to read, not a download.
+PANEL_BYTES_MAX = 512 << 10
+
+#: Time limit for delivering one batch of changes.
+DELIVERY_LIMIT_S = 60.0
+
+
+def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> StorageEngine:
+    """Reports errors while opening the store as errors of the plugin.
+
+    Everything else is not wrapped: a storage engine that the configuration selects is trusted like
+    the core, and runs where the store is used.
+    """
+
+    def open_store(directory: Path) -> Any:
+        record.calls += 1
+        try:
+            return engine.open(directory)
+        except RegistryError:
+            raise
+        except Exception as error:
+            raise record.failed(hook, error) from error
+
+    return replace(engine, open=open_store)
+
+
+def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> LogEngine:
+    """Makes `open` async; the caller limits its time. The log is trusted like a storage engine."""
+    wrong_settings = (ValueError, OSError)
+    return replace(
+        engine,
+        open=partial(record.call, hook, engine.open, limit_s=None, allowed_errors=wrong_settings),
+    )
+
+
+def isolate_source(source: DefinitionSource, record: PluginRecord, hook: str) -> DefinitionSource:
+    def load(path: Path, text: str) -> Mapping[str, Any]:
+        try:
+            value: object = record.call_now(hook, source.load, path, text, limit_s=READ_LIMIT_S)
+        except PluginError as error:
+            raise ConfigError(str(error), file=str(path)) from error
+        if not isinstance(value, Mapping):
+            wrong = record.failed(hook, f"gave {type(value).__name__}, expected a mapping")
+            raise ConfigError(str(wrong), file=str(path))
+        return value
+
+    return replace(source, load=load)
+
+
+def _begin_creation(
+    record: PluginRecord, hook: str, create: Callable[[], Any], *, needs: str
+) -> Future[Any]:
+    """Let a plugin create an object with the method `needs` from a definition, in its own time.
+
+    If the definition is wrong, the plugin raises `ValueError`. An error within `MAKE_LIMIT_S` is
+    raised here, as a `ValueError` with one sentence. `_created` raises a later one.
+    """
+
+    def create_valid() -> Any:
+        made = create()
+        if not callable(getattr(made, needs, None)):
+            raise TypeError(f"gave {type(made).__name__}, which has no method {needs}")
+        return made
+
+    record.calls += 1
+    creation = record.threads.submit(create_valid)
+    if wait((creation,), MAKE_LIMIT_S).done and (error := creation.exception()) is not None:
+        if isinstance(error, ValueError):
+            raise error
+        raise ValueError(str(record.failed(hook, error))) from error
+    return creation
+
+
+async def _created(creation: Future[Any]) -> Any:
+    """Return the object as soon as it exists. Raises the error of its creation."""
+    if creation.done():
+        return creation.result()
+    return await shielded(asyncio.wrap_future(creation))
+
+
+def isolate_check_type(kind: CheckType, record: PluginRecord, hook: str) -> CheckType:
+    def create(definition: Any) -> CheckRunner:
+        creation = _begin_creation(record, hook, partial(kind.create, definition), needs="run")
+        # Optional methods are known only if the runner was created in time.
+        is_made = creation.done() and creation.exception() is None
+        follows = is_made and hasattr(creation.result(), "follow")
+        return (FollowingRunner if follows else IsolatedRunner)(creation, record, hook)
+
+    return replace(kind, create=create)
+
+
+class IsolatedRunner:
+    """Runs a plugin's check in the plugin's threads, and records its failures."""
+
+    def __init__(self, creation: Future[Any], record: PluginRecord, hook: str) -> None:
+        self._creation, self._record, self._hook = creation, record, hook
+        self._context: Any = None
+
+    def bind(self, context: Any) -> None:
+        # Without `backend`, which must be called on the agent's event loop. A plugin uses HTTP.
+        self._context = dataclasses.replace(context, backend=None)
+
+    async def run(self) -> CheckResult:
+        """Run the check once. The caller sets the time limit."""
+        runner = await self._bound()
+        return self._checked(await self._record.call(self._hook, runner.run, limit_s=None))
+
+    def timed_out(self, timeout_ns: int) -> CheckResult:
+        """The result of a run that the caller has cancelled at its time limit."""
+        wrong = self._record.failed(self._hook, timeout_text(timeout_ns / 1e9))
+        return CheckResult("critical", str(wrong))
+
+    async def _bound(self) -> Any:
+        runner = await _created(self._creation)
+        context, self._context = self._context, None
+        if context is not None and hasattr(runner, "bind"):
+            await self._record.call(self._hook, runner.bind, context, limit_s=HANDLER_LIMIT_S)
+        return runner
+
+    def _checked(self, result: object) -> CheckResult:
+        if error := answer_error(result, CheckResult):
+            raise self._record.failed(self._hook, error)
+        return cast("CheckResult", result)
+
+
+class FollowingRunner(IsolatedRunner):
+    """A `IsolatedRunner` for a check that also reports its status by itself."""
+
+    async def follow(self, report: Callable[[CheckResult], None]) -> None:
+        runner = await self._bound()
+        loop = asyncio.get_running_loop()
+
+        def hand_over(result: object) -> None:  # called in the plugin's thread
+            checked = self._checked(result)
+            loop.call_soon_threadsafe(report, checked)
+
+        await self._record.call(self._hook, runner.follow, hand_over, limit_s=None)
+
+
+def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> WatchHandler:
+    def create(definition: Any) -> Callable[[int, bytes], Awaitable[None]]:
+        creation = _begin_creation(
+            record, hook, partial(handler.create, definition), needs="__call__"
+        )
+
+        async def handle(index: int, data: bytes) -> None:
+            function = await _created(creation)
+            await record.call(hook, function, index, data, limit_s=HANDLER_LIMIT_S)
+
+        return handle
+
+    return replace(handler, create=create)
+
+
+def isolate_sink(sink: ChangeSink, record: PluginRecord, hook: str) -> ChangeSink:
+    deliver = partial(
+        record.call, hook, sink.deliver, limit_s=DELIVERY_LIMIT_S, allowed_errors=(CursorLost,)
+    )
+    return replace(sink, deliver=deliver)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class _Gate:
+    """Calls functions that may refuse a request by raising `refusal`."""
+
+    record: PluginRecord
+    hook: str
+    limit_s: float
+    refusal: type[WriteRefused | AccessDenied]
+    #: The type of a result other than None. Without it, results are ignored.
+    expects: type[Struct] | None = None
+
+    def guarded(self, function: Callable[..., Any], failure: str = "") -> Callable[..., Any]:
+        """Make the function async. It raises nothing but `refusal`.
+
+        If the plugin fails, it refuses with the text `failure`; without a text it returns None.
+        """
+
+        async def call(*arguments: Any) -> Any:
+            try:
+                result = await self.record.call_isolated(
+                    self.hook,
+                    function,
+                    *arguments,
+                    limit_s=self.limit_s,
+                    allowed_errors=(self.refusal,),
+                    result_error=self._result_error,
+                )
+            except RegistryError as error:
+                if failure:
+                    raise self.refusal(f"{failure}: {error}", 403) from error
+                return None
+            return result if self.expects else None
+
+        return call
+
+    def _result_error(self, result: object) -> str | None:
+        return answer_error(result, self.expects) if self.expects and result is not None else None
+
+
+def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -> KvValidator:
+    authorizer = _Gate(record, hook, VALIDATE_LIMIT_S, WriteRefused)
+    failure = "" if validator.on_failure == "allow" else "the write could not be validated"
+    validate = without_error_text(validator.validate, lambda writes: any(w.secret for w in writes))
+    return replace(validator, validate=authorizer.guarded(validate, failure))
+
+
+def isolate_auth(method: AuthMethod, record: PluginRecord, hook: str) -> AuthMethod:
+    authorizer = _Gate(record, hook, MIDDLEWARE_LIMIT_S, AccessDenied, expects=Identity)
+    failure = "authentication is not possible now" if method.required else ""
+    return replace(method, authenticate=authorizer.guarded(method.authenticate, failure))
+
+
+def isolate_middleware(
+    middleware: HttpMiddleware, record: PluginRecord, hook: str
+) -> HttpMiddleware:
+    authorizer = _Gate(record, hook, MIDDLEWARE_LIMIT_S, AccessDenied, expects=HttpAnswer)
+    before = None if middleware.before is None else authorizer.guarded(middleware.before)
+    after = None if middleware.after is None else authorizer.guarded(middleware.after)
+    return replace(middleware, before=before, after=after)
+
+
+class IsolatedTransform(ServiceTransform, frozen=True, kw_only=True):
+    """A plugin's transform. If it fails, the definition stays unchanged."""
+
+    record: PluginRecord
+    hook: str
+
+    def now(self, definition: dict[str, Any], source: str) -> dict[str, Any]:
+        """Transform a definition and block until it is done: for threads without an event loop."""
+        try:
+            changed = self.record.call_now(
+                self.hook, self.transform, dict(definition), source, limit_s=TRANSFORM_LIMIT_S
+            )
+        except RegistryError:
+            return definition
+        return self._checked(changed, definition)
+
+    async def soon(self, definition: dict[str, Any], source: str) -> dict[str, Any]:
+        """Transform a definition from the agent's event loop."""
+        try:
+            changed = await self.record.call_isolated(
+                self.hook, self.transform, dict(definition), source, limit_s=TRANSFORM_LIMIT_S
+            )
+        except RegistryError:
+            return definition
+        return self._checked(changed, definition)
+
+    def refuse(self, error: Exception) -> None:
+        """Record that the transform returned an invalid definition."""
+        self.record.failed(self.hook, error)
+
+    def _checked(self, changed: object, definition: dict[str, Any]) -> dict[str, Any]:
+        if isinstance(changed, Mapping):
+            return dict(changed)
+        self.record.failed(self.hook, f"gave {type(changed).__name__}, expected a mapping")
+        return definition
+
+
+def isolate_transform(
+    given: ServiceTransform, record: PluginRecord, hook: str
+) -> IsolatedTransform:
+    return IsolatedTransform(name=given.name, transform=given.transform, record=record, hook=hook)
+
+
+def isolate_metrics(sink: MetricsSink, record: PluginRecord, hook: str) -> MetricsSink:
+    deliver = partial(record.call_isolated, hook, sink.deliver, limit_s=METRICS_LIMIT_S)
+    return replace(sink, deliver=deliver)
+
+
+class IsolatedPanel(UiPanel, frozen=True, kw_only=True):
+    """A plugin's panel. Call `draw` instead of `render`."""
+
+    record: PluginRecord
+    hook: str
+
+    async def draw(self, request: PanelRequest) -> str:
+        """The panel's HTML. Raises `PluginError` or another `RegistryError` if rendering fails."""
+        html: str = await self.record.call_isolated(
+            self.hook, self.render, request, limit_s=PANEL_LIMIT_S, result_error=_html_error
+        )
+        return html
+
+
+def _html_error(given: object) -> str | None:
+    if type(given) is not str:  # no subclass: its methods would be plugin code
+        return f"gave {type(given).__name__}, expected text"
+    # Compare the number of characters first, which needs no encoding.
+    size = len(given) if len(given) > PANEL_BYTES_MAX else len(given.encode("utf-8", "replace"))
+    return f"gave {size} bytes, at most {PANEL_BYTES_MAX}" if size > PANEL_BYTES_MAX else None
+
+
+def isolate_panel(panel: UiPanel, record: PluginRecord, hook: str) -> UiPanel:
+    fields = {name: getattr(panel, name) for name in UiPanel.__struct_fields__}
+    return IsolatedPanel(**fields, record=record, hook=hook)
+
+
+def isolate_dns_filter(chooser: DnsFilter, record: PluginRecord, hook: str) -> DnsFilter:
+    """Makes the function async. It raises nothing, and returns only answers that it was given."""
+
+    async def choose(question: DnsQuestion, answers: Sequence[DnsAnswer]) -> Sequence[DnsAnswer]:
+        shown = {(each.node, each.service_id): each for each in answers}
+        try:
+            chosen: object = await record.call_isolated(
+                hook, chooser.filter, question, list(answers), limit_s=FILTER_LIMIT_S
+            )
+        except RegistryError:
+            return answers
+        if not isinstance(chosen, Sequence):
+            record.failed(hook, f"gave {type(chosen).__name__}, expected a sequence of DnsAnswer")
+            return answers
+        kept = [(each.node, each.service_id) for each in chosen if isinstance(each, DnsAnswer)]
+        if len(kept) < len(chosen) or len({*kept}) < len(kept) or not shown.keys() >= {*kept}:
+            record.failed(hook, "gave an answer that it did not receive, or the same one twice")
+            return answers
+        return [shown[key] for key in kept]
+
+    return replace(chooser, filter=choose)
+
+
+def isolate_command(command: CliCommand, record: PluginRecord, hook: str) -> CliCommand:
+    """Counts the calls. There is no time limit: a command runs in its own process."""
+
+    def run(arguments: Any) -> int:
+        record.calls += 1
+        return command.run(arguments)
+
+    return replace(command, run=run)
+
+
+class HookRule(NamedTuple):
+    """How contributions of one type are collected."""
+
+    hook: str
+    guard: Callable[[Any, PluginRecord, str], Any]
+    #: The format of the name that only one contribution may have.
+    name: str = "{item.name}"
+
+
+RULES: dict[type, HookRule] = {
+    StorageEngine: HookRule("registry_storage_engines", isolate_engine),
+    LogEngine: HookRule("registry_log_engines", isolate_log_engine),
+    CheckType: HookRule("registry_check_types", isolate_check_type, "{item.key}"),
+    DefinitionSource: HookRule("registry_definition_sources", isolate_source, "{item.suffix}"),
+    ServiceTransform: HookRule("registry_service_transforms", isolate_transform),
+    ServiceSource: HookRule("registry_service_sources", isolate_service_source),
+    MetricsSink: HookRule("registry_metrics_sinks", isolate_metrics),
+    WatchHandler: HookRule("registry_watch_handlers", isolate_handler, "{item.key}"),
+    ChangeSink: HookRule("registry_change_sinks", isolate_sink),
+    KvValidator: HookRule("registry_kv_validators", isolate_validator),
+    KeyService: HookRule("registry_key_services", isolate_key_service),
+    HttpRoute: HookRule("registry_http_routes", isolate_route),
+    HttpMiddleware: HookRule("registry_http_middleware", isolate_middleware),
+    AuthMethod: HookRule("registry_auth_methods", isolate_auth),
+    LoginType: HookRule("registry_login_types", isolate_login_type),
+    DiscoveryProvider: HookRule("registry_discovery_providers", isolate_provider),
+    UiPanel: HookRule("registry_ui_panels", isolate_panel, "{plugin}/{item.slug}"),
+    DnsFilter: HookRule("registry_dns_filters", isolate_dns_filter),
+    FrontEnd: HookRule("registry_front_ends", isolate_front_end),
+    LeaderTask: HookRule("registry_leader_tasks", isolate_leader_task),
+    CallHandler: HookRule("registry_calls", isolate_call_handler, "{plugin}/{item.name}"),
+    CliCommand: HookRule("registry_cli_commands", isolate_command),
+}

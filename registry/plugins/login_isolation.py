@@ -1,0 +1,48 @@
+"""The guard of login types; `registry.plugins.isolation` describes guards."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from registry.errors import RegistryError
+from registry.hooks import LoginClaims, LoginRefused, LoginType
+from registry.plugins.fields import answer_error
+from registry.plugins.record import PluginRecord
+
+#: Time limit for one call. The plugin may have to ask another system.
+LOGIN_LIMIT_S = 10.0
+
+
+def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> LoginType:
+    """Makes both functions async. `verify` returns valid claims or raises `LoginRefused`."""
+    call = partial(record.call_isolated, hook, limit_s=LOGIN_LIMIT_S)
+
+    async def value_names(config: Mapping[str, Any]) -> Any:
+        return await call(
+            kind.value_names, config, allowed_errors=(ValueError,), result_error=_names_error
+        )
+
+    async def verify(config: Mapping[str, Any], bearer_token: str) -> Any:
+        try:
+            return await call(
+                kind.verify,
+                config,
+                bearer_token,
+                allowed_errors=(LoginRefused,),
+                result_error=lambda result: answer_error(result, LoginClaims),
+            )
+        except RegistryError as error:
+            # The client is anonymous, and the reason may contain parts of the configuration.
+            raise LoginRefused("the auth method has failed; see the log of the leader") from error
+
+    return replace(kind, value_names=value_names, verify=verify)
+
+
+def _names_error(names: object) -> str | None:
+    if isinstance(names, list | tuple) and all(isinstance(name, str) for name in names):
+        return None
+    return f"gave {type(names).__name__}, expected a list of names"

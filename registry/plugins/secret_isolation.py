@@ -1,0 +1,53 @@
+"""Guards for plugin code that sees secrets. The text of its exceptions may quote a secret, so only
+their type is reported."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from registry.hooks import KeyService, WriteRefused
+from registry.plugins.record import PluginRecord, is_async
+
+#: Time limit for wrapping or unwrapping one data key, because a client is waiting.
+KEY_LIMIT_S = 5.0
+
+
+def without_error_text(
+    function: Callable[..., Any], is_secret: Callable[[Any], bool] = lambda argument: True
+) -> Callable[..., Any]:
+    """Wrap a function, so that its failures have no text if its first argument is secret."""
+
+    @contextmanager
+    def hiding(argument: Any) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            if isinstance(error, WriteRefused) or not is_secret(argument):
+                raise
+            name = type(error).__name__
+            raise RuntimeError(f"{name} (its text is hidden: it may quote a secret)") from None
+
+    def call(*arguments: Any) -> Any:
+        with hiding(arguments[0]):
+            return function(*arguments)
+
+    async def call_async(*arguments: Any) -> Any:
+        with hiding(arguments[0]):
+            return await function(*arguments)
+
+    return call_async if is_async(function) else call
+
+
+def isolate_key_service(service: KeyService, record: PluginRecord, hook: str) -> KeyService:
+    call = partial(record.call_isolated, hook, limit_s=KEY_LIMIT_S, result_error=_key_error)
+    wrap = without_error_text(service.wrap)
+    return replace(service, wrap=partial(call, wrap), unwrap=partial(call, service.unwrap))
+
+
+def _key_error(given: object) -> str | None:
+    return None if type(given) is bytes else f"gave {type(given).__name__}, expected bytes"

@@ -1,0 +1,277 @@
+"""Makes the calls to the engine for one `LoggedConsensus`, and passes the answers to it.
+
+    follow: read, wait, read, …  ──> claim, read to the end ──> lead: append or read; renew; trim
+       ^                                                          │
+       └───────────────────────── release the claim ──────────────┘
+
+One append or read is in flight at a time, and the next batch gathers meanwhile. An append whose
+answer is lost is sent again. It names its position, so the engine takes it only once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import aclosing, suppress
+
+from registry.errors import EngineUnavailable
+from registry.hooks import AppendRefused, LogTrimmed
+from registry.raft.external_log import records
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.core import LoggedConsensus
+from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
+from registry.raft.messages import Entry
+from registry.raft.ready import RaftRole
+from registry.raft.shell.inbox import Inbox
+from registry.raft.shell.parts import ShellParts
+from registry.raft.shell.reports import EngineHealth
+from registry.runtime.tasks import is_set_within, task_group
+
+logger = logging.getLogger("registry.raft")
+
+#: Within the time of one claim: its renewals, and the attempts after a refusal or a failure.
+_RENEWALS, _ATTEMPTS = 4, 16
+
+_LOST = (
+    "its log {name} does not match this server's entry {index}: it was damaged, or restored from a "
+    'backup; see "If the engine loses entries" in engines.md'
+)
+
+
+class EngineCalls:
+    """Runs while one segment lasts. The loop calls `stepped` after each of its steps."""
+
+    def __init__(
+        self, core: LoggedConsensus, parts: ShellParts, inbox: Inbox, health: EngineHealth
+    ) -> None:
+        self._core, self._parts, self._inbox, self._health = core, parts, inbox, health
+        self._segment = segment = core.config.segment
+        tick_s = parts.settings.tick_ms / 1000
+        self._claim_s = core.claim_ticks * tick_s
+        limit_s = core.patience_ticks * tick_s / 2  # so a leader has a second attempt
+        self._engine = LogConnection(parts.open_log, segment.engine, segment.name, limit_s)
+        self._holder_name = self._new_holder_name()
+        #: Index and checksum of the last entry that both logs have; index 0: not compared yet.
+        self._last = 0, 0
+        self._alarms: dict[Callable[[], object], Callable[[], object]] = {}  # condition -> action
+        #: Set when the settings of the engine may have changed.
+        self.reloaded = asyncio.Event()
+
+    async def run(self) -> None:
+        """Follow or lead until cancelled. Failed calls are repeated without end."""
+        async with aclosing(self._engine), task_group() as group:
+            group.create_task(self._follow_reloads())
+            while True:
+                try:
+                    await self._follow()
+                    await self._campaign()
+                except EngineUnavailable as error:
+                    self._health.failed(error)
+                    self._last = 0, 0
+                await asyncio.sleep(self._claim_s / _ATTEMPTS)
+
+    def stepped(self) -> None:
+        for condition in [each for each in self._alarms if each()]:
+            self._alarms.pop(condition)()
+
+    async def _follow_reloads(self) -> None:
+        """Try new settings until they work: a password may change here before the engine has it."""
+        is_pending = False
+        while True:
+            if is_pending:
+                is_new = await is_set_within(self.reloaded, self._claim_s)
+            else:
+                is_new = await self.reloaded.wait()
+            self.reloaded.clear()
+            try:
+                await self._engine.reopen(self._reopened)
+                is_pending = False
+            except EngineUnavailable as error:
+                is_pending = True
+                if is_new:
+                    text = "the log engine keeps its settings until the new ones work: error=%s"
+                    logger.error(text, error.reason)
+
+    def _reopened(self) -> None:
+        logger.info("the log engine uses the reloaded settings")
+        self._core.is_overdue = True  # ends the wait for the next entry
+        self._inbox.wake()
+
+    # -- following ---------------------------------------------------------------------------
+
+    async def _follow(self) -> None:
+        """Copy entries until this server wants the claim."""
+        core = self._core
+        while True:
+            core.is_overdue = False
+            count = await self._read()
+            if core.role is not RaftRole.CANDIDATE:
+                self._health.succeeded()
+                await self._wait()
+            elif not count:
+                return
+
+    async def _wait(self) -> None:
+        """Wait for the next entry. The leader's heartbeats make up for a lost notification."""
+        core, after = self._core, self._position(self._core.last_index)
+
+        def is_due() -> bool:
+            return core.is_overdue or core.role is RaftRole.CANDIDATE
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as waiting:
+                self._alarms[is_due] = lambda: waiting.reschedule(0)
+                try:
+                    await self._engine.call(lambda log: log.wait(after), is_limited=False)
+                finally:
+                    self._alarms.pop(is_due, None)
+
+    async def _read(self) -> int:
+        """Copy the next entries and return their number; 0 means that the log has no more."""
+        await self._until(lambda: self._core.takes_entries)
+        index = self._core.last_index
+        try:
+            if self._last[0] != index:
+                await self._compare(index)
+            found = await self._engine.call(lambda log: log.read(self._position(index) + 1))
+            for start in range(0, len(found), BATCH_ENTRIES):
+                batch = found[start : start + BATCH_ENTRIES]
+                await self._commit(records.decode_records(batch, self._last[1]), batch[-1])
+        except LogTrimmed:
+            await self._in_step(lambda: self._core.fell_behind(index))
+            reason = f"it no longer has entry {index}, so this server waits for a snapshot"
+            raise self._engine.error(reason) from None
+        except ValueError:
+            raise self._engine.error(_LOST.format(name=self._segment.name, index=index)) from None
+        return len(found)
+
+    async def _compare(self, index: int) -> None:
+        """Raise `ValueError` unless the engine has this entry of the local log."""
+        found = await self._engine.call(lambda log: log.read(self._position(index)))
+        if not found or index == self._segment.seal.index:
+            await self._engine.validate_exists()
+        elif index == self._core.last_index:  # otherwise a snapshot has replaced the entry
+            found = found if self._core.has_entry(records.decode_record(found[0])) else []
+        if not found:
+            raise ValueError("another entry, or none")
+        self._last = index, records.checksum_of(found[0])
+
+    async def _commit(self, entries: Sequence[Entry], last_record: bytes) -> None:
+        self._last = entries[-1].index, records.checksum_of(last_record)
+        await self._in_step(lambda: self._core.extend(entries))
+
+    def _position(self, index: int) -> int:
+        """The engine counts from 1, where the first record stands for the seal."""
+        return index - self._segment.seal.index + 1
+
+    # -- leading -----------------------------------------------------------------------------
+
+    def _new_holder_name(self) -> str:
+        """Each leadership has its own name and so its own epoch, which fences its delayed calls."""
+        return f"{self._parts.server_id}/{self._parts.rng.getrandbits(64):016x}"
+
+    async def _campaign(self) -> None:
+        """Ask for the claim once. If it is granted, lead until that ends."""
+        core, name = self._core, self._holder_name
+        epoch = await self._engine.call(lambda log: log.claim(name, self._claim_s))
+        if not epoch:
+            self._health.succeeded()
+            return
+        self._last = 0, 0
+        while await self._read():  # earlier leaders are fenced now, so the log has an end
+            pass
+        self._holder_name = self._new_holder_name()
+        await self._in_step(lambda: core.lead(epoch))
+        if (holder := core.holder) is not None:
+            async with task_group() as group:
+                tasks = [
+                    group.create_task(self._write(holder, epoch)),
+                    group.create_task(self._renew(holder, name, epoch)),
+                    group.create_task(self._trim(holder)),
+                ]
+                await self._until(lambda: core.holder is None)
+                for task in tasks:
+                    task.cancel()
+        self._last = 0, 0
+        await self._engine.call(lambda log: log.claim(name, 0))  # the lease has ended before
+
+    async def _write(self, holder: LeaseHolder, epoch: int) -> None:
+        while self._core.holder is holder and not self._core.is_sealed:
+            await self._until(lambda: holder.uncommitted or holder.reads)
+            try:
+                await self._exchange(holder, epoch)
+                self._health.succeeded()
+            except EngineUnavailable as error:
+                self._health.failed(error)
+                await asyncio.sleep(self._claim_s / _ATTEMPTS)
+
+    async def _exchange(self, holder: LeaseHolder, epoch: int) -> None:
+        """Append a batch, or else read. Either shows the end of the log to the waiting reads."""
+        batch, reads = holder.next_batch(), len(holder.reads)
+        is_at_end = await self._append(batch, epoch) if batch else not await self._read()
+        if is_at_end and reads:
+            await self._in_step(lambda: holder.confirm_reads(reads))
+
+    async def _append(self, batch: Sequence[Entry], epoch: int) -> bool:
+        first = self._position(batch[0].index)
+        raw = records.encode_records(batch, self._last[1])
+        try:
+            await self._engine.call(lambda log: log.append(epoch, first, raw))
+        except AppendRefused:
+            if not await self._read():  # an earlier attempt may have succeeded
+                await self._in_step(lambda: self._core.resign("claim-lost"))
+            return False
+        await self._commit(batch, raw[-1])
+        return True
+
+    async def _renew(self, holder: LeaseHolder, name: str, epoch: int) -> None:
+        while self._core.holder is holder:
+            await self._in_step(holder.begin_renewal)
+            try:
+                found = await self._engine.call(lambda log: log.claim(name, self._claim_s))
+            except EngineUnavailable as error:
+                self._health.failed(error)
+                await asyncio.sleep(self._claim_s / _ATTEMPTS)
+                continue
+            if found != epoch:
+                await self._in_step(lambda: self._core.resign("claim-lost"))
+                return
+            await self._in_step(holder.renewed)
+            if not holder.uncommitted:  # a full engine may renew claims, but refuse entries
+                self._health.succeeded()
+            await asyncio.sleep(self._claim_s / _RENEWALS)
+
+    async def _trim(self, holder: LeaseHolder) -> None:
+        trimmed = 0
+        while True:
+            await asyncio.sleep(self._parts.settings.compaction_interval_ms / 1000)
+            to = self._position(holder.trim_index()) - 1  # a server compares its last entry
+            if to > trimmed and await self._trim_to(to):
+                trimmed = to
+
+    async def _trim_to(self, position: int) -> bool:
+        try:
+            await self._engine.call(lambda log: log.trim(position))
+        except EngineUnavailable as error:
+            logger.warning("could not trim the engine's log: error=%s", error)
+            return False
+        return True
+
+    # -- waiting for the driver --------------------------------------------------------------
+
+    async def _in_step(self, action: Callable[[], object]) -> None:
+        """Run `action` in the loop's next step, which counts the due ticks first."""
+        done = asyncio.Event()
+        self._inbox.submit(action)
+        self._inbox.submit(done.set)
+        await done.wait()
+
+    async def _until(self, condition: Callable[[], object]) -> None:
+        if not condition():
+            reached = asyncio.Event()
+            self._alarms[condition] = reached.set
+            try:
+                await reached.wait()
+            finally:
+                self._alarms.pop(condition, None)

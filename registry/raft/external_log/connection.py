@@ -1,0 +1,85 @@
+"""Calls to one log of an engine, each with a time limit and with one type of error."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from typing import TypeVar
+
+from registry.errors import EngineUnavailable, RegistryError
+from registry.hooks import AppendRefused, ExternalLog, LogTrimmed
+from registry.raft.external_log.records import first_record
+from registry.raft.shell.parts import OpenLog
+
+T = TypeVar("T")
+
+_CLOSE_LIMIT_S = 1.0
+
+
+class LogConnection:
+    """Opens its log at the first call. Use it with `contextlib.aclosing`."""
+
+    def __init__(self, open_log: OpenLog, engine: str, name: str, limit_s: float) -> None:
+        self._open_log, self._engine, self._name, self._limit_s = open_log, engine, name, limit_s
+        self._log: ExternalLog | None = None
+
+    async def call(
+        self, call: Callable[[ExternalLog], Awaitable[T]], *, is_limited: bool = True
+    ) -> T:
+        """Raises `AppendRefused` and `LogTrimmed` unchanged, all else as `EngineUnavailable`."""
+        limit = asyncio.timeout(self._limit_s if is_limited else None)
+        try:
+            async with limit:
+                if self._log is None:
+                    opened = await self._open_log(self._engine, self._name)
+                    self._log = self._log or opened  # `reopen` may have been faster
+                return await call(self._log)
+        except (AppendRefused, LogTrimmed):
+            raise
+        except Exception as error:  # a plugin's library has errors of its own
+            if limit.expired():
+                raise self.error(f"no answer within {self._limit_s:.1f} s") from None
+            text = str(error) if isinstance(error, RegistryError) else _described(error)
+            raise self.error(text) from error
+
+    def error(self, reason: str) -> EngineUnavailable:
+        return EngineUnavailable(self._engine, reason)
+
+    async def create(self) -> None:
+        """Write the first record of a new log. Raises `EngineUnavailable`."""
+        epoch = await self.call(lambda log: log.claim("creator", self._limit_s))
+        with suppress(AppendRefused):  # the request may have arrived twice
+            await self.call(lambda log: log.append(epoch, 1, [first_record(self._name)]))
+        await self.call(lambda log: log.claim("creator", 0))
+        await self.validate_exists()
+
+    async def validate_exists(self) -> None:
+        """Raise `EngineUnavailable` unless this server finds the log that a leader has created."""
+        with suppress(LogTrimmed):
+            if (await self.call(lambda log: log.read(1)))[:1] != [first_record(self._name)]:
+                raise self.error(
+                    f"it has no log {self._name}; all servers need settings for the same database"
+                )
+
+    async def reopen(self, on_replaced: Callable[[], None]) -> None:
+        """Use the present settings for all further calls; `on_replaced` must end unlimited calls.
+
+        Raises `EngineUnavailable` and changes nothing if these settings do not lead to the log.
+        """
+        other = LogConnection(self._open_log, self._engine, self._name, self._limit_s)
+        async with aclosing(other):
+            await other.validate_exists()
+            self._log, other._log = other._log, self._log
+            on_replaced()
+            await asyncio.sleep(self._limit_s)  # the calls to the former log have ended by then
+
+    async def aclose(self) -> None:
+        if self._log is not None:
+            self._limit_s = _CLOSE_LIMIT_S
+            with suppress(EngineUnavailable):
+                await self.call(lambda log: log.close())
+
+
+def _described(error: Exception) -> str:
+    return " ".join(f"{type(error).__name__}: {error}".split())

@@ -1,0 +1,255 @@
+"""The core of a server whose log is in an engine. Like the Raft core, it does no I/O.
+
+                 no heartbeat                 the claim, and all entries before it
+    FOLLOWER ───────────────────> CANDIDATE ────────────────────────────────────────> LEADER
+       ^                              │                                                  │
+       └──── a heartbeat ─────────────┴──── another holder, no engine, a transfer ───────┘
+
+It replaces two parts of `RaftCore`: the engine's claim replaces the election, and the engine's
+append replaces the quorum. The local log, `Ready` and snapshots stay the same, so one driver runs
+both cores. `registry.raft.external_log.calls` passes the answers of the engine to it.
+
+Invariant: the local log holds only committed entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from registry.errors import NotLeader
+from registry.raft.core import RaftCore
+from registry.raft.external_log.holder import BATCH_ENTRIES, CLAIM_FACTOR, LeaseHolder
+from registry.raft.invariants import InvariantViolated
+from registry.raft.membership import ConfigChange, Seal
+from registry.raft.messages import (
+    AnyMessage,
+    Entry,
+    EntryKind,
+    HeartbeatReply,
+    HeartbeatRequest,
+    SnapshotChunk,
+    TimeoutNow,
+)
+from registry.raft.progress import ProgressView
+from registry.raft.ready import RaftRole
+
+#: A follower also reports between heartbeats, or autopilot would take a busy one for a slow one.
+_REPORT_ENTRIES = 64
+
+
+class LoggedConsensus(RaftCore):
+    """Consensus of one server in a segment that a log engine keeps."""
+
+    #: Set while this server leads.
+    holder: LeaseHolder | None = None
+    #: Whether the engine is late in announcing entries that the leader has committed.
+    is_overdue = False
+    _trimmed_at = 0  # our last index when the engine no longer had the entries after it
+    _reported_index = 0
+    _awaited: tuple[int, int] | None = None  # commit index and tick of an unreached heartbeat
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """Takes the arguments of `RaftCore`."""
+        super().__init__(*arguments, **options)
+        # After a crash the log may be ahead of the state, and no further entry follows a seal.
+        self._log.commit_to(self._log.last_index)
+
+    # -- state -------------------------------------------------------------------------------
+
+    @property
+    def claim_ticks(self) -> int:
+        return CLAIM_FACTOR * self.config.stickiness_ticks
+
+    @property
+    def patience_ticks(self) -> int:
+        """How long a leader waits for the engine. An election within etcd takes less."""
+        return max(self.config.election_ticks, 2 * self.claim_ticks)
+
+    @property
+    def takes_entries(self) -> bool:
+        """Whether further entries may be read. A slow disk must not let them fill the memory.
+
+        A leader finds only its own entries, and must read to confirm reads and lost answers.
+        """
+        unapplied = self._log.last_index - self._log.applied_index
+        is_busy = self.holder is None and unapplied > BATCH_ENTRIES
+        return not (is_busy or self.is_sealed or self._replica.disk_is_stuck)
+
+    @property
+    def progress(self) -> Mapping[str, ProgressView]:
+        now, voters = self._replica.now, self._replica.voters
+        peers = self.holder.peers if self.holder is not None else {}
+        return {peer: each.view(now, is_voter=peer in voters) for peer, each in peers.items()}
+
+    @property
+    def last_contact_ticks(self) -> int | None:
+        """A heartbeat counts only once this server has the entries that it named."""
+        if self.holder is not None:
+            return 0
+        return None if self._led_at is None else self._replica.now - self._led_at
+
+    @property
+    def snapshot_floor(self) -> int:
+        """An earlier leader may have trimmed the engine's log beyond the start of ours."""
+        return max(super().snapshot_floor, self.holder.noop_index if self.holder else 0)
+
+    def has_entry(self, entry: Entry) -> bool:
+        """Whether the local log agrees with this entry, as far as it can tell."""
+        log = self._log
+        if log.first_index <= entry.index <= log.last_index:
+            return log.entries(entry.index, entry.index + 1, 0) == [entry]
+        return log.term(entry.index) == entry.term
+
+    # -- answers of the engine ---------------------------------------------------------------
+
+    def extend(self, entries: Sequence[Entry]) -> None:
+        """Commit entries that are in the engine's log. A snapshot may have brought some of them."""
+        log, replica = self._log, self._replica
+        known = log.last_index + 1 - entries[0].index
+        if known < 0:
+            raise InvariantViolated("a gap before the engine's entries", index=entries[0].index)
+        if not (entries := entries[known:]):
+            return
+        if entries[-1].term > self.term:
+            self._become_follower(entries[-1].term, "", "higher-term")
+            self._reset_election_timer()
+        elif self.holder is not None and self.holder.uncommitted[: len(entries)] != entries:
+            self.resign("foreign-entries")  # only a restored engine repeats an epoch
+        replica.append(entries)
+        log.commit_to(log.last_index)
+        if self.holder is not None:
+            self.holder.committed(entries)
+        self._note_contact()
+
+    def fell_behind(self, last_index: int) -> None:
+        """Record that the engine cannot continue a log that ends here."""
+        self._trimmed_at = last_index
+
+    def lead(self, epoch: int) -> None:
+        """Lead if still possible. After the claim, the caller has read the log to its end."""
+        term = self.config.segment.first_term + epoch
+        if term > self.term and self._may_campaign() and not self.is_sealed:
+            self._replica.set_hard_state(term, self.id)
+            self.holder = LeaseHolder(self._replica)
+            self._change_role(RaftRole.LEADER, self.id, "claimed")
+        elif self._role is RaftRole.CANDIDATE:
+            self._become_follower(self.term, "", "claim-unused")
+
+    def resign(self, reason: str) -> None:
+        if self.holder is not None and reason:
+            self._become_follower(self.term, "", reason)
+
+    # -- inputs of the driver ----------------------------------------------------------------
+
+    def tick(self, n: int = 1) -> None:
+        self._replica.now += n
+        if self.holder is not None:
+            self.holder.tick()
+            self._resign_if_due()
+        elif self._replica.now >= self._election_at:
+            self._on_election_timeout()
+
+    def ticks_to_work(self) -> int | None:
+        return self.holder.ticks_to_work() if self.holder else super().ticks_to_work()
+
+    def receive(self, message: AnyMessage) -> None:
+        if isinstance(message, HeartbeatRequest | HeartbeatReply | SnapshotChunk | TimeoutNow):
+            super().receive(message)
+
+    def propose(
+        self, data: bytes | Sequence[bytes], kind: EntryKind = EntryKind.COMMAND
+    ) -> list[tuple[int, int]]:
+        return self._holder_or_raise().propose([data] if isinstance(data, bytes) else data, kind)
+
+    def propose_configuration(self, change: ConfigChange | Seal) -> tuple[int, int]:
+        return self._holder_or_raise().propose_configuration(change)
+
+    def read(self, context: int, *, consistent: bool) -> None:
+        self._holder_or_raise().read(context, consistent=consistent)
+
+    def lease_read_index(self) -> int | None:
+        return None if self.holder is None else self.holder.lease_index()
+
+    def transfer(self, target: str | None) -> None:
+        self._holder_or_raise().transfer(target)
+        self._resign_if_due()
+
+    def applied(self, index: int) -> None:
+        super().applied(index)
+        self._resign_if_due()
+
+    def persisted(self, token: int) -> None:
+        super().persisted(token)
+        is_due = self._log.durable_index >= self._reported_index + _REPORT_ENTRIES
+        if is_due and self._leader_id and self.holder is None:
+            self._report()
+
+    def gone(self, peer: str) -> None:
+        """Ask for the claim at once. The engine grants it when the old one has expired."""
+        if peer == self._leader_id:
+            self.campaign()
+
+    def clock_jumped(self) -> None:
+        if self.holder is not None:
+            self.holder.clock_jumped()
+
+    # -- the rules that differ from Raft -----------------------------------------------------
+
+    def _apply_limit(self) -> int:
+        """The engine has made the entries durable, so they need not wait for the local sync."""
+        is_full = len(self._apply_batches) >= self.config.max_apply_batches
+        return self._log.handed_out if is_full else self._log.commit_index
+
+    def _holder_or_raise(self) -> LeaseHolder:
+        if self.holder is None:
+            raise NotLeader(self.leader_id)
+        return self.holder
+
+    def _resign_if_due(self) -> None:
+        if self.holder is not None:
+            self.resign(self.holder.resign_reason(self.patience_ticks))
+
+    def _become_follower(self, term: int, leader_id: str, reason: str) -> None:
+        if self.holder is not None:
+            self.holder.end()
+            self._led_at, self.holder = self.holder.renewed_at, None
+            self._reset_election_timer()
+        super()._become_follower(term, leader_id, reason)
+
+    def _reset_election_timer(self) -> None:
+        """No chance is needed: the engine decides between candidates, and protects a leader."""
+        self._election_at = self._replica.now + self.config.stickiness_ticks
+
+    def _campaign(self, reason: str, *, transfer: bool = False) -> None:
+        if self.holder is None:
+            self._reset_election_timer()
+            self._change_role(RaftRole.CANDIDATE, "", reason)
+
+    def _count_own_vote(self) -> None:
+        """There are no votes."""
+
+    def _on_heartbeat_request(self, request: HeartbeatRequest) -> None:
+        if not self._accept_leader(request):
+            return
+        self._note_contact()
+        self.is_overdue = self._awaited is not None
+        self._awaited = self._awaited or (request.commit_index, self._replica.now)
+        self._note_contact()
+        self._report()
+
+    def _note_contact(self) -> None:
+        if self._awaited is not None and self._awaited[0] <= self._log.commit_index:
+            self._led_at, self._awaited = self._awaited[1], None
+
+    def _report(self) -> None:
+        replica, log = self._replica, self._log
+        self._reported_index = log.durable_index
+        index = 0 if self._trimmed_at == log.last_index else log.durable_index
+        replica.promise(HeartbeatReply(**replica.envelope(self._leader_id), last_index=index))
+
+    def _on_heartbeat_reply(self, reply: HeartbeatReply) -> None:
+        if reply.term > self.term:
+            self._become_follower(reply.term, "", "higher-term")
+        elif self.holder is not None and reply.term == self.term:
+            self.holder.handle_report(reply)

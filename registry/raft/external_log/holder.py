@@ -1,0 +1,242 @@
+"""One leadership on a log engine: its uncommitted entries, its reads, its lease and its peers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from registry.errors import Overloaded, TooLarge
+from registry.raft.log import ENTRY_OVERHEAD_BYTES
+from registry.raft.membership import (
+    ChangePending,
+    ChangeRejected,
+    ConfigChange,
+    Promote,
+    Seal,
+    encode_configuration,
+    next_configuration,
+    sealed_configuration,
+    voter_ids,
+)
+from registry.raft.messages import (
+    Configuration,
+    Entry,
+    EntryKind,
+    HeartbeatReply,
+    HeartbeatRequest,
+    LogPosition,
+    TimeoutNow,
+)
+from registry.raft.progress import Inflight, Progress
+from registry.raft.quorum import majority
+from registry.raft.ready import ReadState
+from registry.raft.replica import Replica
+from registry.raft.transfer import TransferInProgress, choose_target
+
+#: A claim lasts this many times the stickiness of Raft, and so does its lease: 2 s and 1.7 s.
+CLAIM_FACTOR = 2
+
+#: Entries of one append. A server stores that many in about a millisecond.
+BATCH_ENTRIES = 256
+
+
+class LeaseHolder:
+    """The server that holds the claim. Its entries enter the local log only after their commit."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self.noop_index = replica.log.last_index + 1
+        self.uncommitted = [Entry(self.noop_index, replica.term, EntryKind.NOOP)]
+        self.reads: list[int] = []  # contexts that wait for a look at the end of the log
+        self.peers: dict[str, Progress] = {}
+        self.renewed_at = replica.now  # start of the last renewal that succeeded
+        self._renewal_began_at: int | None = None
+        self._lease_until = 0
+        self._progress_at = replica.now  # the last tick without entries or reads that wait
+        self._heartbeat_at = replica.now
+        self._change_index = 0  # of our latest configuration entry
+        self._is_sealing = False
+        self._successor = ""
+        self._configure()
+
+    # -- entries -----------------------------------------------------------------------------
+
+    @property
+    def _next_index(self) -> int:
+        return self._replica.log.last_index + len(self.uncommitted) + 1
+
+    def propose(self, data: Sequence[bytes], kind: EntryKind) -> list[tuple[int, int]]:
+        """Like `Leader.propose`. The driver limits how many proposals wait."""
+        self._validate_accepting()
+        # The driver may have taken a proposal for Raft just before the move to this log.
+        if max(map(len, data), default=0) > (limit := self._replica.config.max_entry_bytes):
+            raise TooLarge(f"an entry is over the limit of {limit} bytes of a log engine")
+        term, first = self._replica.term, self._next_index
+        self.uncommitted += [Entry(at, term, kind, item) for at, item in enumerate(data, first)]
+        return [(term, at) for at in range(first, first + len(data))]
+
+    def _validate_accepting(self) -> None:
+        if self._successor or self._is_sealing:
+            raise TransferInProgress(self._successor)
+
+    def propose_configuration(self, change: ConfigChange | Seal) -> tuple[int, int]:
+        """Like `Leader.propose_configuration`, but the change is in force only once committed."""
+        self._validate_accepting()
+        replica = self._replica
+        if self._change_index > replica.log.last_index:
+            raise ChangePending("another membership change is not committed yet; retry")
+        if isinstance(change, Seal):
+            position = LogPosition(replica.term, self._next_index)
+            following = sealed_configuration(replica.configuration, change, position)
+        else:
+            following = next_configuration(replica.configuration, change)
+        if following is replica.configuration:
+            return self.propose([b""], EntryKind.BARRIER)[0]
+        self._validate_change(change, following)
+        data = encode_configuration(following)
+        term, self._change_index = self.propose([data], EntryKind.CONFIGURATION)[0]
+        self._is_sealing = isinstance(change, Seal)
+        return term, self._change_index
+
+    def _validate_change(self, change: ConfigChange | Seal, following: Configuration) -> None:
+        """Raise `ChangeRejected` if no server might be able to lead after the change."""
+        replica, voters = self._replica, voter_ids(following)
+        if (
+            isinstance(change, Promote)
+            and self.peers[change.id].match < replica.log.first_index - 1
+        ):
+            raise ChangeRejected(f"{change.id} has not confirmed yet that it has the state; retry")
+        since = replica.now - replica.config.election_ticks
+        reachable = sum(each == replica.id or self.peers[each].heard_at > since for each in voters)
+        needed = 1 if following.segment.engine else majority(len(voters))
+        if reachable < needed and (isinstance(change, Seal) or not change.force):
+            raise ChangeRejected(
+                f"only {reachable} of the {len(voters)} voters could be reached after this change; "
+                "bring servers back first"
+            )
+
+    def next_batch(self) -> list[Entry]:
+        """The entries of the next append: up to `max_append_bytes`, but at least one."""
+        batch, size = self.uncommitted[:BATCH_ENTRIES], 0
+        for count, entry in enumerate(batch):
+            size += len(entry.data) + ENTRY_OVERHEAD_BYTES
+            if count and size > self._replica.config.max_append_bytes:
+                return batch[:count]
+        return batch
+
+    def committed(self, entries: Sequence[Entry]) -> None:
+        """Record that these entries of ours are in the engine's log, and in the local one."""
+        del self.uncommitted[: len(entries)]
+        self._progress_at = self._replica.now
+        if self._change_index >= entries[0].index:
+            self._configure()
+
+    # -- reads and the lease -----------------------------------------------------------------
+
+    def read(self, context: int, *, consistent: bool) -> None:
+        if len(self.reads) >= self._replica.config.max_reads:
+            raise Overloaded("too many reads wait to be confirmed; retry later")
+        if consistent or (index := self.lease_index()) is None:
+            self.reads.append(context)
+        else:
+            self._replica.reads.append(ReadState(context, index))
+
+    def confirm_reads(self, count: int) -> None:
+        """Confirm the oldest reads: after they arrived, the engine's log ended where ours does."""
+        replica = self._replica
+        replica.reads += [ReadState(each, replica.log.commit_index) for each in self.reads[:count]]
+        del self.reads[:count]
+        self._progress_at = replica.now
+
+    def lease_index(self) -> int | None:
+        # Other servers may read the seal, and write elsewhere, before the engine has answered us.
+        if self._is_sealing or self._replica.now >= self._lease_until:
+            return None
+        return self._replica.log.commit_index
+
+    def begin_renewal(self) -> None:
+        self._renewal_began_at = self._replica.now
+
+    def renewed(self) -> None:
+        """The lease counts from before the call, because the answer may have been delayed."""
+        if self._renewal_began_at is not None:
+            self.renewed_at = self._renewal_began_at
+            self._lease_until = self.renewed_at + CLAIM_FACTOR * self._replica.config.lease_ticks
+
+    def clock_jumped(self) -> None:
+        self._lease_until, self._renewal_began_at = 0, None
+
+    # -- time --------------------------------------------------------------------------------
+
+    def tick(self) -> None:
+        if not (self.uncommitted or self.reads):
+            self._progress_at = self._replica.now
+        if self.ticks_to_work() <= 0:
+            self._send_heartbeats()
+
+    def ticks_to_work(self) -> int:
+        return self._heartbeat_at + self._replica.config.heartbeat_ticks - self._replica.now
+
+    def resign_reason(self, patience_ticks: int) -> str:
+        """Why this leadership must end now; "" if it goes on."""
+        replica = self._replica
+        if replica.now - min(self.renewed_at, self._progress_at) > patience_ticks:
+            return "engine-unavailable"
+        if replica.disk_is_stuck:
+            return "stuck-disk"
+        # Clients get their results first: the end of a leadership makes them unknown.
+        is_done = not self.uncommitted and replica.log.applied_index == replica.log.last_index
+        return "transfer" if self._successor and is_done else ""
+
+    # -- peers -------------------------------------------------------------------------------
+
+    def _configure(self) -> None:
+        replica = self._replica
+        self.peers = {
+            server.id: self.peers.get(server.id)
+            or Progress(next=1, inflight=Inflight(0, 0), heard_at=replica.now)
+            for server in replica.configuration.servers
+            if server.id != replica.id
+        }
+        self._send_heartbeats()
+        if not replica.is_voter:
+            self.transfer(None)
+
+    def _send_heartbeats(self) -> None:
+        replica = self._replica
+        self._heartbeat_at = replica.now
+        for peer in self.peers:
+            commit_index = replica.log.commit_index
+            replica.send(HeartbeatRequest(**replica.envelope(peer), commit_index=commit_index))
+
+    def handle_report(self, reply: HeartbeatReply) -> None:
+        """Note a peer's durable index. With 0, the peer asks for a snapshot."""
+        log = self._replica.log
+        if (progress := self.peers.get(reply.sender)) is not None:
+            progress.heard_at = self._replica.now
+            progress.match = min(reply.last_index, log.last_index)
+            if not reply.last_index and log.applied_index >= self.noop_index:
+                self._replica.snapshots_wanted.append(reply.sender)
+
+    def _voters(self) -> dict[str, Progress]:
+        return {peer: each for peer, each in self.peers.items() if peer in self._replica.voters}
+
+    def trim_index(self) -> int:
+        """No server needs the entries before this index.
+
+        Each voter has them on its own disk, so it can lead even if all other servers are lost. A
+        learner gets a snapshot, and the local log is not cut beyond one that is on its way.
+        """
+        log = self._replica.log
+        voters = (progress.match for progress in self._voters().values())
+        return min(log.first_index - 1, log.durable_index, *voters)
+
+    def transfer(self, target: str | None) -> None:
+        """Refuse further proposals, and resign when the earlier ones are applied."""
+        self._successor = choose_target(self._voters(), target)
+
+    def end(self) -> None:
+        replica = self._replica
+        replica.failed_reads += self.reads
+        self.reads = []
+        if self._successor:
+            replica.send(TimeoutNow(**replica.envelope(self._successor)))

@@ -1,0 +1,90 @@
+"""Shows URLs without their credentials, for outputs, errors, logs and reports.
+
+The user information is hidden as a whole, because many services take a token as the user's name. So
+are the values of parameters whose names sound secret. A secret in a path cannot be recognized.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container
+from urllib.parse import unquote
+
+MASK = "hidden"
+
+#: Replaces the errors of parsers: they quote a part of the URL, which may be a part of a password.
+INVALID_URL = "invalid URL: check its host and port, and escape special characters in a password"
+
+_CAMEL = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
+_SECRET_NAME = re.compile(
+    r"(^|[_.-])(secret|token|password|passwd|passphrase|credential|authorization|cookie|"
+    r"(api|private|signing|encryption|access)[_.-]?key)s?($|[_.-])"
+)
+#: Names of parameters are shorter than those of settings, and often have no separators.
+_SECRET_PARAMETER = re.compile(
+    r"token|secret|passw|signature|(key|pwd)$|(^|[_.\[-])(auth|code|jwt|pass|pw|sig)($|[_.\]-])"
+)
+
+#: Each URL and parameter takes time to judge, so the text after this many is hidden as a whole.
+_JUDGED_MAX = 1024
+
+_PARAMETER = re.compile(r"[?&;#]([\w.%\[\]-]{1,64}+)=")
+_VALUE_IN_URL = re.compile(r"[^&#]*")
+#: In a text, a colon or a comma before a space does not belong to the URL.
+_VALUE_IN_TEXT = re.compile(r"""(?:[^&#\s"<>:,]++|[:,](?=\S))*+""")
+_ESCAPED_URL_WITH_USER = re.compile(
+    r"https?%3A%2F%2F(?:(?!%2F)[^&?;#\s]){1,256}?%40", re.IGNORECASE
+)
+
+#: The second form has no port after the colon: it is a password with an unescaped `/`, `?` or `#`.
+_USER_IN_URL = re.compile(
+    r"\A(\s*+(?:[A-Za-z][\w+.-]*+:/++|//)?+)(?:[^/?#]*|[^/?#:\[]*+:(?!\d++/).*)@", re.DOTALL
+)
+_USER_IN_TEXT = re.compile(
+    r"""(://)(?:[^\s/?#"]*|[^\s/?#":\[]*+:(?!\d++(?![\w%]))[^\s"@]{0,256}+)@"""
+)
+
+
+def redact_url(url: str, mask: str = MASK, secret_names: Container[str] = ()) -> str:
+    """Return a URL without its credentials. It may be invalid, or lack its scheme."""
+    if "@" in url:
+        url = _USER_IN_URL.sub(rf"\1{mask}@", url)
+    return _without_secrets(url, _VALUE_IN_URL, mask, secret_names)
+
+
+def redact_urls(text: str, mask: str = MASK) -> str:
+    """Return a text in which each URL is as `redact_url` shows it. Takes linear time."""
+    return _without_secrets(text, _VALUE_IN_TEXT, mask, ())
+
+
+def sounds_secret(name: str) -> bool:
+    """Whether the name of a setting or a header suggests that its value is a credential."""
+    return bool(_SECRET_NAME.search(_CAMEL.sub("_", name).lower()))
+
+
+def _without_secrets(
+    text: str, value: re.Pattern[str], mask: str, secret_names: Container[str]
+) -> str:
+    if "@" in text:
+        if text.count("://") > _JUDGED_MAX:
+            text = "://".join([*text.split("://", _JUDGED_MAX + 1)[:-1], mask])
+        text = _USER_IN_TEXT.sub(rf"\1{mask}@", text)
+    if "=" not in text:
+        return text
+    parts: list[str] = []
+    done = 0
+    for count, found in enumerate(_PARAMETER.finditer(text)):
+        if count == _JUDGED_MAX:
+            return "".join([*parts, text[done : found.end()], mask])
+        name, start = unquote(found[1]), found.end()
+        if start > done and (
+            name in secret_names
+            or sounds_secret(name)
+            or _SECRET_PARAMETER.search(name.lower())
+            or _ESCAPED_URL_WITH_USER.match(text, start)
+        ):
+            secret = value.match(text, start)
+            if secret and secret[0]:
+                parts += [text[done:start], mask]
+                done = secret.end()
+    return "".join([*parts, text[done:]])

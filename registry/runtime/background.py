@@ -1,0 +1,98 @@
+"""Long computations in threads that leave most of the interpreter's time to the event loop.
+
+Python runs one thread at a time. If a thread computes without pauses, the event loop has to wait
+for the interpreter after each of its own waits. So a long computation works for `SLICE_S`, then
+sleeps. The more computations run, the longer each sleeps: together they use two thirds of the time,
+whatever their number.
+
+A single call of a C function cannot be interrupted. So encode, join and free large objects in
+pieces.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
+
+from registry.errors import RegistryError
+
+T = TypeVar("T")
+
+#: How long a computation runs before it sleeps. The event loop waits this long at most.
+SLICE_S: Final = 0.001
+
+#: For `sys.setswitchinterval`: a thread that computes without pauses yields to the event loop after
+#: this time. Python's default is five times as long.
+SWITCH_INTERVAL_S: Final = 0.001
+
+#: Computations that run at the same time; further ones wait. Each may need the memory of a long
+#: answer.
+WORKERS: Final = 4
+
+#: Items between two checks of the clock. Most take a few microseconds.
+_ITEMS_PER_LOOK: Final = 32
+
+_workers = ThreadPoolExecutor(WORKERS, thread_name_prefix="background")
+_throttles: set[Throttle] = set()
+
+
+class ComputationCancelled(RegistryError):
+    """The computation was cancelled because its result is no longer needed."""
+
+    def __init__(self) -> None:
+        super().__init__("the computation was given up")
+
+
+class Throttle:
+    """Divides one computation into slices. Only the computing thread may call its methods."""
+
+    __slots__ = ("_began_s", "is_given_up")
+
+    def __init__(self) -> None:
+        self.is_given_up = False
+        self._began_s = 0.0
+
+    def begin(self) -> None:
+        """Begin a slice. Earlier work, for example without the interpreter lock, does not count."""
+        self._began_s = time.thread_time()
+
+    def step(self) -> None:
+        """Sleep if the slice is over. Call this each 100 µs. Raises `ComputationCancelled`."""
+        worked_s = time.thread_time() - self._began_s
+        if worked_s >= SLICE_S:
+            time.sleep(worked_s * (1.5 * len(_throttles) - 1))
+            self.begin()
+        if self.is_given_up:
+            raise ComputationCancelled
+
+    def through(self, items: Iterable[T], *, items_per_look: int = _ITEMS_PER_LOOK) -> Iterator[T]:
+        """Yield `items`, and call `step` after every `items_per_look` of them."""
+        for number, item in enumerate(items, 1):
+            yield item
+            if not number % items_per_look:
+                self.step()
+
+
+async def in_background(compute: Callable[[Throttle], T]) -> T:
+    """Run `compute(throttle)` in a thread and return its result. It must call `Throttle.step`
+    regularly.
+
+    If the caller is cancelled, the thread stops at its next step.
+    """
+    throttle = Throttle()
+
+    def run() -> T:
+        _throttles.add(throttle)
+        try:
+            throttle.begin()
+            return compute(throttle)
+        finally:
+            _throttles.discard(throttle)
+
+    try:
+        return await asyncio.get_running_loop().run_in_executor(_workers, run)
+    finally:
+        throttle.is_given_up = True

@@ -1,0 +1,223 @@
+"""Creates certificate authorities and certificates, for `registry tls` and for `auto_encrypt`.
+
+Keys are ECDSA P-256. Keys and certificates are PEM text. This module loads slowly: import it late.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from registry.errors import Rejected
+from registry.values.certificate_names import dns_name_error
+
+#: A certificate is valid from this long ago, for hosts whose clocks are behind.
+CLOCK_SKEW = timedelta(minutes=5)
+
+#: RFC 5280, appendix A.
+COMMON_NAME_BYTES_MAX = 64
+
+_PEM_BLOCK = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
+
+
+def new_key() -> str:
+    """Return a new private key."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    form = serialization.PrivateFormat.TraditionalOpenSSL
+    return key.private_bytes(Encoding.PEM, form, serialization.NoEncryption()).decode()
+
+
+def public_key(key: str) -> str:
+    """Return the public part of a private key."""
+    form = serialization.PublicFormat.SubjectPublicKeyInfo
+    return _private_key(key).public_key().public_bytes(Encoding.PEM, form).decode()
+
+
+def new_authority(
+    key: str,
+    name: str,
+    lifetime: timedelta,
+    domains: Sequence[str] = (),
+    *,
+    is_numbered: bool = True,
+    uri: str = "",
+) -> str:
+    """Return the certificate of an authority. With `domains`, it can sign only names in them.
+
+    With `is_numbered`, a random number follows the name.
+    """
+    private = _private_key(key)
+    # Two authorities with one name would hide each other while both are trusted.
+    subject = _subject(f"{name} {x509.random_serial_number() % 16**16:x}" if is_numbered else name)
+    builder = _builder(subject, subject, private.public_key(), lifetime, is_authority=True)
+    if domains:
+        builder = builder.add_extension(x509.NameConstraints(_names(domains), None), critical=True)
+    if uri:
+        names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)])
+        builder = builder.add_extension(names, critical=False)
+    return _signed(builder, private)
+
+
+def new_certificate(
+    authority: str,
+    authority_key: str,
+    public: str,
+    *,
+    name: str,
+    lifetime: timedelta,
+    dns_names: Sequence[str],
+    addresses: Sequence[str] = (),
+    serves: bool = True,
+) -> str:
+    """Return a certificate for the key `public`. Raises `Rejected` for an invalid argument.
+
+    Its holder can be a TLS client and, with `serves`, a TLS server.
+    """
+    issuer, signer = _certificate(authority), _private_key(authority_key)
+    if issuer.public_key() != signer.public_key():
+        raise Rejected("the key does not belong to the certificate of the authority")
+    uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if serves else [])]
+    builder = (
+        _builder(_subject(name), issuer.subject, _public_key(public), lifetime, is_authority=False)
+        .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
+        .add_extension(x509.SubjectAlternativeName(_names(dns_names, addresses)), critical=False)
+    )
+    for extension in issuer.extensions:
+        if isinstance(extension.value, x509.SubjectKeyIdentifier):
+            link = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(extension.value)
+            builder = builder.add_extension(link, critical=False)
+    return _signed(builder, signer)
+
+
+def dns_names_of(certificate: str) -> list[str]:
+    """Return the DNS names of the first certificate in the text, in lower case."""
+    for extension in _certificate(certificate).extensions:
+        if isinstance(extension.value, x509.SubjectAlternativeName):
+            return [name.lower() for name in extension.value.get_values_for_type(x509.DNSName)]
+    return []
+
+
+def read_certificate_files(files: Iterable[Path]) -> dict[x509.Certificate, Path]:
+    """Return the certificates of these files in order. Skips what cannot be read."""
+    found = {}
+    for file in files:
+        with suppress(OSError):
+            for block in _PEM_BLOCK.findall(file.read_bytes()):
+                with suppress(ValueError, x509.InvalidVersion):
+                    found[x509.load_pem_x509_certificate(block)] = file
+    return found
+
+
+def lifetime_of(certificate: x509.Certificate) -> tuple[int, int]:
+    """Return its start and its end in seconds since 1970."""
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    return int(start.timestamp()), int(end.timestamp())
+
+
+def chain_of(leaf: x509.Certificate, known: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    """Return a certificate and its issuers. Of a renewed issuer, the one that ends last."""
+    chain = [leaf]
+    while not _has_issued(chain[-1], chain[-1]):
+        issuers = [each for each in known if each not in chain and _has_issued(each, chain[-1])]
+        if not issuers:
+            break
+        chain.append(max(issuers, key=lambda each: each.not_valid_after_utc))
+    return chain
+
+
+def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
+
+
+def _builder(
+    subject: x509.Name,
+    issuer: x509.Name,
+    public: ec.EllipticCurvePublicKey | rsa.RSAPublicKey,
+    lifetime: timedelta,
+    *,
+    is_authority: bool,
+) -> x509.CertificateBuilder:
+    now, serial = datetime.now(UTC), x509.random_serial_number()
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        key_cert_sign=is_authority,
+        crl_sign=is_authority,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    return (
+        x509.CertificateBuilder(issuer, subject, public, serial)
+        .not_valid_before(now - CLOCK_SKEW)
+        .not_valid_after(now + lifetime)
+        .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+    )
+
+
+def _signed(
+    builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+) -> str:
+    return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM).decode()
+
+
+def _subject(name: str) -> x509.Name:
+    short = name.encode(errors="replace")[:COMMON_NAME_BYTES_MAX].decode(errors="ignore")
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, short)])
+
+
+def _names(dns_names: Sequence[str], addresses: Sequence[str] = ()) -> list[x509.GeneralName]:
+    for name in dns_names:
+        if error := dns_name_error(name):
+            raise Rejected(error)
+    try:
+        parsed = dict.fromkeys(map(ipaddress.ip_address, addresses))
+    except ValueError as problem:
+        raise Rejected(str(problem)) from problem
+    return [*map(x509.DNSName, dict.fromkeys(dns_names)), *map(x509.IPAddress, parsed)]
+
+
+def _certificate(text: str) -> x509.Certificate:
+    try:
+        return x509.load_pem_x509_certificate(text.encode())
+    except ValueError as error:
+        raise Rejected("not a certificate in PEM form") from error
+
+
+def _private_key(text: str) -> ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey:
+    try:
+        key = serialization.load_pem_private_key(text.encode(), password=None)
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        raise Rejected("not a private key in PEM form without a password") from error
+    if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+        raise Rejected("the private key is neither ECDSA nor RSA")
+    return key
+
+
+def _public_key(text: str) -> ec.EllipticCurvePublicKey:
+    try:
+        key = serialization.load_pem_public_key(text.encode())
+    except (ValueError, UnsupportedAlgorithm) as error:
+        raise Rejected("not a public key in PEM form") from error
+    if not isinstance(key, ec.EllipticCurvePublicKey):
+        raise Rejected("the public key is not ECDSA")
+    return key

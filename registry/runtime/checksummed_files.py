@@ -1,0 +1,99 @@
+"""Small files whose damage must stop the start: the node id, keyrings and tokens.
+
+Other programs read these files, so their formats have no room for a checksum.
+It is in a second file, `NAME.guard`. The guard has the CRC-32 of each acceptable content, and then
+its own. A file without a valid guard is accepted as it is, and gets a new guard. A guard without
+its file shows that the file was deleted.
+"""
+
+from __future__ import annotations
+
+import logging
+import zlib
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+from registry.errors import Corrupt
+from registry.runtime.private_files import replace_private_file, sync_directory
+
+logger = logging.getLogger("registry.agent")
+
+T = TypeVar("T")
+
+
+def crc_path(path: Path) -> Path:
+    return path.with_name(path.name + ".guard")
+
+
+def checksum(content: bytes) -> bytes:
+    return b"%08x" % zlib.crc32(content)
+
+
+def checksum_error(path: Path, remedy: str) -> Corrupt:
+    """Return the error for a damaged or missing file. `remedy` replaces the lost content."""
+    guard = crc_path(path)
+    if not path.exists():
+        return Corrupt(f"{path} is missing. Put it back, or delete {guard}, {remedy}")
+    return Corrupt(
+        f"{path} is damaged. Put an intact copy back, or delete {path} and {guard}, {remedy}. "
+        f"If you changed the file, delete only {guard.name}"
+    )
+
+
+def read_checksummed(
+    path: Path, parse: Callable[[bytes], T], remedy: str, reset: str = ""
+) -> T | None:
+    """Return the parsed content, or None if the file does not exist.
+
+    Operators of Consul delete some files to reset them. For such a file, `reset` is the warning
+    that says what replaces it. Without `reset`, a deleted file is refused.
+
+    Raises `Corrupt`, `OSError`, and the errors of `parse`.
+    """
+    content, accepted = _content(path), _accepted(path)
+    if content is None:
+        if accepted and not reset:
+            raise checksum_error(path, remedy)
+        if accepted:
+            logger.warning("%s was deleted, so %s", path, reset)
+        return None
+    if accepted and checksum(content) not in accepted:
+        raise checksum_error(path, remedy)
+    parsed = parse(content)
+    if not accepted:
+        with suppress(OSError):  # a full disk must not stop the start
+            _accept(path, content)
+    return parsed
+
+
+def write_checksummed(path: Path, content: bytes) -> None:
+    """Replace the file durably. After a crash, the guard accepts the file. Raises `OSError`."""
+    before = _content(path)
+    if before is not None:
+        _accept(path, before, content)
+    elif crc_path(path).exists():
+        _accept(path, content)
+    replace_private_file(path, content)
+    sync_directory(path.parent)
+    if before is None:
+        _accept(path, content)
+
+
+def _accept(path: Path, *contents: bytes) -> None:
+    sums = b" ".join(map(checksum, contents))
+    replace_private_file(crc_path(path), b"%b %b\n" % (sums, checksum(sums)))
+    sync_directory(path.parent)
+
+
+def _accepted(path: Path) -> list[bytes]:
+    sums, _, own = (_content(crc_path(path)) or b"").strip().rpartition(b" ")
+    return sums.split() if own == checksum(sums) else []
+
+
+def _content(path: Path) -> bytes | None:
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:
+        return None

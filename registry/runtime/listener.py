@@ -1,0 +1,247 @@
+"""Accepts the connections of every port, and counts each one from `accept` until it is closed.
+
+All ports of an agent share `open_files.connections_max`. A connection is *opening* until its
+protocol has heard a complete greeting or request, and *established* after that. When there are too
+many, a new connection displaces another: an opening one if there are many of those, otherwise an
+established one. It is taken from the port, network and address that has the most (`Budget`).
+
+A `Listener` accepts connections itself, because the servers of asyncio report a TLS connection only
+after its handshake. A server without TLS can report each connection to a `Port` instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from registry.runtime import open_files
+from registry.runtime.log_limiter import LogLimiter
+from registry.runtime.shares import Budget, Claim, caller_at
+
+logger = logging.getLogger("registry.runtime.listener")
+
+#: Connections that one port accepts in one iteration of the event loop. That takes about 2 ms.
+ACCEPTED_AT_ONCE: Final = 32
+
+#: Pause after `accept` has failed, as it does when the process has no file left.
+RETRY_S: Final = 0.1
+
+
+class _Connections:
+    """The incoming connections of one agent."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.total = open_files.connections_max()
+        self.opening = Budget(self.total, "connections without a request")
+        self.established = Budget(self.total, "connections")
+        #: The `closing` of the port that has admitted the last connection.
+        self.closing: set[Accepted] = set()
+
+    def make_room(self) -> None:
+        if self.opening.held + self.established.held >= self.total:
+            # The newest connections had no time to speak yet, so an eighth is left to them.
+            (self.opening if self.opening.held > self.total // 8 else self.established).displace()
+
+
+#: By the id of the event loop. An agent has one, and tests run several agents in one process.
+_connections: WeakValueDictionary[int, _Connections] = WeakValueDictionary()
+
+
+class Accepted:
+    """One connection. Its protocol must call `release` when the connection is lost."""
+
+    def __init__(self, port: Port, peer: object, close: Callable[[], None]) -> None:
+        self._port, self._close = port, close
+        #: The client's address and port; ("", 0) on a unix socket.
+        self.peer: tuple[str, int] = peer[:2] if isinstance(peer, tuple) else ("", 0)
+        self.caller = caller_at(self.peer[0])
+        self._is_over = False
+        self._closing = port.closing
+        self._of_port = Claim(port.budget, self.caller, self.abort)
+        self._of_agent = Claim(port.shared.opening, (port.name, *self.caller), self.abort)
+
+    def establish(self, group: str = "") -> None:
+        """Count the connection as established. A `group` gets a share like a port of its own."""
+        self._of_agent.release()
+        if not self._is_over:
+            caller = (group or self._port.name, *self.caller)
+            self._of_agent = Claim(self._port.shared.established, caller, self.abort)
+            self._of_agent.resize(1)
+
+    def exempt(self) -> None:
+        """Never displace the connection. It uses a file of the reserve."""
+        self._of_agent.release()
+        self._of_port.release()
+
+    def abort(self) -> None:
+        """Close the connection at once, also during its handshake."""
+        if self._is_over:
+            return
+        self._is_over = True
+        self.exempt()
+        self._closing = self._port.shared.closing
+        self._closing.add(self)
+        self._close()
+
+    def release(self) -> None:
+        self._is_over = True
+        self.exempt()
+        self._closing.discard(self)
+        # Reference cycles would keep the connection's memory until the next collection.
+        self._close = self._of_agent.on_displaced = self._of_port.on_displaced = _nothing
+
+    def count(self) -> None:
+        self._of_agent.resize(1)
+        if self._port.budget.total < sys.maxsize:
+            self._of_port.resize(1)
+
+    async def attach(
+        self, sock: socket.socket, make: Callable[[Accepted], asyncio.BaseProtocol], **tls: Any
+    ) -> None:
+        """Give the socket to a new protocol, after the handshake if `tls` asks for one."""
+        loop = self._port.shared.loop
+        try:
+            transport, _ = await loop.connect_accepted_socket(partial(make, self), sock, **tls)
+        except BaseException as error:
+            self.release()
+            if not isinstance(error, OSError):  # the client has left, or the handshake has failed
+                raise
+        else:
+            if self._is_over:
+                transport.abort()
+            else:
+                self._close = transport.abort
+
+
+def _nothing() -> None:
+    pass
+
+
+def _shut_down(sock: socket.socket) -> None:
+    with suppress(OSError):  # the event loop owns the socket, and closes it after this
+        sock.shutdown(socket.SHUT_RDWR)
+
+
+class Port:
+    """Counts the connections of one bound socket. Those with the same `name` count as one port.
+
+    `opening_per_address_max` returns the present limit, or 0 for none. Unix sockets have none.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        connections_max: int = sys.maxsize,
+        opening_per_address_max: Callable[[], int] = lambda: 0,
+    ) -> None:
+        loop = asyncio.get_running_loop()
+        self.name = name
+        self.shared = _connections.setdefault(id(loop), _Connections(loop))
+        self.budget = Budget(connections_max, f"connections to the {name} port")
+        self._opening_per_address_max = opening_per_address_max
+        #: The connections, of any port, that this one has displaced. They keep their files for a
+        #: few iterations of the event loop.
+        self.closing: set[Accepted] = set()
+
+    def admit(self, peer: object, close: Callable[[], None]) -> Accepted:
+        """Count a new connection from the socket address `peer`; it may displace another one."""
+        accepted = Accepted(self, peer, close)
+        self.shared.closing = self.closing
+        opening, address = self.shared.opening, (self.name, *accepted.caller)
+        if accepted.peer[0] and 0 < self._opening_per_address_max() <= opening.held_by(address):
+            opening.displace(address)
+        self.shared.make_room()
+        accepted.count()
+        return accepted
+
+
+class Listener(Port):
+    """Accepts connections on a bound socket, from its creation until `close`."""
+
+    def __init__(
+        self,
+        name: str,
+        sock: socket.socket,
+        make: Callable[[Accepted], asyncio.BaseProtocol],
+        *,
+        connections_max: int = sys.maxsize,
+        opening_per_address_max: Callable[[], int] = lambda: 0,
+        tls: ssl.SSLContext | None = None,
+        handshake_s: float | None = None,
+    ) -> None:
+        """`make` returns the protocol of a connection."""
+        super().__init__(
+            name, connections_max=connections_max, opening_per_address_max=opening_per_address_max
+        )
+        self._socket, self._make = sock, make
+        self._tls = {"ssl": tls, "ssl_handshake_timeout": handshake_s} if tls else {}
+        self._closing_max = min(max(2, self.shared.total // 32), ACCEPTED_AT_ONCE)
+        self._attaching: dict[asyncio.Task[None], Accepted] = {}
+        self._retry: asyncio.TimerHandle | None = None
+        self._log_limiter = LogLimiter()
+        self._is_closed = False
+        sock.setblocking(False)
+        sock.listen(open_files.BACKLOG)
+        self._resume()
+
+    def close(self) -> None:
+        """Close the port, and the connections that have no protocol yet."""
+        if self._is_closed:
+            return
+        self._is_closed = True
+        if self._retry is not None:
+            self._retry.cancel()
+        self.shared.loop.remove_reader(self._socket)
+        self._socket.close()
+        for accepted in self._attaching.values():
+            accepted.abort()
+
+    def _resume(self) -> None:
+        self.shared.loop.add_reader(self._socket, self._accept)
+
+    def _accept(self) -> None:
+        for _ in range(ACCEPTED_AT_ONCE):
+            if len(self.closing) >= self._closing_max:
+                return
+            try:
+                sock, peer = self._socket.accept()
+            except (BlockingIOError, ConnectionError):
+                return
+            except OSError as error:
+                if self._log_limiter.admits():
+                    text = "cannot accept connections: port=%s error=%s"
+                    logger.warning(text, self.name, error.strerror)
+                self.shared.loop.remove_reader(self._socket)
+                self._retry = self.shared.loop.call_later(RETRY_S, self._resume)
+                return
+            sock.setblocking(False)
+            accepted = self.admit(peer, partial(_shut_down, sock))
+            task = self.shared.loop.create_task(accepted.attach(sock, self._make, **self._tls))
+            self._attaching[task] = accepted
+            task.add_done_callback(self._attaching.pop)
+
+
+class StreamProtocol(asyncio.StreamReaderProtocol):
+    """Calls `serve` with the reader and the writer of an accepted connection."""
+
+    def __init__(
+        self,
+        serve: Callable[[Accepted, asyncio.StreamReader, asyncio.StreamWriter], None],
+        accepted: Accepted,
+    ) -> None:
+        super().__init__(asyncio.StreamReader(), partial(serve, accepted))
+        self._accepted = accepted
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._accepted.release()
+        super().connection_lost(exc)

@@ -1,0 +1,69 @@
+"""Directories and files that only the agent's user can read: they contain tokens and values."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import stat
+from pathlib import Path
+
+_OTHERS = 0o077
+
+
+def make_private_directory(path: Path) -> None:
+    """Create the directory with its parents. If it exists, remove the access permissions of other
+    users.
+
+    This protects the files in it, whatever their own permissions are. A directory that belongs to
+    another user stays unchanged, as on some mounted volumes. So does one that all users share,
+    such as /tmp. Raises `OSError` if it cannot be created.
+    """
+    path.mkdir(parents=True, exist_ok=True, mode=0o700)
+    permissions = path.stat().st_mode
+    if permissions & _OTHERS and not permissions & stat.S_ISVTX:
+        with contextlib.suppress(PermissionError):
+            path.chmod(permissions & ~_OTHERS & 0o7777)
+
+
+def open_private(path: str, flags: int) -> int:
+    """An `opener` for `open`: only the owner can read the file, even if it existed before."""
+    descriptor = os.open(path, flags, 0o600)
+    if stat.S_ISREG(os.fstat(descriptor).st_mode):  # not a device such as /dev/null
+        with contextlib.suppress(PermissionError):
+            os.fchmod(descriptor, 0o600)
+    return descriptor
+
+
+def replace_private_file(path: Path, content: bytes) -> None:
+    """Replace the file atomically: after a crash it has the old or the new content."""
+    beside = path.with_suffix(".tmp")
+    try:
+        with open(beside, "wb", opener=open_private) as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        beside.replace(path)
+    except OSError:
+        with contextlib.suppress(OSError):
+            beside.unlink()  # it may have secrets, and the last free space of the disk
+        raise
+
+
+def sync_directory(directory: Path) -> None:
+    """Sync the directory, which makes renames and removals in it durable."""
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def remove_tree(directory: Path, *, ignore_errors: bool = True) -> None:
+    """Remove a directory with its content, if it exists."""
+    try:
+        if directory.exists():
+            shutil.rmtree(directory, ignore_errors=ignore_errors)
+    except OSError:
+        if not ignore_errors:
+            raise

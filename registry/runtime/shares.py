@@ -1,0 +1,300 @@
+"""Fair shares: callers share what an agent has, and one that takes too much harms only itself.
+
+`Budget` is for things that are held for long, such as connections, buffers and blocking reads. Any
+caller may use all of it. When it is full, the caller that holds the most loses a part, so a
+newcomer always gets in. `CallBudget` adds calls that work for a moment: those wait for their turn.
+
+The numbers are in operations.md, "Fair shares".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import lru_cache, partial
+from typing import Final, TypeVar
+from weakref import WeakValueDictionary
+
+from registry.errors import Overloaded
+from registry.runtime import open_files
+from registry.runtime.log_limiter import LogLimiter
+
+logger = logging.getLogger("registry.runtime.shares")
+
+T = TypeVar("T")
+
+#: A caller, from its widest group to itself: ("10.1", "10.1.2", "10.1.2.3"). Groups share fairly at
+#: each level, so a caller gains little from using many addresses.
+CallerPath = tuple[str, ...]
+
+#: The caller for which the running task works. Empty for the agent's own work, which has no limit.
+current_caller: ContextVar[CallerPath] = ContextVar("current_caller", default=())
+
+#: What a call costs beside its own bytes: its task and its frames.
+CALL_BYTES: Final = 8 << 10
+
+#: The size of all calls at work on the sending side: 1,024 small calls.
+WORKING_BYTES: Final = 8 << 20
+
+#: Limits for the calls that wait for their turn.
+QUEUED_BYTES_MAX: Final = 64 << 20
+QUEUED_S_MAX: Final = 5.0
+
+#: Blocking reads on the sending side. A read counts once more for each KiB of its size.
+BLOCKING_MAX: Final = 16_384
+
+
+@lru_cache(maxsize=1024)
+def caller_at(address: str) -> CallerPath:
+    """Return the caller at an IP address, within its networks. "" is a unix socket."""
+    if "." in address:
+        address = address.removeprefix("::ffff:")
+        return address.rsplit(".", 2)[0], address.rpartition(".")[0], address
+    groups = address.partition("::")[0].split(":")
+    return ":".join(groups[:3]), ":".join(groups[:4]), address or "unix"
+
+
+_outgoing: WeakValueDictionary[tuple[int, str], asyncio.Semaphore] = WeakValueDictionary()
+
+
+def outgoing_slots(purpose: str) -> asyncio.Semaphore:
+    """Return the semaphore for one purpose of `open_files.OUTGOING_PARTS`, in this event loop."""
+    key = id(asyncio.get_running_loop()), purpose
+    if (slots := _outgoing.get(key)) is None:
+        slots = _outgoing[key] = asyncio.Semaphore(open_files.outgoing_max(purpose))
+    return slots
+
+
+class _Holder:
+    """A group, a caller or one claim, with all that it holds."""
+
+    __slots__ = ("by_size", "held", "members", "name", "parent")
+
+    def __init__(self, parent: _Holder | None, name: str = "") -> None:
+        self.parent, self.name, self.held = parent, name, 0
+        self.members: dict[str, _Holder] = {}
+        #: Members and claims by the bit length of what they hold, oldest first. So the largest is
+        #: found at once, within a factor of two.
+        self.by_size: dict[int, OrderedDict[_Holder, None]] = {}
+
+    def add(self, amount: int) -> None:
+        """Add to this holder and its groups. A holder that has nothing left is removed."""
+        holder = self
+        while (parent := holder.parent) is not None:
+            before = holder.held.bit_length()
+            holder.held += amount
+            if (after := holder.held.bit_length()) != before:
+                if before:
+                    del parent.by_size[before][holder]
+                    if not parent.by_size[before]:
+                        del parent.by_size[before]
+                if after:
+                    parent.by_size.setdefault(after, OrderedDict())[holder] = None
+                elif parent.members.get(holder.name) is holder:
+                    del parent.members[holder.name]
+            holder = parent
+        holder.held += amount
+
+
+class Claim(_Holder):
+    """A part of a `Budget`. It holds nothing until `resize` is called."""
+
+    __slots__ = ("_budget", "caller", "is_displaced", "on_displaced")
+
+    def __init__(
+        self, budget: Budget, caller: CallerPath, on_displaced: Callable[[], object]
+    ) -> None:
+        """`on_displaced` must free the thing soon. From that call on, the claim holds nothing."""
+        self.is_displaced = False
+        self.parent, self.name, self.held = None, "", 0
+        self._budget, self.caller, self.on_displaced = budget, caller, on_displaced
+
+    def resize(self, amount: int) -> None:
+        """Hold `amount` from now on. If the budget is full, this displaces claims, perhaps this."""
+        if amount == self.held or self.is_displaced:
+            return
+        budget = self._budget
+        if not self.held:
+            self.parent = budget.holder_of(self.caller)
+        self.add(amount - self.held)
+        while budget.held > budget.total:
+            budget.displace()
+
+    def release(self) -> None:
+        if self.held:
+            self.add(-self.held)
+
+
+class Budget:
+    """An amount that callers share. It belongs to one event loop."""
+
+    def __init__(self, total: int, things: str) -> None:
+        """`things` is for the log and for errors: "too many `things`"."""
+        self.total, self.things = total, things
+        self._all = _Holder(None)
+        self._log_limiter = LogLimiter()
+
+    @property
+    def held(self) -> int:
+        return self._all.held
+
+    def held_by(self, caller: CallerPath) -> int:
+        holder = self._all
+        for name in caller:
+            if name not in holder.members:
+                return 0
+            holder = holder.members[name]
+        return holder.held
+
+    def holder_of(self, caller: CallerPath) -> _Holder:
+        holder = self._all
+        for name in caller:
+            if name not in holder.members:
+                holder.members[name] = _Holder(holder, name)
+            holder = holder.members[name]
+        return holder
+
+    def displace(self, within: CallerPath = ()) -> None:
+        """End the largest claim of the caller that holds the most; of equal ones the oldest.
+
+        `within` limits the choice to a group or a caller, which must hold something.
+        """
+        holder = self.holder_of(within)
+        while not isinstance(holder, Claim):
+            holder = next(iter(holder.by_size[max(holder.by_size)]))
+        if self._log_limiter.admits():
+            text = "too many %s, dropping some of the caller that has the most: caller=%s"
+            logger.warning(text, self.things, "".join(holder.caller[-1:]))
+        holder.is_displaced = True
+        holder.release()
+        holder.on_displaced()
+
+    @contextmanager
+    def claim(
+        self, caller: CallerPath, amount: int, on_displaced: Callable[[], object]
+    ) -> Iterator[Claim]:
+        """Hold `amount` during a block."""
+        claim = Claim(self, caller, on_displaced)
+        try:
+            claim.resize(amount)
+            yield claim
+        finally:
+            claim.release()
+
+    async def run(
+        self,
+        caller: CallerPath,
+        amount: int,
+        work: Callable[[], Awaitable[T]],
+        limit_s: float | None = None,
+    ) -> T:
+        """Hold `amount` during `work`. If it is displaced or late, cancel it: `Overloaded`."""
+        try:
+            async with asyncio.timeout(limit_s) as limit:
+                with self.claim(caller, amount, partial(expire, limit)):
+                    return await work()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise Overloaded(f"too many {self.things} from this caller; retry later") from None
+
+
+def expire(limit: asyncio.Timeout) -> None:
+    """End the block of a time limit now."""
+    if not limit.expired():
+        limit.reschedule(0)
+
+
+class CallBudget:
+    """The calls that are under way at one place.
+
+    Blocking reads sleep for minutes, so they have a budget of their own. Other calls are never
+    interrupted, because a write may already have its effect. One caller can have a quarter of them
+    at work. Further calls wait, and the waiting callers take turns.
+    """
+
+    def __init__(self, scale: int = 1) -> None:
+        """`scale` multiplies the limits. The side that answers must allow more than one sender."""
+        self.blocking = Budget(BLOCKING_MAX * scale, "blocking reads")
+        self.queued = Budget(QUEUED_BYTES_MAX, "waiting calls")
+        self._free_bytes = WORKING_BYTES * scale
+        self._caller_bytes_max = self._free_bytes // 4
+        self._working_bytes: dict[CallerPath, int] = {}
+        #: The turns that each caller waits for, with their sizes. The first caller is next.
+        self._queues: OrderedDict[CallerPath, OrderedDict[asyncio.Event, int]] = OrderedDict()
+
+    async def run(self, size: int, work: Callable[[], Awaitable[T]], *, blocks: bool = False) -> T:
+        """Run a call of `size` bytes for `current_caller`.
+
+        Raises `Overloaded` before `work` starts, or at any time if it `blocks`.
+        """
+        if not (caller := current_caller.get()):
+            return await work()
+        if blocks:
+            return await self.blocking.run(caller, 1 + (size >> 10), work)
+        size += CALL_BYTES
+        # A large KV value may exceed the whole budget. It counts as half, so two can be at work.
+        held, size = size, min(size, 2 * self._caller_bytes_max)
+        # One small call of each caller never waits, even if the calls of others take long.
+        is_first = size <= 2 * CALL_BYTES and caller not in self._working_bytes
+        fits = size <= self._free_bytes and self._is_within_share(caller, size)
+        if is_first or (fits and caller not in self._queues):
+            self._begin(caller, size)
+        else:
+            await self._wait_for_turn(caller, size, held)
+        try:
+            return await work()
+        finally:
+            self._end(caller, size)
+
+    def _is_within_share(self, caller: CallerPath, size: int) -> bool:
+        working = self._working_bytes.get(caller)
+        return working is None or working + size <= self._caller_bytes_max
+
+    def _begin(self, caller: CallerPath, size: int) -> None:
+        self._free_bytes -= size
+        self._working_bytes[caller] = self._working_bytes.get(caller, 0) + size
+
+    def _end(self, caller: CallerPath, size: int) -> None:
+        self._free_bytes += size
+        if left := self._working_bytes.pop(caller) - size:
+            self._working_bytes[caller] = left
+        if self._queues:
+            self._give_turns()
+
+    async def _wait_for_turn(self, caller: CallerPath, size: int, held: int) -> None:
+        turn = asyncio.Event()
+        self._queues.setdefault(caller, OrderedDict())[turn] = size
+        try:
+            await self.queued.run(caller, held, turn.wait, QUEUED_S_MAX)
+        except BaseException:
+            if turn.is_set():
+                self._end(caller, size)
+            else:
+                self._leave_queue(caller, turn)
+                self._give_turns()
+            raise
+
+    def _leave_queue(self, caller: CallerPath, turn: asyncio.Event) -> None:
+        del self._queues[caller][turn]
+        if not self._queues[caller]:
+            del self._queues[caller]
+
+    def _give_turns(self) -> None:
+        """Start one call of each caller in turn, while there is room. The last may exceed it."""
+        passed = 0  # callers that have their whole share; there can be only a few
+        while self._free_bytes > 0 and passed < len(self._queues):
+            caller, queue = next(iter(self._queues.items()))
+            turn, size = next(iter(queue.items()))
+            self._queues.move_to_end(caller)
+            if self._is_within_share(caller, size):
+                self._leave_queue(caller, turn)
+                self._begin(caller, size)
+                turn.set()
+                passed = 0
+            else:
+                passed += 1

@@ -1,0 +1,179 @@
+"""Finds the permissions of a token in this server's state, and checks queries and calls against
+them.
+
+Permissions are compiled once per token. After each change that can alter permissions, the next
+request of a token reads its grant again, and compiles it only if it differs.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+import zlib
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
+from registry.errors import TokenNotFound
+from registry.server.access.observer import PermissionsObserver
+from registry.server.access.server_tokens import ServerTokens, is_server_token
+from registry.server.secrets.keeper import SecretKeeper
+from registry.state.acl.grants import PERMISSIONS_TOPIC, Grant, permissions_of
+from registry.state.base import Query, WriteOrigin
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.machine import StateMachine
+from registry.state.topics import ALL, Topic
+from registry.values.bounded_dict import BoundedDict
+
+#: Tokens whose permissions are kept; the oldest is dropped. Unknown tokens are never kept.
+TOKENS_MAX: Final = 8192
+
+
+@dataclass(slots=True)
+class ResolvedToken:
+    """The permissions of one token. The authorizer returns the same object while the grant is the
+    same."""
+
+    permissions: Permissions
+    grant: Grant | None = None
+    ends_s: float = 0.0  # since 1970; 0 = never
+    origin: WriteOrigin | None = None  # for writes that have none
+    version: int = -1  # of the authorizer, when it last read the grant
+
+    def left_s(self) -> float:
+        return self.ends_s - time.time() if self.ends_s else math.inf
+
+    def fingerprint(self) -> str:
+        """Hexadecimal digits that change with the grant, and are the same on all servers."""
+        return f"{zlib.crc32(msgspec.msgpack.encode(self.grant)):08x}"
+
+
+_UNKNOWN: Final = ResolvedToken(NO_PERMISSIONS)
+_SERVER: Final = ResolvedToken(ALL_PERMISSIONS)
+
+
+class GrantSource(Protocol):
+    """Finds the grant of a token: in the state, or in the primary datacenter."""
+
+    #: Whether `find` may miss a valid token unless `prepare` is awaited first.
+    needs_preparation: bool
+    #: A waiting read checks its token again after this time.
+    recheck_s: float
+
+    def find(self, token: str) -> Grant | None: ...
+
+    async def prepare(self, token: str, is_open: bool) -> bool:
+        """Return whether the grant may have changed without a change of the state.
+
+        `is_open` means that the request needs no valid token.
+        """
+
+
+class Authorizer:
+    """The authorizer of one server with access control."""
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        grants: GrantSource,
+        server_tokens: ServerTokens,
+        secrets: SecretKeeper,
+        observer: PermissionsObserver | None,
+        *,
+        datacenter: str,
+        default_policy: str,
+        key_list_policy: bool,
+    ) -> None:
+        self._grants = grants
+        self.server_tokens = server_tokens
+        self._reader = machine.reader
+        self._datacenter = datacenter
+        self._default_policy = default_policy
+        self._key_list_policy = key_list_policy
+        self._known = BoundedDict[str, ResolvedToken](TOKENS_MAX)
+        self._version = 0
+        #: None unless this server records the use of permissions.
+        self.observer = observer
+        self.secrets = secrets
+        self.recheck_s = grants.recheck_s
+        machine.topics.listen(self._note_changes)
+
+    def _note_changes(self, topics: frozenset[Topic]) -> None:
+        if PERMISSIONS_TOPIC in topics or ALL in topics:
+            self._version += 1
+
+    def resolved(self, token: str, ignores_token: bool = False) -> ResolvedToken:
+        """The current permissions of a token. Raises `TokenNotFound`, unless `ignores_token`."""
+        # First, because a secondary datacenter gives unknown tokens the permissions of its down
+        # policy.
+        if is_server_token(token) and self.server_tokens.is_valid(token):
+            return _SERVER
+        known = self._known.get(token)
+        if known is None or known.version != self._version:
+            known = self._look_up(token)
+        if known is not None and not (known.ends_s and known.ends_s <= time.time()):
+            return known
+        if ignores_token:
+            return _UNKNOWN
+        raise TokenNotFound
+
+    def needs_preparation(self, token: str) -> bool:
+        """Whether `prepare` has anything to do."""
+        return self._grants.needs_preparation or is_server_token(token)
+
+    async def prepare(self, token: str, ignores_token: bool) -> None:
+        """To be awaited before `resolved`, with the same arguments."""
+        if is_server_token(token):
+            await self.server_tokens.confirm(token)
+            if self.server_tokens.is_valid(token):
+                return  # it must not be sent to the primary datacenter
+        grants = self._grants
+        may_differ = grants.needs_preparation and await grants.prepare(token, ignores_token)
+        if may_differ and (known := self._known.get(token)):
+            known.version = -1
+
+    async def prepare_read(self, query: Query, token: str) -> None:
+        """`prepare` for the token that `admit` will use."""
+        await self.prepare(query.captured_token(self._reader) or token, query.ignores_token)
+
+    def _look_up(self, token: str) -> ResolvedToken | None:
+        known = self._known.pop(token, None)
+        grant = self._grants.find(token)
+        if grant is None:
+            return None
+        if known is None or known.grant != grant:
+            known = self.compile(grant)
+        known.version = self._version
+        self._known[token] = known
+        return known
+
+    def compile(self, grant: Grant) -> ResolvedToken:
+        permissions = permissions_of(grant, self._default_policy, self._datacenter)
+        if self.observer is not None:
+            permissions = self.observer.watched(permissions)
+        return ResolvedToken(
+            permissions, grant, grant.expires_ms / 1000, WriteOrigin(accessor=grant.accessor)
+        )
+
+    def for_agent(self, grant: Grant | None) -> Grant | None:
+        """The answer to `ResolveToken`: an agent must not allow more than its servers."""
+        return grant and replace(grant, denies_by_default=self._default_policy != "allow")
+
+    def admit(self, query: Query, token: str) -> ResolvedToken:
+        """The permissions with which a query runs. Raises `PermissionDenied`."""
+        token = query.captured_token(self._reader) or token
+        resolved = self.resolved(token, query.ignores_token)
+        query.authorize(resolved.permissions, self._reader)
+        if self._key_list_policy:
+            for prefix in query.listed_prefixes():
+                resolved.permissions.validate("key", prefix, "list")
+        return resolved
+
+    def hides_all(self, query: Query, token: str) -> bool:
+        """Whether the query lists a prefix under which the token cannot read any key."""
+        if not isinstance(query, KvList | KvKeys):
+            return False
+        return self.resolved(token).permissions.hides_all("key", query.prefix)

@@ -1,0 +1,216 @@
+"""The RPC handlers of a server: they decode the calls and encode the answers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sized
+from functools import partial
+from typing import Any
+
+import msgpack  # type: ignore[import-untyped]
+import msgspec
+
+from registry.errors import Corrupt, NotFound, Overloaded, RemoteProtocolError
+from registry.rpc.server import Caller, RpcHandler, RpcServer
+from registry.runtime.tasks import shielded
+from registry.runtime.throttle import take_turn
+from registry.server.peers import calls
+from registry.server.peers.connection_rules import validate_caller
+from registry.server.peers.result_cursors import ResultCursors, new_handle
+from registry.server.routing import CallRouter, ReadRouter, WriteRouter
+from registry.state.backup.dump import StateDump
+from registry.state.machine import decode_command, decode_query
+from registry.state.pages import Pages
+from registry.state.results import encode_result
+from registry.values import limits
+
+#: How many state dumps one caller may have open. Each holds a snapshot of the store open.
+DUMPS_MAX = 4
+
+#: A shorter message is decoded in about a millisecond, whatever it contains.
+_SMALL_BYTES = 4096
+
+
+async def _validate_content(message: bytes, *, may_write: bool = False) -> None:
+    """Wait for a large message's turn. Raise `TooLarge` if it has too many values to decode.
+
+    Only a message that `may_write` KV values can use the room of a raised limit.
+    """
+    if len(message) <= _SMALL_BYTES:
+        return
+    if not may_write:
+        limits.CALL.validate(len(message))
+    await take_turn(len(message))
+    total = 0
+
+    def count(container: Sized) -> None:
+        nonlocal total
+        total += len(container) or 1
+        limits.CALL_VALUES.validate(total)
+
+    most = limits.CALL_VALUES.maximum
+    try:
+        msgpack.unpackb(
+            message,
+            raw=True,
+            list_hook=count,
+            object_pairs_hook=count,
+            max_array_len=most,
+            max_map_len=most,
+        )
+    except ValueError as error:
+        if "exceeds max" in str(error):
+            raise limits.CALL_VALUES.error() from None
+        raise RemoteProtocolError("the call is not valid MessagePack") from error
+
+
+class _OpenDump:
+    """A state dump that is read in threads, piece by piece. Closes when no thread reads it."""
+
+    def __init__(self, dump: StateDump) -> None:
+        self._dump = dump
+        self._reading: asyncio.Future[bytes] | None = None
+
+    async def next(self) -> bytes:
+        """The next piece; empty at the end."""
+        if self._reading is not None and not self._reading.done():
+            raise RemoteProtocolError("one piece of a snapshot at a time")
+        loop = asyncio.get_running_loop()
+        self._reading = loop.run_in_executor(None, next, self._dump.chunks, b"")
+        # Shielded, because the thread continues even if the caller is cancelled.
+        return await shielded(self._reading)
+
+    def close(self) -> None:
+        if self._reading is None or self._reading.done():
+            self._dump.close()
+        else:
+            self._reading.add_done_callback(lambda _: self._dump.close())
+
+
+class ServerCalls:
+    """The handlers of one server."""
+
+    def __init__(
+        self,
+        rpc: RpcServer,
+        admit: Callable[[object, str], None],
+        write_router: WriteRouter,
+        read_router: ReadRouter,
+        call_router: CallRouter,
+        kinds: Iterable[type[calls.Call[Any]]],
+    ) -> None:
+        """`admit` applies the rate limits. `kinds` are the types that `call_router` answers."""
+        self._rpc, self._admit, self._ask = rpc, admit, call_router.ask
+        self._writes, self._reads = write_router, read_router
+        self._dumps: dict[Caller, dict[int, _OpenDump]] = {}
+        self._pages = ResultCursors()
+        self._handlers: dict[str, Callable[..., Awaitable[bytes]]] = {
+            **{kind.method: partial(self._answer, kind) for kind in kinds},
+            calls.WRITE: self.write,
+            calls.READ: self.read,
+            calls.READ_ON: self.read_on,
+            calls.DumpCall.method: self.open_dump,
+            calls.DUMP_NEXT: self.next_of_dump,
+            calls.DUMP_CLOSE: self.close_dump,
+        }
+
+    def handlers(self) -> Mapping[str, RpcHandler]:
+        return {**self._handlers, calls.WITH_TOKEN: self._open_envelope}
+
+    async def _open_envelope(self, caller: Caller, body: bytes) -> bytes:
+        sent = calls.decode(body, calls.TokenEnvelope)
+        # A relay in an envelope could pass from datacenter to datacenter without end.
+        if sent.method not in self._handlers or sent.method == calls.RelayCall.method:
+            raise NotFound(f"unknown RPC method {sent.method!r}")
+        self._rpc.validate_method(caller, sent.method)
+        return await self._handlers[sent.method](caller, sent.body, sent.token)
+
+    async def _answer(
+        self, kind: type[calls.Call[Any]], caller: Caller, body: bytes, token: str = ""
+    ) -> bytes:
+        await _validate_content(body, may_write=kind is calls.RelayCall)
+        call = kind.from_body(body)
+        validate_caller(caller, call, self._rpc.security.rules)
+        self._admit(call, "")
+        return calls.encode_answer(await self._ask(call, token))
+
+    async def write(self, caller: Caller, body: bytes, token: str = "") -> bytes:
+        call = calls.decode(body, calls.WriteCall)
+        if call.hop:
+            caller.validate_server()
+        else:
+            await _validate_content(call.command, may_write=True)
+        try:
+            command = decode_command(call.command)
+        except Corrupt as error:
+            # These bytes come from the caller, not from our log, so this server need not stop.
+            raise RemoteProtocolError(str(error)) from error
+        self._admit(command, "")
+        carry_out = self._writes.here.write if call.hop else self._writes.write
+        return encode_result(await carry_out(command, token))
+
+    async def read(self, caller: Caller, body: bytes, token: str = "") -> bytes:
+        call = calls.decode(body, calls.ReadCall)
+        if call.hop:
+            caller.validate_server()
+        else:
+            await _validate_content(call.query)
+        try:
+            query = decode_query(call.query)
+        except Corrupt as error:
+            raise RemoteProtocolError(str(error)) from error
+        self._admit(query, call.options.mode)
+        read = self._reads.here.read if call.hop else self._reads.read
+        result = await read(query, msgspec.structs.replace(call.options, takes_pages=True), token)
+        value, handle = b"", 0
+        if not isinstance(result.value, Pages):
+            value = encode_result(result.value)
+        else:
+            handle = self._pages.keep(caller, result.value)
+        return calls.encode(
+            calls.ReadAnswer(
+                result.index,
+                result.known_leader,
+                result.last_contact_ms,
+                result.mode,
+                value,
+                handle,
+                result.filtered,
+            )
+        )
+
+    async def read_on(self, caller: Caller, body: bytes, token: str = "") -> bytes:
+        """The next pages of a long answer; empty at the end."""
+        return calls.encode(self._pages.take(caller, calls.decode(body, calls.ReadOnCall).handle))
+
+    async def open_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
+        call = calls.DumpCall.from_body(body)
+        if call.hop:
+            caller.validate_server()
+        if len(self._dumps.get(caller, ())) >= DUMPS_MAX:
+            raise Overloaded("too many snapshots are being read by one agent; retry later")
+        dump = await self._ask(call, token)
+        if caller not in self._dumps:
+            self._dumps[caller] = {}
+            caller.on_end.append(lambda: self._forget(caller))
+        handle = new_handle()
+        self._dumps[caller][handle] = _OpenDump(dump)
+        return calls.encode(calls.DumpOpened(handle, dump.index, dump.term))
+
+    async def next_of_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
+        """The next piece of a state dump; empty at the end."""
+        dump = self._dumps.get(caller, {}).get(calls.decode(body, calls.DumpHandle).handle)
+        if dump is None:
+            raise NotFound("this snapshot is not open any more")
+        return await dump.next()
+
+    async def close_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
+        handle = calls.decode(body, calls.DumpHandle).handle
+        dump = self._dumps.get(caller, {}).pop(handle, None)
+        if dump is not None:
+            dump.close()
+        return b""
+
+    def _forget(self, caller: Caller) -> None:
+        for dump in self._dumps.pop(caller, {}).values():
+            dump.close()

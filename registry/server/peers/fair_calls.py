@@ -1,0 +1,40 @@
+"""Gives each client of an agent a fair share of the calls that the agent sends to a server.
+
+The server sees the whole agent as one caller. So the agent must stay within what the server allows
+one caller: otherwise the server would refuse the calls of all its clients, and its own too.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+from registry.errors import RemoteProtocolError
+from registry.runtime.shares import CallBudget
+from registry.server.peers import calls
+
+
+@dataclass(slots=True)
+class FairTarget:
+    """A `CallTarget` whose calls count in a budget. They raise `Overloaded` beyond it."""
+
+    target: calls.CallTarget
+    budget: CallBudget
+
+    async def call(self, method: str, body: bytes) -> bytes:
+        send = partial(self.target.call, method, body)
+        return await self.budget.run(len(body), send, blocks=is_blocking(method, body))
+
+
+def is_blocking(method: str, body: bytes) -> bool:
+    """Return whether a message is a blocking read, perhaps with a token or for a relay."""
+    try:
+        if method == calls.RelayCall.method:
+            relay = calls.RelayCall.from_body(body)
+            method, body = relay.relayed, relay.content
+        if method == calls.WITH_TOKEN:
+            envelope = calls.decode(body, calls.TokenEnvelope)
+            method, body = envelope.method, envelope.body
+        return method == calls.READ and calls.decode(body, calls.ReadCall).options.min_index != 0
+    except RemoteProtocolError:
+        return False  # its handler reports the error

@@ -1,0 +1,206 @@
+"""Runs a request on the leader: on this server if it leads, else on the server that does.
+
+Each request loops: find the leader, then run the request here or send it there. A request that
+certainly was not executed is retried until the hold time is over (R-67). If an answer is lost, a
+read is sent again, but a write ends with `OutcomeUnknown`, because executing it twice could do
+harm. Only the time without a leader counts against the hold time: a blocking read that loses its
+leader after minutes still has all of it to find the next one.
+
+A leader that vanishes without closing its connections would keep requests waiting. So once another
+leader is known, requests at the old one end after a short grace period. In that period, a deposed
+leader that is still running can report the outcome itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import TypeVar
+
+import msgspec
+
+from registry.errors import (
+    ConnectionLost,
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+    Unavailable,
+    Unreachable,
+)
+from registry.raft.membership import ChangePending
+from registry.raft.transfer import TransferInProgress
+from registry.rpc.pool import Pool
+from registry.runtime.shares import CallBudget
+from registry.server.consensus import Consensus
+from registry.server.peers.calls import LeaderCall, with_token
+from registry.server.peers.fair_calls import FairTarget
+
+T = TypeVar("T")
+
+#: How long an old leader may still answer once a new one is known.
+MOVED_GRACE_S = 0.5
+
+#: Pause before the same leader is asked again after it was unreachable or said that it does not
+#: lead. A change of leader ends the pause.
+RETRY_S = 0.05
+
+#: Most answers come within milliseconds, and a timer costs as much as the rest of a call. So the
+#: requests get their timers together, this long after the first of them, if they still wait.
+_TIMERS_AFTER_S = 0.1
+
+#: The hold time is shortened at random by up to this part, so that held requests end one by one.
+_JITTER = 1 / 16
+
+
+#: Refusals that come before anything is executed, and that pass after a moment.
+TEMPORARY_REFUSALS = (TransferInProgress, ChangePending)
+
+
+class Hold:
+    """A budget for the time without a leader."""
+
+    __slots__ = ("_error", "_left_s")
+
+    def __init__(
+        self, seconds: float, rng: random.Random, error: Callable[[], Unavailable] = NoLeader
+    ) -> None:
+        """`error` creates the exception that is raised when the budget is used up."""
+        self._error = error
+        self._left_s = seconds * (1 - rng.uniform(0, _JITTER))
+
+    async def spend(self, work: Awaitable[T], *, at_most_s: float | None = None) -> T | None:
+        """Wait for `work`, but not longer than the remaining budget or `at_most_s`.
+
+        Returns None if `work` took longer than `at_most_s`. Raises `NoLeader` when the budget is
+        used up.
+        """
+        limit_s = self._left_s if at_most_s is None else min(self._left_s, at_most_s)
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        try:
+            async with asyncio.timeout(limit_s):
+                return await work
+        except TimeoutError:
+            if limit_s >= self._left_s:
+                raise self._error() from None
+            return None
+        finally:
+            self._left_s -= loop.time() - began
+
+
+@dataclass(eq=False)
+class Forwarding:
+    """Sends the requests of one server to the leader."""
+
+    consensus: Consensus
+    pool: Pool
+    #: Returns the address of a server by its id, or "" if it is unknown.
+    address_of: Callable[[str], str]
+    hold_timeout_s: float
+
+    def __post_init__(self) -> None:
+        self._random = random.Random()
+        self._calls = CallBudget()
+        self._changed = asyncio.Event()
+        #: Time limits of the requests that wait for another server, with the id of that server.
+        self._waiting: dict[asyncio.Timeout, str] = {}
+        #: Those that have no timer yet, with their deadline.
+        self._untimed: dict[asyncio.Timeout, float] = {}
+        self._are_timers_due = False
+
+    def leader_changed(self) -> None:
+        """Consensus has found another leader, or has lost the leader."""
+        self._changed.set()
+        self._changed = asyncio.Event()
+        leader = self.consensus.leader_id
+        if not leader:
+            return
+        self._start_timers()
+        grace_ends = asyncio.get_running_loop().time() + MOVED_GRACE_S
+        for waiting, server_id in self._waiting.items():
+            when = waiting.when()
+            if server_id != leader and when is not None and when > grace_ends:
+                waiting.reschedule(grace_ends)
+
+    async def wait_for_change(self) -> None:
+        """Return at the next `leader_changed`."""
+        await self._changed.wait()
+
+    async def to_leader(
+        self,
+        call: LeaderCall[T],
+        answer: Callable[[], Awaitable[T]],
+        *,
+        token: str = "",
+        hold_s: float | None = None,
+    ) -> T:
+        """Run `answer` if this server leads, else send `call` with `token` to the leader.
+
+        `hold_s` is the time without a leader if it differs from the default.
+
+        Raises `NoLeader` if there was no leader for the hold time, or the last `TEMPORARY_REFUSALS`
+        error if there was one. Raises `OutcomeUnknown` if an answer was lost and the call is not
+        `repeatable`. Other errors of the leader pass through.
+        """
+        forwarded = msgspec.structs.replace(call, hop=1)
+        limit_s = self.hold_timeout_s + call.takes_s
+        hold: Hold | None = None  # created at the first wait
+        refusal: Unavailable | None = None
+        loop = asyncio.get_running_loop()
+        while True:
+            began = loop.time()
+            leader, changed = self.consensus.leader_id, self._changed
+            try:
+                if self.consensus.is_leader:
+                    return await answer()
+                if address := self.address_of(leader):
+                    if (connection := self.pool.open_connection(address)) is None:
+                        hold = hold or self._hold(hold_s)
+                        connection = await hold.spend(self.pool.connect(address))
+                    assert connection is not None, "no time limit was set for this wait"
+                    sent = forwarded.send(with_token(FairTarget(connection, self._calls), token))
+                    return await self._at(leader, sent, limit_s)
+            except (NotLeader, Unreachable):
+                refusal = None  # nothing was executed
+            except TEMPORARY_REFUSALS as error:
+                refusal = error
+            except (ConnectionLost, TimeoutError) as error:
+                if not call.repeatable:
+                    waited_s = loop.time() - began  # less than the limit if the leader changed
+                    reason = str(error) or f"no answer from the leader in {waited_s:.1f} s"
+                    raise OutcomeUnknown(f"outcome unknown: {reason}") from error
+            pause_s = None if not leader else RETRY_S
+            hold = hold or self._hold(hold_s)
+            try:
+                await hold.spend(changed.wait(), at_most_s=pause_s)
+            except NoLeader as error:
+                raise refusal or error from None
+
+    def _hold(self, hold_s: float | None) -> Hold:
+        return Hold(hold_s or self.hold_timeout_s, self._random, self._no_leader)
+
+    def _no_leader(self) -> NoLeader:
+        outage = self.consensus.outage
+        return NoLeader(outage) if outage else self.pool.no_leader()
+
+    async def _at(self, leader: str, answer: Awaitable[T], limit_s: float) -> T:
+        loop = asyncio.get_running_loop()
+        if not self._are_timers_due:
+            self._are_timers_due = True
+            loop.call_later(_TIMERS_AFTER_S, self._start_timers)
+        async with asyncio.Timeout(None) as waiting:
+            self._waiting[waiting] = leader
+            self._untimed[waiting] = loop.time() + limit_s
+            try:
+                return await answer
+            finally:
+                del self._waiting[waiting]
+                self._untimed.pop(waiting, None)
+
+    def _start_timers(self) -> None:
+        self._are_timers_due = False
+        for waiting, deadline in self._untimed.items():
+            waiting.reschedule(deadline)
+        self._untimed.clear()

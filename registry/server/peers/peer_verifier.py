@@ -1,0 +1,129 @@
+"""Checks a gossip claim about a server before the Raft configuration follows it.
+
+Any program that reaches the gossip port can claim that a server has joined, moved or left. A wrong
+change can cost the cluster its quorum, so the leader checks the claim itself:
+
+- A joining server must answer at its address, with its id.
+- A moved server must be reachable by Raft at its new address. `registry.server.peers.addresses`
+  keeps the old address while the server answers there.
+- A server that is to be removed must no longer answer. A server that leaves gracefully still
+  answers, so it asks the leader itself to remove it (`Server.removed`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from registry.errors import RegistryError
+from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange
+from registry.raft.messages import VotingRole
+from registry.raft.shell.reports import FollowerView
+from registry.rpc.connection import dial
+from registry.rpc.security import RpcSecurity
+from registry.rpc.stream import Hello
+from registry.runtime.tasks import task_group
+from registry.server.consensus import ClusterConsensus
+from registry.values.bounded_dict import BoundedDict
+from registry.values.publisher import Publisher
+
+logger = logging.getLogger("registry.server.reconcile")
+
+#: A follower that answered a heartbeat within this time is alive, whatever gossip says.
+CONTACT_MAX_MS = 1000
+
+#: The largest number of learners. Each one is sent the whole log, so forged ones are expensive.
+LEARNERS_MAX = 16
+
+#: How many servers are asked at the same time, and the time limit of each question. A server that
+#: is starting may need a second try.
+ASKED_MAX = 8
+ANSWER_S = 2.0
+TRIES = 2
+RETRY_S = 1.0
+
+#: Limit for the servers waiting to be asked, and for those that have answered. If the limit drops a
+#: server, gossip reports it again.
+KEPT_MAX = 1024
+
+
+def is_responding(follower: FollowerView | None) -> bool:
+    """Return whether a follower answers the leader's heartbeats."""
+    return follower is not None and follower.match > 0 and follower.silence_ms < CONTACT_MAX_MS
+
+
+@dataclass(eq=False)
+class PeerVerifier:
+    """Remembers which servers have answered. `run` asks them while this server leads."""
+
+    hello: Hello  # the greeting of this server
+    consensus: ClusterConsensus
+    #: Returns the address at which Raft is connected to a server, by id.
+    connected_address: Callable[[str], str]
+    security: RpcSecurity | None = None
+
+    def __post_init__(self) -> None:
+        # Pairs of server id and address. The newest waiting pair is asked first, so that a real
+        # server does not queue behind thousands of forged ones.
+        self._found = BoundedDict[tuple[str, str], None](KEPT_MAX)
+        self._waiting = BoundedDict[tuple[str, str], None](KEPT_MAX)
+        self._arrived = asyncio.Event()
+        #: The id of each server that has answered for the first time.
+        self.confirmed = Publisher[str]()
+
+    def change_error(self, change: ConfigChange) -> str | None:
+        """Why this change must not be made now, or None if it may."""
+        if isinstance(change, AddLearner | ChangeAddress):
+            return self._address_error(change)
+        if is_responding(self.consensus.followers().get(change.id)):
+            return "it still answers"
+        return None
+
+    def _address_error(self, change: AddLearner | ChangeAddress) -> str | None:
+        wanted = (change.id, change.address)
+        if wanted in self._found or change.id == self.hello.server_id:
+            return None
+        if isinstance(change, ChangeAddress):
+            is_there = self.connected_address(change.id) == change.address
+            return None if is_there else "raft is not connected there"
+        servers = self.consensus.configuration.servers
+        if sum(server.role is VotingRole.LEARNER for server in servers) >= LEARNERS_MAX:
+            return f"there are {LEARNERS_MAX} learners already"
+        self._waiting[wanted] = None
+        self._arrived.set()
+        return "it has not answered yet"
+
+    async def run(self) -> None:
+        """Ask the servers that gossip reports, until cancelled."""
+        self._found.clear()
+        self._waiting.clear()
+        async with task_group() as group:
+            for _ in range(ASKED_MAX):
+                group.create_task(self._ask_waiting())
+
+    async def _ask_waiting(self) -> None:
+        while True:
+            while not self._waiting:
+                self._arrived.clear()
+                await self._arrived.wait()
+            (server_id, address), _ = self._waiting.popitem()
+            if await self._id_at(address) == server_id:
+                self._found[server_id, address] = None
+                self.confirmed.publish(server_id)
+
+    async def _id_at(self, address: str) -> str:
+        """The id of the server that answers at an address, or "" if none answers."""
+        for number in range(TRIES):
+            await asyncio.sleep(number * RETRY_S)
+            try:
+                connection = await dial(
+                    address, self.hello, timeout_s=ANSWER_S, security=self.security
+                )
+            except RegistryError as error:
+                logger.debug("a server of the pool does not answer: error=%s", error)
+            else:
+                connection.close()
+                return connection.peer.server_id
+        return ""

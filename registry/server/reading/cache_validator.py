@@ -1,0 +1,99 @@
+"""The rules by which a server's HTTP API may repeat an answer instead of running its query.
+
+Each repetition passes the checks of a read: `Reads.may_answer`, and the token.
+If a check fails here, the request runs as an ordinary read, which waits, forwards or refuses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from registry.errors import TokenNotFound
+from registry.server.access.authorizer import Authorizer
+from registry.server.consensus import ClusterConsensus
+from registry.server.reading.reads import Reads
+from registry.state.base import Query, ReadOptions
+from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
+from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.kv import REAPED_TOPIC, KvGet
+from registry.state.machine import StateMachine
+from registry.state.topics import Topic, kv_prefix_topic
+from registry.storage.store import Reader
+
+#: The queries whose answers are cached and shared.
+CACHED_QUERIES: Final = frozenset(
+    {
+        *(KvGet, KvList, KvKeys, ListNodes, ListServices, ServiceNodes),
+        *(NodeChecks, ServiceChecks, ChecksInState, ServiceHealth),
+    }
+)
+
+#: Each written key is looked up once for each length of a kept prefix, and any client can add
+#: lengths. So a longer prefix is dropped by the changes under its first bytes.
+PREFIX_BYTES_MAX: Final = 64
+
+#: The permissions of all tokens while access control is off.
+_UNCHECKED: Final = object()
+
+
+def invalidation_topics(query: Query, reader: Reader) -> tuple[Topic, ...]:
+    """The topics that drop a non-empty answer from the cache: those of the query.
+
+    Without topics, any write drops it.
+    """
+    # Coordinates wake no readers. Finding the topics of mesh proxies costs as much as the read.
+    if getattr(query, "near", "") or getattr(query, "connect", False):
+        return ()
+    match topics := query.topics(reader):
+        case [("kv-prefix", bytes(prefix))]:
+            # Removing a tombstone wakes no reader, but may change the index of a listing.
+            return kv_prefix_topic(prefix[:PREFIX_BYTES_MAX]), REAPED_TOPIC
+    return topics
+
+
+class CacheValidator:
+    """The server from whose state the cached responses come."""
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        consensus: ClusterConsensus,
+        reads: Reads,
+        authorizer: Authorizer | None,
+        count: Callable[[int], None],
+    ) -> None:
+        self.machine, self.reads, self.count = machine, reads, count
+        self._authorizer = authorizer
+        self.begin_round = consensus.begin_read
+
+    def last_contact_ms(self, options: ReadOptions) -> int | None:
+        """`X-Consul-LastContact` for a cached response, or None if none may be sent now."""
+        if not self.reads.may_answer(options):
+            return None
+        known_leader, contact_ms = self.reads.leader_contact(options.mode)
+        return contact_ms if known_leader else None  # each cached response says that it is known
+
+    def permissions_of(self, token: str) -> object | None:
+        """Return an object that stays the same while the token's permissions do.
+
+        None if the token is unknown or expired, or if each of its requests needs the full check.
+        """
+        authorizer = self._authorizer
+        if authorizer is None:
+            return _UNCHECKED
+        if authorizer.observer is not None or authorizer.needs_preparation(token):
+            return None
+        try:
+            return authorizer.resolved(token)
+        except TokenNotFound:
+            return None
+
+    def may_show_secret(self, query: Query, value: Any) -> bool:
+        """Whether a result may contain a decrypted secret, which must not stay in memory."""
+        if self._authorizer is None or not self._authorizer.secrets.is_needed:
+            return False
+        if type(query) is KvGet:
+            return value is not None and type(value.value) is not bytes
+        return type(query) is KvList

@@ -1,0 +1,213 @@
+"""Keeps the decoded rows of lists between reads, and reads only the changed rows again.
+
+A kept list has all keys with one prefix, or all instances of one service. It does not depend on the
+token or on filters: the query selects from it in each read. Secret values in it are encrypted, as
+in the store.
+
+Each row has a *name* that topics report: its key, or its node. A write does nothing here. The next
+read asks `registry.state.recent` for the changed names, and reads their rows from the store.
+
+All of this runs on the event loop, within the first slice of a read (`long_reads`). If the slice
+ends, that read takes the long way, and the next read continues the work.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable
+from operator import attrgetter
+from typing import Any, Final
+
+import msgspec
+
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.server.reading.long_reads import FirstSlice
+from registry.state.base import Query
+from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.queries import ServiceNodes
+from registry.state.key_listings import KvList
+from registry.state.machine import StateMachine
+from registry.state.recent import Followed
+from registry.storage.store import Reader
+from registry.values.bounded_dict import BoundedDict
+
+#: The size of all lists together, in stored bytes. Objects and JSON need about 6 times as much.
+BYTES_MAX: Final = 4 * 1024 * 1024
+
+#: Limits of one list. It is sent in one step of the event loop, so longer lists need pages.
+LIST_BYTES_MAX: Final = 1024 * 1024
+KEYS_MAX: Final = 4096
+INSTANCES_MAX: Final = 512
+
+#: A list that was too long is tried again after this number of reads. It may have become shorter.
+SKIPPED_READS: Final = 100
+
+#: Added to the size of each row and each list, for their Python objects.
+_ROW_BYTES, _LIST_BYTES = 64, 256
+
+#: Reading the rows of one name costs as much as this number of rows in a scan.
+_ROWS_PER_CHANGE: Final = 8
+#: Even the shortest list follows this number of changes.
+_CHANGES_MIN: Final = 8
+
+_NODES: Final = Followed("nodes")
+
+_CachedQuery = KvList | ServiceHealth | ServiceNodes
+_encode = msgspec.msgpack.Encoder().encode
+_name_of = attrgetter("name")
+
+
+class CachedRow(msgspec.Struct, gc=False):
+    """One version of a row. A change creates a new `CachedRow`, so `json` is never stale."""
+
+    name: bytes
+    row: Any
+    size: int
+    #: The JSON of `shown_by(row)`. `registry.http.long_answers` sets both.
+    json: bytes = b""
+    shown_by: Callable[[Any], object] | None = None
+
+
+class SharedRows(list[Any]):
+    """The rows of an answer. Other reads share them: do not change the rows or their order."""
+
+    __slots__ = ("kept",)
+
+    def __init__(self, rows: list[Any], kept: list[CachedRow]) -> None:
+        """`kept` has the `CachedRow` of each row."""
+        super().__init__(rows)
+        self.kept = kept
+
+
+class _CachedList:
+    """The rows of one part of the state, ordered by name.
+
+    Invariant: they equal the state at index `as_of`, except for the names in `changed` and the
+    names from `unread` on.
+    """
+
+    __slots__ = ("as_of", "changed", "part", "rows", "size", "skips", "unread")
+
+    def __init__(self, part: Followed) -> None:
+        self.part = part
+        self.as_of = 0
+        self.skips = 0  # further reads that do not use this list, because it was too long
+        self._clear()
+
+    def _clear(self) -> None:
+        self.rows: list[CachedRow] = []
+        self.changed: set[bytes] = set()
+        self.unread: bytes | None = b""  # None = the list was read to its end
+        self.size = _LIST_BYTES + len(self.part.name)
+
+    def update(self, query: _CachedQuery, machine: StateMachine, reader: Reader) -> bool:
+        """Make the rows current. Returns False if the list is too long. Raises `TakesLong`."""
+        if self.skips:
+            self.skips -= 1
+            return False
+        if self.as_of != machine.index:
+            self._note_changes(machine)
+        if self.unread is not None:
+            self._read_rest(query, reader, self.unread)
+        for name in sorted(self.changed):
+            if self._is_too_long():
+                break
+            self._replace(name, query.named_rows(reader, name, name + b"\x00"))
+            self.changed.remove(name)
+        if self._is_too_long():
+            self._clear()
+            self.skips = SKIPPED_READS
+        return not self.skips
+
+    @property
+    def _rows_max(self) -> int:
+        return KEYS_MAX if self.part.kind == "prefix" else INSTANCES_MAX
+
+    def _is_too_long(self) -> bool:
+        return len(self.rows) > self._rows_max or self.size > LIST_BYTES_MAX
+
+    def _note_changes(self, machine: StateMachine) -> None:
+        """Add to `changed`, or start over if that is cheaper or the changes are not known."""
+        recent, part, index = machine.recent, self.part, self.as_of
+        self.as_of = machine.index
+        if part.kind == "service":
+            if recent.after(index, part) == ():
+                return
+            part = _NODES
+        is_cheap = not recent.has_more_after(index, part, _CHANGES_MIN + len(self.rows))
+        names = recent.after(index, part) if self.rows and is_cheap else None
+        self.changed.update(names or ())
+        if names is None or len(self.changed) > _CHANGES_MIN + len(self.rows) // _ROWS_PER_CHANGE:
+            self._clear()
+
+    def _read_rest(self, query: _CachedQuery, reader: Reader, start: bytes) -> None:
+        self._replace(start, ())  # the last slice may have ended among the rows of this name
+        rows, rows_max = self.rows, self._rows_max
+        for name, row in query.named_rows(reader, start, None):
+            size = _ROW_BYTES + len(_encode(row))
+            rows.append(CachedRow(name, row, size))
+            self.size += size
+            self.unread = name
+            if len(rows) > rows_max or self.size > LIST_BYTES_MAX:
+                return
+        self.unread = None
+
+    def _replace(self, name: bytes, found: Iterable[tuple[bytes, Any]]) -> None:
+        """Replace the rows of one name. Those that have not changed keep their JSON."""
+        low = bisect_left(self.rows, name, key=_name_of)
+        high = bisect_right(self.rows, name, low, key=_name_of)
+        old, new = self.rows[low:high], []
+        known = {_encode(each.row): each for each in old}
+        for _, row in found:
+            raw = _encode(row)
+            new.append(known.get(raw) or CachedRow(name, row, _ROW_BYTES + len(raw)))
+        self.rows[low:high] = new
+        self.size += sum(each.size for each in new) - sum(each.size for each in old)
+
+
+class ListCache:
+    """The kept lists of one state machine. The least recently read list is dropped first."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine = machine
+        self._generation = machine.generation
+        self._lists = BoundedDict[tuple[type, Followed], _CachedList](BYTES_MAX)
+
+    @property
+    def size(self) -> int:
+        """The size of all lists in bytes."""
+        return self._lists.size
+
+    def run(
+        self, query: Query, permissions: Permissions | None, reader: FirstSlice
+    ) -> tuple[int, SharedRows] | None:
+        """Like `Query.run_as`, but None if the query's list is not kept. Raises `TakesLong`."""
+        if isinstance(query, KvList):
+            part = Followed("prefix", query.prefix)
+        elif isinstance(query, ServiceHealth | ServiceNodes) and not query.connect:
+            part = Followed("service", query.name.encode())
+        else:
+            return None
+        if (kept := self._current(query, part, reader)) is None:
+            return None
+        rows = [each.row for each in kept]
+        # Checking a token's permissions for each row may take longer than the slice.
+        offered = rows if permissions is None else reader.through(rows)
+        index, chosen = query.select(permissions or ALL_PERMISSIONS, reader, offered)
+        if chosen == rows:
+            return index, SharedRows(rows, kept.copy())
+        by_identity = dict(zip(map(id, rows), kept, strict=True))
+        return index, SharedRows(chosen, [by_identity[id(row)] for row in chosen])
+
+    def _current(
+        self, query: _CachedQuery, part: Followed, reader: Reader
+    ) -> list[CachedRow] | None:
+        if self._generation != self._machine.generation:
+            self._generation = self._machine.generation
+            self._lists.clear()
+        key = (type(query), part)
+        kept = self._lists.get(key) or _CachedList(part)
+        try:
+            return kept.rows if kept.update(query, self._machine, reader) else None
+        finally:
+            self._lists.put(key, kept, kept.size)

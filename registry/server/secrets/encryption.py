@@ -1,0 +1,98 @@
+"""Encrypts values with AES-256-GCM under a data key, which a key service wraps.
+
+Each sealed value carries its wrapped data key. So the key service never sees a value, and it is
+called once per data key, not once per value. The name of the KV key is the associated data: a
+sealed value that is copied to another name cannot be decrypted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from registry.errors import RegistryError, SecretUnavailable
+from registry.hooks import KeyService
+from registry.values.bounded_dict import BoundedDict
+from registry.values.quote import quote
+
+#: Values per data key. Random nonces allow 2^32 (NIST SP 800-38D).
+USES_MAX: Final = 1 << 20
+#: Unwrapped data keys that stay in memory. Each start or reload of a leader adds one.
+DATA_KEYS_MAX: Final = 1024
+
+_NONCE_BYTES = 12
+
+
+class _Sealed(msgspec.Struct, frozen=True, array_like=True):
+    service: str
+    wrapped_key: bytes
+    nonce: bytes
+    ciphertext: bytes
+
+
+class Sealer:
+    """Seals with the key service named `service`, and opens with the one that sealed a value.
+
+    Both methods raise `SecretUnavailable`.
+    """
+
+    def __init__(self, services: Iterable[KeyService], service: str, key_file: str) -> None:
+        self._services = {each.name: each for each in services}
+        self._service, self._key_file = service, key_file
+        self._current: tuple[bytes, AESGCM] | None = None
+        self._uses = 0
+        self._wrapping = asyncio.Lock()
+        self._ciphers = BoundedDict[tuple[str, bytes], AESGCM](DATA_KEYS_MAX)
+
+    async def seal(self, key: bytes, plain: bytes) -> bytes:
+        try:
+            wrapped, cipher = await self._data_key()
+        except RegistryError as error:
+            raise SecretUnavailable(f"cannot encrypt {quote(key)}: {error}") from error
+        nonce = os.urandom(_NONCE_BYTES)
+        ciphertext = cipher.encrypt(nonce, plain, key)
+        return msgspec.msgpack.encode(_Sealed(self._service, wrapped, nonce, ciphertext))
+
+    async def open(self, key: bytes, raw: bytes) -> bytes:
+        try:
+            sealed = msgspec.msgpack.decode(raw, type=_Sealed)
+            return await self._decrypt(key, sealed)
+        except RegistryError as error:
+            raise SecretUnavailable(f"cannot decrypt {quote(key)}: {error}") from error
+        except (InvalidTag, ValueError, msgspec.MsgspecError) as error:
+            reason = "the value is damaged, or the key service returned a wrong key"
+            raise SecretUnavailable(f"cannot decrypt {quote(key)}: {reason}") from error
+
+    async def _data_key(self) -> tuple[bytes, AESGCM]:
+        async with self._wrapping:
+            if self._current is None or self._uses >= USES_MAX:
+                service, data_key = self._named(self._service), AESGCM.generate_key(256)
+                wrapped = await service.wrap(data_key, self._key_file)
+                # Otherwise a faulty service would accept values that can never be read.
+                if await service.unwrap(wrapped, self._key_file) != data_key:
+                    raise SecretUnavailable(f'the key service "{service.name}" returns wrong keys')
+                self._current, self._uses = (wrapped, AESGCM(data_key)), 0
+            self._uses += 1
+            return self._current
+
+    async def _decrypt(self, key: bytes, sealed: _Sealed) -> bytes:
+        name = sealed.service, sealed.wrapped_key
+        cipher = self._ciphers.get(name) or AESGCM(
+            await self._named(sealed.service).unwrap(sealed.wrapped_key, self._key_file)
+        )
+        plain = cipher.decrypt(sealed.nonce, sealed.ciphertext, key)
+        self._ciphers[name] = cipher  # only now, so that a wrong key is not kept
+        return plain
+
+    def _named(self, name: str) -> KeyService:
+        if name == "file" and not self._key_file:
+            raise SecretUnavailable("set secrets.key_file or secrets.key_service on all servers")
+        if name not in self._services:
+            raise SecretUnavailable(f'no plugin of this server has the key service "{name}"')
+        return self._services[name]

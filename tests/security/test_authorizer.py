@@ -1,0 +1,285 @@
+"""Attacks on the first gate of one server, through HTTP and through the server port."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from registry.errors import PermissionDenied
+from registry.features.queries.state import ExecuteQuery
+from registry.hooks import KvValidator, KvWrite, hookimpl
+from registry.server.access import gate
+from registry.server.peers import calls
+from registry.server.reading import long_reads
+from registry.state.access import any_token
+from registry.state.access.rechecked import Rechecked
+from registry.state.base import Command, Query, ReadOptions, WriteOrigin
+from registry.state.catalog.commands import Deregister, Register
+from registry.state.kv import KvGet, KvReap, KvRelease, KvSet
+from registry.state.level import RaiseLevel
+from registry.values.catalog import Service
+from registry.values.gossip_keys import KeyOperation
+from support.guarded import ACL, ROOT, Guarded, guarded_agent, rules
+from support.waiting import until
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+NODE_ID = "11111111-2222-3333-4444-555555555555"
+#: Everything but names that start with "Covert". The capital matters: topics are lower-case.
+MOST = dict.fromkeys(("key", "node", "service", "session", "query"), ":write Covert:deny")
+
+validated: list[KvWrite] = []
+
+
+class Validating:
+    @hookimpl
+    def registry_kv_validators(self) -> list[KvValidator]:
+        return [KvValidator(name="all", prefix="validated/", validate=validated.extend)]
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def server() -> AsyncIterator[Guarded]:
+    async with guarded_agent({"validating": Validating()}) as server:
+        for node in ("open-node", "Covert-node"):
+            for service in ("open-web", "Covert-db"):
+                await server.register(node, service, ID=NODE_ID * (node == "Covert-node"))
+            made = await server.ok("PUT session/create", body={"Node": node, "NodeChecks": []})
+            await server.ok(f"PUT kv/{node}/lock?acquire={made['ID']}", body="text")
+        for number in range(40):  # enough for a read to look at the clock
+            await server.ok(f"PUT kv/Covert/{number}", body="text")
+        yield server
+
+
+async def test_a_type_without_a_declaration_does_not_import() -> None:
+    for base, members in (
+        (Command, {"apply": print}),
+        (Query, {"run": print, "authorize": any_token}),
+        (calls.Call, {"method": "new"}),
+    ):
+        with pytest.raises(TypeError, match="New must declare"):
+            type(base)("New", (base,), members)
+
+
+@pytest.mark.parametrize("is_long", [False, True])
+async def test_lists_leave_out_hidden_names(
+    server: Guarded, is_long: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_long:
+        monkeypatch.setattr(long_reads, "FIRST_SLICE_S", -1.0)
+    token = await server.token(**MOST)
+    for path in (
+        *("kv/?recurse", "kv/?keys&separator=/", "catalog/nodes", "catalog/services?cached"),
+        *("catalog/service/open-web", "catalog/node/open-node", "health/state/any"),
+        *("health/service/open-web?cached", "health/checks/open-web", "session/list"),
+        *("internal/ui/nodes", "internal/ui/services", "internal/ui/origins?node=open-node"),
+        *("internal/ui/services?filter=Service.Port==0", "internal/ui/summary"),
+        "internal/ui/search?text=text",
+    ):
+        assert "covert" in (await server.send(f"GET {path}")).text.lower(), path
+        answer = await server.send(f"GET {path}", token)
+        assert "open" in answer.text, path
+        assert "covert" not in answer.text.lower(), path
+        assert answer.headers.get("X-Cache") != "HIT"
+
+
+async def test_counts_and_indexes_do_not_show_hidden_things(server: Guarded) -> None:
+    token = await server.token(key="open:read", node="open:read", service="open:read")
+    totals = await server.ok("GET internal/ui/summary", token)
+    assert [totals[name] for name in ("Nodes", "Services", "Instances", "Keys")] == [1, 1, 1, 1]
+    await server.register("later", "later")
+    for path in (
+        "kv/{}-n?keys",
+        "kv/{}-n?recurse",
+        "health/service/{}-db",
+        "catalog/service/{}-db",
+    ):
+        answers = [await server.send(f"GET {path.format(name)}", token) for name in ("Covert", "x")]
+        assert len({each.headers["X-Consul-Index"] for each in answers}) == 1, path
+
+
+@pytest.mark.parametrize(
+    "attack",
+    [
+        {"Service": {"Service": "mine", "ID": "covert-db"}},
+        {"Service": {"Service": "covert-db", "ID": "other"}},
+        {"Check": {"Name": "covert-db-check"}},
+        {"Check": {"Name": "new", "ServiceID": "covert-db"}},
+        {"Node": "covert-node"},
+        {"Node": "mine", "ID": NODE_ID},
+    ],
+    ids=["service-id", "service-case", "check-id", "foreign-check", "node-case", "node-id"],
+)
+async def test_foreign_records_cannot_be_taken_over(
+    server: Guarded, attack: dict[str, Any]
+) -> None:
+    body = {"Node": "open-node", "Address": "10.0.0.1", **attack}
+    answer = await server.send("PUT catalog/register", await server.token(**MOST), body)
+    assert answer.status_code == 403
+    assert "Covert" not in f"{answer.text} {answer.headers}"
+
+
+async def test_an_id_cannot_be_taken_over_between_check_and_apply(server: Guarded) -> None:
+    await server.register("raced", "third")
+    tokens = {name: await server.token(service=f"{name}:write") for name in ("first", "second")}
+    async with server.rpc() as rpc:
+        sent = [
+            calls.CommandCall(
+                command=Register(
+                    node="raced", skip_node_update=True, service=Service(id="x", name=name)
+                )
+            ).send(calls.with_token(rpc, token))
+            for name, token in tokens.items()
+        ]
+        first, second = await asyncio.gather(*sent, return_exceptions=True)
+    assert first is True
+    assert isinstance(second, PermissionDenied)
+
+
+async def test_the_server_port_needs_a_token_too(server: Guarded) -> None:
+    own_id = server.agent.node.node_id
+    async with server.rpc() as rpc:
+        for hop in (0, 1):
+            for call in (
+                calls.CommandCall(hop=hop, command=KvSet(key=b"a")),
+                calls.QueryCall(hop=hop, query=KvGet(key=b"a"), options=ReadOptions(mode="stale")),
+                calls.DumpCall(hop),
+                calls.RemoveCall(hop, own_id, comes_back=True),
+                calls.TransferCall(hop),
+                calls.MigrateCall(hop, "raft"),
+                calls.AutopilotCall(hop),
+                calls.KeysCall(KeyOperation.LIST),
+                calls.FireCall("deploy", b""),
+                calls.RelayCall("dc2", "raft.peers", b"", repeatable=True),
+            ):
+                with pytest.raises(PermissionDenied):
+                    await call.send(rpc)
+        assert (await calls.FactsCall().send(rpc)).configuration == []
+
+
+async def test_no_token_can_propose_internal_commands(server: Guarded) -> None:
+    forged = Rechecked(command=Deregister(node="a"), writes=("node:a",))
+    async with server.rpc() as rpc:
+        for command in (KvReap(), KvRelease(), RaiseLevel(to=4), forged):
+            with pytest.raises(PermissionDenied):
+                await calls.CommandCall(hop=1, command=command).send(calls.with_token(rpc, ROOT))
+
+
+async def test_validators_see_only_allowed_writes_with_the_true_accessor(server: Guarded) -> None:
+    issued = await server.issue(rules(key="validated/:write"))
+    assert (await server.send("PUT kv/validated/denied", "")).status_code == 403
+    command = KvSet(key=b"validated/a", origin=WriteOrigin(accessor="forged"))
+    async with server.rpc() as rpc:
+        await calls.CommandCall(hop=1, command=command).send(calls.with_token(rpc, issued.secret))
+    assert [each.origin and each.origin.accessor for each in validated] == [issued.accessor]
+
+
+async def test_a_captured_token_never_leaves_the_server(server: Guarded) -> None:
+    token = await server.token(**MOST)
+    body = {"Name": "captured", "Token": token, "Service": {"Service": "open-web"}}
+    await server.ok("POST query", body=body)
+    async with server.rpc() as rpc:
+        call = calls.QueryCall(query=ExecuteQuery(name="captured"), options=ReadOptions())
+        found = (await call.send(rpc)).value
+    assert [each.node.node for each in found.instances] == ["open-node"]
+    assert token not in repr(found)
+
+
+@pytest.mark.parametrize("end", ["token", "policy", "expiry"])
+async def test_a_blocking_read_ends_with_its_right(
+    server: Guarded, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    issued = await server.issue(rules(key=":read"), ExpirationTTL="60s")
+    session = (await server.ok("GET kv/open-node/lock"))[0]["Session"]
+    if end == "expiry":
+        monkeypatch.setattr(gate, "time", SimpleNamespace(time=lambda: time.time() + 59.7))
+    async with asyncio.timeout(10), asyncio.TaskGroup() as group:
+        read = group.create_task(server.send("GET kv/open-node/lock?index=99999", issued.secret))
+        if end != "expiry":
+            await until(lambda: server.ok(f"GET internal/ui/lock-waits?session={session}"))
+            await server.ok(
+                f"DELETE acl/{end}/{issued.accessor if end == 'token' else issued.policy}"
+            )
+    assert read.result().status_code == 403
+
+
+async def test_a_stream_follows_the_permissions_of_its_token(server: Guarded) -> None:
+    issued = await server.issue(rules(**MOST))
+    topics = ["services", "nodes", "checks", "sessions", "locks", "key:Covert/1", "prefix:"]
+    seen: dict[str, list[str]] = {ROOT: [], issued.secret: []}
+
+    async def follow(token: str) -> None:
+        asked = {"topic": topics, "token": token}
+        async with server.agent.http.stream("GET", "/v1/stream", params=asked) as answer:
+            async for line in answer.aiter_lines():
+                if line.startswith("data:"):
+                    data = json.loads(line[5:])
+                    seen[token].append(str({**data, "Topic": ""}).lower())
+
+    async def arrival(text: str) -> None:
+        async def has_arrived() -> bool:
+            return all(text in "".join(lines) for lines in seen.values())
+
+        await until(has_arrived)
+
+    async with asyncio.timeout(20), asyncio.TaskGroup() as group:
+        of_root, _ = [group.create_task(follow(token)) for token in seen]
+        await arrival("open-node/lock")
+        await server.register("Covert-new", "Covert-new")
+        await server.ok("PUT kv/mark-1")
+        await arrival("mark-1")
+        await server.ok("PUT catalog/deregister", body={"Node": "Covert-new"})
+        await server.ok("DELETE kv/Covert/1")
+        await server.ok("PUT kv/mark-2")
+        await arrival("mark-2")
+        assert "covert" not in "".join(seen[issued.secret])
+        wider = {"Name": "wider", "Rules": rules(key=":read")}
+        await server.ok(f"PUT acl/policy/{issued.policy}", body=wider)
+        await arrival("covert/2")
+        of_root.cancel()
+        await server.ok(f"DELETE acl/token/{issued.accessor}")
+    assert "acl not found" in seen[issued.secret][-1]
+
+
+async def test_actions_for_agents_need_write(server: Guarded) -> None:
+    await server.ok("PUT agent/service/register", body={"Name": "local"})
+    await until(lambda: server.ok("GET catalog/service/local"))
+    token = await server.token(node=":read", service=":read")
+    for target in ("test-node&service=local", "open-node", "open-node&service=open-web"):
+        for action in ("remove?", "maintenance?enable=true&"):
+            answer = await server.send(f"PUT internal/ui/{action}node={target}", token)
+            assert answer.status_code == 403, (action, target)
+
+
+async def test_a_restored_snapshot_brings_its_own_tokens(server: Guarded) -> None:
+    http, as_root = server.agent.http, {"token": ROOT}
+    saved = await http.get("/v1/snapshot", params=as_root)
+    later = await server.token(key=":read")
+    await server.ok("GET kv/Covert/2", later)
+    assert (await http.put("/v1/snapshot", params=as_root, content=saved.content)).is_success
+    assert (await server.send("GET kv/Covert/2", later)).text == "ACL not found"
+
+
+async def test_the_list_policy_covers_searches_and_streams() -> None:
+    async with guarded_agent(acl={**ACL, "enable_key_list_policy": True}) as server:
+        await server.ok("PUT kv/a")
+        reads = await server.token(key=":read")
+        for path in ("kv/?keys", "kv/?recurse", "internal/ui/search?text=a", "stream?topic=names:"):
+            assert (await server.send(f"GET {path}", reads)).status_code == 403, path
+        assert await server.ok("GET kv/?keys", await server.token(key=":list")) == ["a"]
+
+
+async def test_a_token_in_use_ends_at_once() -> None:
+    async with guarded_agent() as server:
+        for line in ("PUT kv/a", "GET kv/a"):
+            issued = await server.issue(rules(key=":write"))
+            for _ in range(2):
+                await server.ok(line, issued.secret)
+            await server.ok(f"DELETE acl/token/{issued.accessor}")
+            assert (await server.send(line, issued.secret)).text == "ACL not found"

@@ -1,0 +1,101 @@
+"""Readers of bodies and fields of filters that follow from annotations."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from registry.http.api import HttpError
+from registry.http.schemas import catalog_views
+from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, record
+from registry.http.schemas.views import View, derived_from
+from registry.values import catalog
+from registry.values.bounds import Unsigned
+from support.filters import compile_filter
+
+
+class Port(msgspec.Struct):
+    number: int
+    is_default: bool = True
+
+
+class Sample(msgspec.Struct):
+    name: str
+    port: Port
+    size: int = 5
+    key: bytes = b"x"
+    tags: tuple[str, ...] | None = None
+    others: dict[str, Port] | None = None
+    modify_index: Unsigned = 7
+
+
+class SampleView(View, frozen=True):
+    service_id: str
+    weights: dict[str, int]
+    meta: dict[str, Any]
+
+
+@pytest.mark.parametrize(
+    ("given", "read"),
+    [
+        pytest.param({}, Sample("", Port(0, False), 0, b"", modify_index=0), id="empty"),
+        pytest.param(
+            {"NAME": "a", "port": {"IsDefault": True}, "Key": "eA==", "Tags": [], "Size": None},
+            Sample("a", Port(0, True), 0, b"x", (), modify_index=0),
+            id="plain",
+        ),
+        pytest.param(
+            {"Others": {"a": {"Number": 1}}},
+            Sample("", Port(0, False), 0, b"", None, {"a": Port(1, False)}, 0),
+            id="nested",
+        ),
+    ],
+)
+def test_records_are_read_by_their_annotations(given: dict[str, Any], read: Sample) -> None:
+    assert record(Sample)(given, "Sample") == read
+
+
+@pytest.mark.parametrize("given", [{"Odd": 1}, {"ModifyIndex": -1}, {"Tags": [1]}, {"Port": 1}])
+def test_other_values_are_rejected(given: dict[str, Any]) -> None:
+    with pytest.raises(BodyError):
+        record(Sample)(given, "Sample")
+
+
+def test_fields_can_be_left_out() -> None:
+    schema = object_schema(fields_of(Sample, "port", "others"))
+    assert list(schema["properties"]) == ["Name", "Size", "Key", "Tags", "ModifyIndex"]
+
+
+def test_filters_select_the_typed_fields_of_a_view() -> None:
+    item = {"ServiceID": "a", "Weights": {"x": 1}, "Meta": {"x": 1}}
+    assert compile_filter("ServiceID == a and Weights.x == 1", SampleView)(item)
+    with pytest.raises(HttpError, match='Selector "Meta" is not valid'):
+        compile_filter("Meta.x == 1", SampleView)
+
+
+def test_a_derived_view_has_the_fields_of_its_record_in_their_order() -> None:
+    @derived_from(Sample, "key", "others", "tags", size="Bytes")
+    class Derived(View, frozen=True):
+        port: int
+
+    shown = msgspec.json.encode(Derived.of(Sample("a", Port(1)), port=1))
+    assert shown == b'{"Name":"a","Port":1,"Bytes":5,"ModifyIndex":7}'
+
+
+@pytest.mark.parametrize(
+    ("kind", "view", "differences"),
+    [
+        (catalog.Node, catalog_views.NodeView, set()),
+        (catalog.Check, catalog_views.CheckView, set()),
+        (catalog.Service, catalog_views.NodeServiceView, {"name", "service", "node"}),
+        (catalog.ServiceAddress, catalog_views.AddressView, set()),
+        (catalog.ServicePort, catalog_views.PortView, set()),
+        (catalog.Weights, catalog_views.WeightsView, set()),
+    ],
+)
+def test_the_views_of_the_catalog_show_every_field(
+    kind: type[msgspec.Struct], view: type[View], differences: set[str]
+) -> None:
+    assert set(kind.__struct_fields__) ^ set(view.__struct_fields__) == differences

@@ -1,0 +1,282 @@
+"""The rules of `LoggedConsensus` and `LeaseHolder`. Each test gives the engine's answers itself."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from registry.errors import EngineUnavailable
+from registry.raft.config import RaftConfig
+from registry.raft.external_log.core import LoggedConsensus
+from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
+from registry.raft.invariants import InvariantViolated
+from registry.raft.membership import ChangePending, ChangeRejected, Demote, Promote, Remove, Seal
+from registry.raft.messages import (
+    AppendRequest,
+    HardState,
+    HeartbeatReply,
+    HeartbeatRequest,
+    LogPosition,
+    Segment,
+    SnapshotMeta,
+    TimeoutNow,
+)
+from registry.raft.ready import RaftRole, ReadState
+from registry.raft.shell.reports import EngineHealth
+from registry.raft.transfer import TransferInProgress
+from support.memory_log import MemoryLog
+from support.raft_cores import configuration_of, log_of
+
+T, SEAL = 20, 5
+SEGMENT = Segment(1, "engine", "log", LogPosition(2, SEAL))
+TERM = SEGMENT.first_term + 1
+
+
+class Bench:
+    """One server of the voters a, b, c and the learner d, just after the seal."""
+
+    def __init__(self, name: str = "a", *, silent: bool = False) -> None:
+        servers = replace(configuration_of(*"abc", learners="d", index=SEAL), segment=SEGMENT)
+        self.log = MemoryLog(base=SnapshotMeta("", SEAL, 2, servers))
+        config, state = RaftConfig(id=name, segment=SEGMENT), HardState(SEGMENT.first_term)
+        rng = random.Random(1)
+        self.core = LoggedConsensus(config, self.log, state, servers, SEAL, rng, silent=silent)
+
+    @property
+    def holder(self) -> LeaseHolder:
+        assert self.core.holder is not None
+        return self.core.holder
+
+    def step(self, field: str = "now") -> list[Any]:
+        """Write, sync and apply everything. Returns one field of the `Ready`s."""
+        core, found = self.core, []
+        while core.has_ready():
+            self.log.write(ready := core.ready())
+            core.persisted(ready.token)
+            if ready.committed:
+                core.applied(ready.committed[-1].index)
+            found += getattr(ready, field)
+        return found
+
+    def commit(self) -> None:
+        self.core.extend(self.holder.next_batch())
+
+    def renew(self) -> None:
+        self.holder.begin_renewal()
+        self.holder.renewed()
+
+    def report(self, peer: str, index: int) -> None:
+        self.core.receive(HeartbeatReply(sender=peer, receiver="a", term=TERM, last_index=index))
+
+    def heartbeat(self, index: int) -> None:
+        self.core.receive(HeartbeatRequest(sender="b", receiver="a", term=TERM, commit_index=index))
+
+
+@pytest.fixture
+def led() -> Bench:
+    bench = Bench()
+    bench.core.lead(1)
+    bench.renew()
+    bench.commit()
+    bench.step()
+    return bench
+
+
+@pytest.mark.parametrize(("name", "silent"), [("d", False), ("removed", False), ("a", True)])
+def test_only_a_voter_that_takes_part_uses_a_claim(name: str, silent: bool) -> None:
+    core = Bench(name, silent=silent).core
+    core.lead(1)
+    assert core.role is RaftRole.FOLLOWER
+
+
+def test_a_repeated_epoch_is_not_used(led: Bench) -> None:
+    led.core.resign("claim-lost")
+    for epoch, role in ((1, RaftRole.FOLLOWER), (2, RaftRole.LEADER)):
+        led.core.lead(epoch)
+        assert led.core.role is role
+
+
+def test_an_entry_is_stored_only_after_its_commit_and_only_once(led: Bench) -> None:
+    led.core.propose(b"x")
+    batch = led.holder.next_batch()
+    assert not led.step("entries")
+    for expected in (batch, []):
+        led.core.extend(batch)
+        assert led.step("committed") == expected
+    with pytest.raises(InvariantViolated, match="a gap"):
+        led.core.extend(log_of(TERM, first=led.core.last_index + 2))
+
+
+def test_entries_from_a_peer_are_ignored() -> None:
+    core, entries = Bench().core, tuple(log_of(TERM, first=SEAL + 1))
+    core.receive(
+        AppendRequest(
+            sender="b", receiver="a", term=TERM, prev_index=SEAL, prev_term=2, entries=entries
+        )
+    )
+    assert core.last_index == SEAL
+
+
+@pytest.mark.parametrize("term", [TERM, TERM + 1], ids=["repeated-epoch", "next-epoch"])
+def test_a_foreign_entry_ends_the_leadership_before_it_is_applied(led: Bench, term: int) -> None:
+    [(_, index)] = led.core.propose(b"own")
+    led.core.read(7, consistent=True)
+    led.core.extend(log_of(term, first=index))
+    ready = led.core.ready()
+    assert ready.role_change is not None
+    assert (ready.role_change.role, ready.failed_reads) == (RaftRole.FOLLOWER, (7,))
+
+
+def test_the_lease_counts_from_before_the_renewal_and_ends_before_the_claim() -> None:
+    bench = Bench()
+    bench.core.lead(1)
+    bench.holder.begin_renewal()
+    bench.core.tick(T)
+    assert bench.core.lease_read_index() is None
+    bench.holder.renewed()
+    assert bench.core.lease_read_index() == SEAL
+    bench.core.tick(bench.core.claim_ticks * 9 // 10 - T)
+    assert bench.core.lease_read_index() is None
+
+
+def test_a_renewal_from_before_a_pause_gives_no_lease(led: Bench) -> None:
+    led.holder.begin_renewal()
+    led.core.clock_jumped()
+    led.holder.renewed()
+    assert led.core.lease_read_index() is None
+    led.renew()
+    assert led.core.lease_read_index() is not None
+
+
+def test_an_answer_confirms_only_the_reads_from_before_its_call(led: Bench) -> None:
+    for context in (1, 2):
+        led.core.read(context, consistent=True)
+    led.holder.confirm_reads(1)
+    assert led.step("reads") == [ReadState(1, SEAL + 1)]
+
+
+def test_a_proposed_seal_ends_lease_and_proposals(led: Bench) -> None:
+    led.core.propose_configuration(Seal(based_on=SEAL))
+    led.renew()
+    assert led.core.lease_read_index() is None
+    with pytest.raises(TransferInProgress):
+        led.core.propose(b"x")
+    led.commit()
+    assert not led.core.takes_entries  # the end of this log confirms no read any more
+    led.core.resign("claim-lost")
+    led.core.lead(2)
+    assert led.core.role is RaftRole.FOLLOWER
+
+
+def test_a_slow_entry_stops_the_reading_of_followers_only(led: Bench) -> None:
+    """A leader that may not read confirms no read, and would resign during a long restore."""
+    led.core.propose([b"x"] * 2 * BATCH_ENTRIES)
+    led.commit()
+    led.commit()
+    assert led.core.takes_entries
+    led.core.resign("claim-lost")
+    assert not led.core.takes_entries
+
+
+@pytest.mark.parametrize("has_entry", [False, True])
+def test_renewals_do_not_keep_a_leader_that_cannot_append(led: Bench, has_entry: bool) -> None:
+    led.core.propose([b"x"] * has_entry)
+    for _ in range(led.core.patience_ticks + 1):
+        led.renew()
+        led.core.tick()
+    assert (led.core.role is RaftRole.FOLLOWER) == has_entry
+
+
+@pytest.mark.parametrize(
+    "leave",
+    [
+        pytest.param(lambda core: core.transfer("b"), id="transfer"),
+        pytest.param(
+            lambda core: core.propose_configuration(Remove(id="a", based_on=SEAL)), id="removal"
+        ),
+    ],
+)
+def test_a_leader_leaves_after_its_results(led: Bench, leave: Callable[[Any], object]) -> None:
+    led.core.propose(b"x")
+    leave(led.core)
+    led.commit()
+    assert led.core.role is RaftRole.LEADER
+    assert TimeoutNow(sender="a", receiver="b", term=TERM) in led.step()
+    assert led.core.lease_read_index() is None
+
+
+def test_one_membership_change_at_a_time(led: Bench) -> None:
+    led.core.propose_configuration(Remove(id="b", based_on=SEAL))
+    with pytest.raises(ChangePending):
+        led.core.propose_configuration(Remove(id="c", based_on=SEAL))
+
+
+@pytest.mark.parametrize(
+    "change", [Remove(id="a", based_on=SEAL), Demote(id="a", based_on=SEAL), Seal(based_on=SEAL)]
+)
+def test_no_change_leaves_the_cluster_to_silent_voters(led: Bench, change: Any) -> None:
+    led.core.tick(T)
+    with pytest.raises(ChangeRejected, match="could be reached"):
+        led.core.propose_configuration(change)
+    led.report("b", SEAL)
+    led.core.propose_configuration(change)
+
+
+def test_a_server_without_the_state_is_not_promoted(led: Bench) -> None:
+    with pytest.raises(ChangeRejected, match="has not confirmed"):
+        led.core.propose_configuration(Promote(id="d", based_on=SEAL))
+    led.report("d", SEAL)
+    led.core.propose_configuration(Promote(id="d", based_on=SEAL))
+
+
+def test_trimming_waits_for_all_voters_and_for_the_local_cut(led: Bench) -> None:
+    for peer, expected in (("b", 0), ("c", SEAL)):
+        led.report(peer, SEAL + 1)
+        assert led.holder.trim_index() == expected
+    led.log.compact(SEAL + 1)
+    assert led.holder.trim_index() == SEAL + 1
+
+
+def test_a_follower_reports_only_durable_entries() -> None:
+    bench = Bench()
+    bench.core.extend(log_of(TERM, first=SEAL + 1))
+    bench.heartbeat(SEAL + 1)
+    assert [reply.last_index for reply in bench.step("after")] == [SEAL]
+
+
+def test_a_heartbeat_is_no_contact_until_its_entries_arrive() -> None:
+    bench = Bench()
+    for index in (SEAL, SEAL + 1, SEAL + 2):
+        bench.heartbeat(index)
+        bench.core.tick(3)
+    assert (bench.core.last_contact_ticks, bench.core.is_overdue) == (9, True)
+    bench.core.extend(log_of(TERM, first=SEAL + 1))
+    assert bench.core.last_contact_ticks == 6
+
+
+def test_calls_that_fail_and_succeed_in_turn_do_not_fill_the_log(caplog: Any) -> None:
+    health = EngineHealth()
+    caplog.set_level("INFO", "registry.raft")
+    for now_s, lines in ((0, 2), (60, 4)):
+        with patch("time.monotonic", return_value=now_s):
+            for _ in range(9):
+                health.failed(EngineUnavailable("engine", "no notifications"))
+                health.succeeded()
+        assert len(caplog.records) == lines
+
+
+def test_a_restarted_server_applies_its_log_without_the_engine() -> None:
+    """A power failure can keep entries but lose the applied state. They may end with a seal."""
+    bench = Bench()
+    core, entries = bench.core, log_of(TERM, TERM, first=SEAL + 1)
+    core.extend(entries)
+    bench.step()
+    bench.core = LoggedConsensus(
+        core.config, bench.log, core.hard_state, core.configuration, SEAL, random.Random(1)
+    )
+    assert bench.step("committed") == list(entries)

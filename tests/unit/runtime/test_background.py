@@ -1,0 +1,51 @@
+"""Long computations in threads: results, cancellation and pauses."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+
+import pytest
+
+from registry.runtime import background
+from registry.runtime.background import ComputationCancelled, Throttle, in_background
+
+
+async def test_the_result_and_the_error_reach_the_caller() -> None:
+    assert await in_background(lambda throttle: sum(throttle.through(range(1000)))) == 499_500
+    with pytest.raises(ZeroDivisionError):
+        await in_background(lambda throttle: 1 // 0)
+
+
+async def test_a_computation_stops_when_its_caller_is_cancelled() -> None:
+    began, ended = threading.Event(), threading.Event()
+
+    def compute(throttle: Throttle) -> None:
+        began.set()
+        try:
+            while True:
+                throttle.step()
+        except ComputationCancelled:
+            ended.set()
+            raise
+
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(in_background(compute))
+        assert await asyncio.to_thread(began.wait, 10)
+        task.cancel()
+    assert await asyncio.to_thread(ended.wait, 10)
+
+
+def test_more_computations_sleep_longer(monkeypatch: pytest.MonkeyPatch) -> None:
+    slept: list[float] = []
+    worked = iter([0.0, 0.002, 0.002, 0.004, 0.004, 0.0041])
+    monkeypatch.setattr(time, "thread_time", lambda: next(worked))
+    monkeypatch.setattr(time, "sleep", slept.append)
+    throttle = Throttle()
+    throttle.begin()
+    for others in (1, 4):
+        monkeypatch.setattr(background, "_throttles", {Throttle() for _ in range(others)})
+        throttle.step()
+    throttle.step()  # no pause: the slice has just begun
+    assert slept == pytest.approx([0.002 * 0.5, 0.002 * 5])

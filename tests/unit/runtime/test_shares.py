@@ -1,0 +1,129 @@
+"""Who loses when a budget is full, and whose call is next."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+from functools import partial
+
+import pytest
+
+from registry.errors import Overloaded
+from registry.runtime import shares
+from registry.runtime.shares import Budget, CallBudget, Claim, caller_at, current_caller
+from support.waiting import until
+from support.wire import outcome_of
+
+LARGE = 500_000
+
+
+@pytest.mark.parametrize(
+    ("claims", "lost"),
+    [
+        pytest.param([("10.0.0.1", 100)], [], id="one caller may use everything"),
+        pytest.param(
+            [("10.0.0.1", 1), *[("10.0.0.2", 33)] * 3, ("10.0.0.3", 1)],
+            [1],
+            id="the oldest of the largest caller",
+        ),
+        pytest.param([("10.0.0.1", 1), ("10.0.0.1", 99), ("10.0.0.1", 1)], [1], id="its largest"),
+        pytest.param([("10.0.0.1", 10), ("10.0.0.2", 95)], [1], id="the newcomer itself"),
+        pytest.param(
+            [("10.0.0.1", 20), *[(f"10.9.{n}.1", 1) for n in range(82)]],
+            [1, 2],
+            id="many addresses of one network",
+        ),
+        pytest.param(
+            [("fd00:1::1", 20), *[(f"fd00:2:3:4::{n}", 1) for n in range(81)]], [1], id="IPv6"
+        ),
+    ],
+)
+def test_a_full_budget_displaces(claims: list[tuple[str, int]], lost: list[int]) -> None:
+    budget, displaced, made = Budget(100, "things"), list[int](), []
+    for number, (address, amount) in enumerate(claims):
+        made.append(Claim(budget, caller_at(address), partial(displaced.append, number)))
+        made[-1].resize(amount)
+    assert displaced == lost
+    for claim in made:
+        claim.release()
+    assert (budget.held, budget._all.members, budget._all.by_size) == (0, {}, {})
+
+
+def test_a_flood_gets_one_line_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    budget = Budget(1, "things")
+    with caplog.at_level(logging.WARNING):
+        for number in range(200):
+            Claim(budget, caller_at(f"10.0.0.{number}"), lambda: None).resize(1)
+    assert len(caplog.messages) == 1
+
+
+class Calls:
+    """Calls that work until they are told to end."""
+
+    def __init__(self, group: asyncio.TaskGroup) -> None:
+        self.group = group
+        self.budget = CallBudget()
+        self.started: list[str] = []
+        self.tasks: list[asyncio.Task[object]] = []
+        self.ends = asyncio.Semaphore(0)
+
+    async def send(self, caller: str, count: int = 1, size: int = LARGE) -> None:
+        async def work() -> None:
+            self.started.append(caller)
+            await self.ends.acquire()
+
+        current_caller.set((caller,) if caller else ())
+        self.tasks += [
+            self.group.create_task(outcome_of(self.budget.run(size, work))) for _ in range(count)
+        ]
+        await asyncio.sleep(0)
+
+
+@pytest.fixture
+async def calls() -> AsyncIterator[Calls]:
+    async with asyncio.TaskGroup() as group:
+        yield (made := Calls(group))
+        for task in made.tasks:
+            task.cancel()
+    assert (made.budget._working_bytes, made.budget._queues) == ({}, {})
+
+
+async def test_one_caller_gets_a_quarter(calls: Calls) -> None:
+    await calls.send("greedy", 20)
+    await calls.send("other")
+    assert calls.started == ["greedy"] * 4 + ["other"]
+
+
+async def test_waiting_callers_take_turns(calls: Calls) -> None:
+    for name in "abcd":
+        await calls.send(name, 20)
+    await calls.send("late")
+    assert "late" not in calls.started
+    for _ in range(5):
+        calls.ends.release()
+    await until(lambda: "late" in calls.started, seconds=5)
+
+
+async def test_a_first_small_call_and_the_agents_own_calls_never_wait(calls: Calls) -> None:
+    for name in "abcde":
+        await calls.send(name, 300, size=0)
+    del calls.started[:]
+    await calls.send("other", 2, size=100)
+    await calls.send("", 3)
+    assert calls.started == ["other", "", "", ""]
+
+
+async def test_a_call_that_waits_too_long_is_refused_and_never_runs(
+    calls: Calls, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shares, "QUEUED_S_MAX", 0.01)
+    await calls.send("greedy", 5)
+    assert isinstance(await calls.tasks[-1], Overloaded)
+    assert len(calls.started) == 4
+
+
+async def test_waiting_calls_are_bounded(calls: Calls) -> None:
+    await calls.send("greedy", 200)
+    assert isinstance(await calls.tasks[4], Overloaded)
+    assert calls.budget.queued.held <= shares.QUEUED_BYTES_MAX

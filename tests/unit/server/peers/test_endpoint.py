@@ -1,0 +1,113 @@
+"""Calls with garbage or extreme values from an unknown caller do not harm a server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+import pytest
+
+from registry.errors import RegistryError
+from registry.rpc.connection import Connection, dial
+from registry.rpc.stream import Hello
+from registry.server.peers import calls, peer_authenticator
+from registry.state.kv import KvGet, KvSet
+from registry.state.machine import encode_command, encode_query
+from support.servers import LocalCluster, cluster_of
+from support.strangers.server_port import server_methods
+
+EXTREMES = (0, 1, -1, 2**31, 2**63 - 1, -(2**63), 2**64 - 1)
+LONG = "x" * 1_000_000
+TEXTS = ("", "\x00", "\ufffe", "../../etc/passwd", LONG)
+GARBAGE = (
+    b"",
+    b"\x00",
+    b"\xc1",
+    b"\x90",
+    b"\x91" * 5000,
+    b"\xdd\xff\xff\xff\xff",
+    bytes(1_000_000),
+)
+
+
+def bodies(method: str) -> Iterator[Any]:
+    """Message bodies with the right structure, but with extreme values."""
+    command, query = encode_command(KvSet(key=b"k", value=b"v")), encode_query(KvGet(key=b"k"))
+    match method:
+        case calls.WRITE:
+            yield from ([number, command] for number in EXTREMES)
+            yield from ([hop, raw] for hop in (0, 1) for raw in GARBAGE)
+        case calls.READ:
+            yield from ([hop, raw, {}] for hop in (0, 1) for raw in GARBAGE)
+            for number in EXTREMES:
+                yield [number, query, {}]
+                yield [1, query, {"wait_ms": number, "min_index": 2**62}]
+                yield [1, query, {"min_index": number}]
+                yield [0, query, {"mode": "stale", "max_stale_ms": number}]
+            yield from ([1, query, {"mode": text, "datacenter": text}] for text in TEXTS)
+        case calls.RemoveCall.method:
+            yield from ([hop, text] for hop in (0, 1, -1) for text in TEXTS)
+        case calls.RelayCall.method:
+            yield from ([text, text, b"", True, 2**63] for text in TEXTS)
+            yield from (["dc2", calls.READ, b"", True, number] for number in EXTREMES)
+        case calls.FireCall.method:
+            yield from ([text, text.encode()] for text in TEXTS)
+        case calls.KeysCall.method:
+            yield from (["remove", raw, number] for raw in GARBAGE for number in EXTREMES)
+        case (
+            calls.DumpCall.method | calls.AutopilotCall.method | calls.DUMP_NEXT | calls.DUMP_CLOSE
+        ):
+            yield from ([number] for number in EXTREMES)
+
+
+@pytest.fixture(scope="module")
+def methods() -> list[str]:
+    return server_methods()
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[LocalCluster]:
+    async with cluster_of(3, hold_timeout_s=0.5) as cluster:
+        await cluster.leader()
+        yield cluster
+
+
+async def ask(connection: Connection, method: str, body: bytes) -> str:
+    """The error that a call ends with; "" if it is answered, or waits for a change."""
+    with suppress(TimeoutError):
+        try:
+            async with asyncio.timeout(1):
+                await connection.call(method, body)
+        except RegistryError as error:
+            return str(error)
+    return ""
+
+
+async def test_garbage_from_an_unknown_caller_does_not_harm_the_cluster(
+    cluster: LocalCluster, methods: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    leader = await cluster.leader()
+    assert set(leader.network.rpc.handlers) == {*methods, peer_authenticator.METHOD}
+    term, servers = leader.driver.term, leader.driver.configuration.servers
+    bad: list[str] = []
+    for server in (leader, await cluster.follower()):
+        connection = await dial(
+            server.address, Hello("dc1", "stranger", servers[0].id, "10.0.0.1:1")
+        )
+        for method in methods:
+            sent = [*GARBAGE, *(msgspec.msgpack.encode(body) for body in bodies(method))]
+            problems = await asyncio.gather(*(ask(connection, method, body) for body in sent))
+            bad += [
+                f"{method} {body[:60]!r}: {error}"
+                for body, error in zip(sent, problems, strict=True)
+                if "internal error" in error or "lost the connection" in error
+            ]
+        assert connection.is_open
+        connection.close()
+    assert not bad, "\n".join(bad) + caplog.text[-3000:]
+    assert await cluster.leader() is leader
+    assert (leader.driver.term, leader.driver.configuration.servers) == (term, servers)
+    assert await leader.server.write(KvSet(key=b"after", value=b"")) is True

@@ -1,0 +1,103 @@
+"""An unknown caller sends every command and query with extreme values."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from typing import Any
+
+import msgspec
+import pytest
+from hypothesis import strategies as st
+
+from registry.errors import RegistryError, TooLarge
+from registry.rpc.connection import Connection
+from registry.rpc.pool import Pool
+from registry.rpc.stream import Hello
+from registry.server.peers import calls
+from registry.state.base import ReadOptions
+from registry.state.catalog.commands import Register
+from registry.state.catalog.health import ServiceHealth
+from registry.state.kv import KvGet, KvSet
+from registry.state.machine import SCHEMA
+from registry.values import limits
+from registry.values.catalog import Check
+from support.extremes import drawn, extreme
+from support.servers import LocalServer, cluster_of
+
+#: Blocking reads may wait as long as they request; this caller stops waiting earlier.
+PATIENCE_S = 0.05
+
+_encode = msgspec.msgpack.Encoder().encode
+
+_writes = st.one_of(*map(extreme, SCHEMA.commands)).map(
+    lambda command: (calls.WRITE, [_encode(command)])
+)
+_reads = st.tuples(st.one_of(*map(extreme, SCHEMA.queries)), extreme(ReadOptions)).map(
+    lambda asked: (calls.READ, [_encode(asked[0]), asked[1]])
+)
+
+
+async def answer(connection: Connection, method: str, body: list[Any], hop: int) -> str:
+    """The outcome of a call as a word for the statistics."""
+    try:
+        async with asyncio.timeout(PATIENCE_S if method == calls.READ else 10):
+            await connection.call(method, _encode([hop, *body]))
+    except RegistryError as error:
+        return type(error).__name__
+    except TimeoutError:
+        return f"{method} without an answer"
+    return "answered"
+
+
+async def value_of(server: LocalServer) -> bytes | None:
+    result = await server.server.read(KvGet(key=b"kept"), ReadOptions())
+    return None if result.value is None else result.value.value
+
+
+async def test_a_server_survives_all_calls(caplog: pytest.LogCaptureFixture) -> None:
+    sent = drawn(_writes | _reads, 600)
+    outcomes: Counter[str] = Counter()
+    async with cluster_of(1) as cluster, asyncio.TaskGroup() as group:
+        server = await cluster.leader()
+        await server.server.write(KvSet(key=b"kept", value=b"here"))
+        pool = Pool(Hello("dc1", "stranger"))
+        running = group.create_task(pool.run())
+        await asyncio.sleep(0)
+        for at, (method, body) in enumerate(sent):
+            connection = await pool.connect(server.address)
+            outcomes[await answer(connection, method, body, at % 2)] += 1
+        assert outcomes["answered"] > len(sent) / 2
+        assert not outcomes[f"{calls.WRITE} without an answer"]
+        await server.server.write(KvSet(key=b"kept", value=b"still here"))
+        await cluster.kill(server)
+        cluster.restart(server)
+        server = await cluster.leader()
+        assert await value_of(server) == b"still here"
+        running.cancel()
+    assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
+
+
+async def test_the_limits_hold_for_the_calls_of_agents() -> None:
+    name, waits = "n" * (limits.NAME.maximum + 1), ReadOptions(min_index=1 << 40, wait_ms=1)
+    checks = (Check(),) * (limits.LIST.maximum + 1)
+    tags = ("t" * 1000,) * 100
+    refused: list[tuple[calls.Call[Any], str]] = [
+        (calls.CommandCall(command=KvSet(key=name.encode() * 16, value=b"")), "key"),
+        (calls.CommandCall(command=Register(node=name, address="a")), "name or id in node"),
+        (calls.CommandCall(command=Register(node="n", checks=checks)), "list or map in checks"),
+        (calls.CommandCall(command=Register(node="n", checks=checks * 40)), "content of a call"),
+        (calls.CommandCall(command=Register(node="n", checks=checks * 70)), "content of a call"),
+        (calls.QueryCall(query=ServiceHealth(name=name), options=waits), "name or id in name"),
+        (calls.QueryCall(query=ServiceHealth(name="a", tags=tags), options=waits), "blocking read"),
+    ]
+    async with cluster_of(1) as cluster, asyncio.TaskGroup() as group:
+        server = await cluster.leader()
+        pool = Pool(Hello("dc1", "stranger"))
+        running = group.create_task(pool.run())
+        await asyncio.sleep(0)
+        for call, subject in refused:
+            with pytest.raises(TooLarge, match=f"^Too large: {subject};"):
+                await call.send(await pool.connect(server.address))
+        running.cancel()

@@ -1,0 +1,190 @@
+"""Kept lists give the same answers as the store, and read and encode only the changed rows."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from typing import Any
+
+import pytest
+
+from registry.acl.permissions import Permissions
+from registry.acl.rules import AclRule
+from registry.http import long_answers
+from registry.http.api import empty_response, encode_json
+from registry.http.long_answers import set_list
+from registry.server.reading import list_cache, long_reads
+from registry.server.reading.list_cache import ListCache
+from registry.server.reading.long_reads import FirstSlice, TakesLong
+from registry.server.reading.reads import Reads
+from registry.state import kv, recent
+from registry.state.base import Query, ReadOptions
+from registry.state.catalog.commands import Register
+from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.queries import ServiceNodes
+from registry.state.key_listings import KvList
+from registry.state.kv import KvDeleteTree, KvSet
+from registry.testing.consensus import AlwaysLeader
+from registry.values.catalog import Service
+from support.random_commands import PREFIXES, RandomCommands
+from support.seeds import seed_from
+from support.state import START_MS, Replica
+
+SEED = seed_from("REGISTRY_KEPT_LISTS_SEED")
+
+CHOICES: list[dict[str, Any]] = [
+    {},
+    {"tags": ("V2",)},
+    {"node_meta": {"rack": "1"}},
+    {"near": "n2"},
+]
+QUERIES: list[Query] = [
+    *(KvList(prefix=prefix) for prefix in PREFIXES),
+    *(kind(name="Web", **choice) for kind in (ServiceHealth, ServiceNodes) for choice in CHOICES),
+    ServiceHealth(name="Web", passing_only=True),
+    ServiceHealth(name="db"),
+]
+HIDDEN = {"key": "a/b", "node": "n1", "service": "db"}
+SOME_RIGHTS = Permissions([AclRule(*each, True, "deny") for each in HIDDEN.items()], "allow")
+
+
+class CountedSlice(FirstSlice):
+    """Ends after a number of looks at the clock."""
+
+    looks = 1_000_000
+
+    def _look_at_clock(self) -> None:
+        self.looks -= 1
+        if self.looks < 0:
+            raise TakesLong
+
+
+async def body_of(rows: Any, show: Any) -> bytes:
+    response = empty_response(200)
+    await set_list(response, rows, show)
+    return response.body
+
+
+def filled(count: int) -> Replica:
+    """A replica with this number of keys and of instances. Each node has four instances."""
+    replica = Replica()
+    for number in range(count):
+        write(replica, number, 1)
+    return replica
+
+
+def write(replica: Replica, number: int, version: int) -> None:
+    service = Service(id=str(number), name="web", port=version)
+    register = Register(node="n" + "\x00" * (number // 4), address="10.0.0.1", service=service)
+    replica.apply_all([KvSet(key=b"%d" % number, flags=version), register])
+
+
+@pytest.mark.parametrize("is_tight", [False, True], ids=["usual limits", "tight limits"])
+async def test_answers_equal_those_of_the_store(
+    is_tight: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(long_reads, "_ROWS_PER_LOOK", 1)
+    if is_tight:
+        monkeypatch.setattr(kv, "TREE_KEYS_MAX", 0)
+        monkeypatch.setattr(recent, "ROWS_MAX", 2)
+        limits = {"BYTES_MAX": 5000, "KEYS_MAX": 3, "SKIPPED_READS": 1, "_CHANGES_MIN": 1}
+        for name, value in limits.items():
+            monkeypatch.setattr(list_cache, name, value)
+    rng, replica = random.Random(SEED), filled(0 if is_tight else 6)
+    commands, store = RandomCommands(rng, START_MS), replica.machine.reader
+    lists, reader, dump = ListCache(replica.machine), CountedSlice(store), replica.dump()
+    seen = Counter[str]()
+    for step in range(500):
+        batch = [commands.draw(replica.index + 1) for _ in range(rng.randint(1, 3))]
+        replica.now_ms = batch[0].now_ms
+        replica.apply_all(batch)
+        if step % 100 == 50:
+            dump = replica.dump()
+        elif step % 200 == 99:
+            replica.machine.restore([dump])
+        elif step % 200 == 199:
+            replica.restore(dump)
+        for query in rng.sample(QUERIES, 5):
+            permissions = rng.choice((None, SOME_RIGHTS))
+            reader.looks = rng.choice((1000, rng.randrange(8)))
+            try:
+                found = lists.run(query, permissions, reader)
+            except TakesLong:
+                seen["interrupted"] += 1
+                found = None
+            assert lists.size <= list_cache.BYTES_MAX
+            if found is not None:
+                index, rows = query.run_as(permissions, store) if permissions else query.run(store)
+                where = f"REGISTRY_KEPT_LISTS_SEED={SEED}, step {step}, {query}"
+                assert found == (index, rows), where
+                assert await body_of(found[1], repr) == encode_json(list(map(repr, rows))), where
+                seen["with rows"] += bool(rows)
+    assert min(seen["interrupted"], seen["with rows"]) > 100
+
+
+@pytest.mark.parametrize("query", [KvList(), ServiceHealth(name="web"), ServiceNodes(name="web")])
+async def test_only_the_changed_row_is_encoded_again(
+    query: Query, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(long_reads, "FIRST_SLICE_S", 1000.0)
+    replica, shown = filled(20), list[Any]()
+    reads, show = (
+        Reads(
+            replica.machine,
+            AlwaysLeader(replica.machine),
+            hold_timeout_s=1.0,
+            access=None,
+            acl_mode_check=None,
+            has_own_checks=None,
+        ),
+        shown.append,
+    )
+    for version, count in ((1, 20), (2, 21), (2, 21)):
+        write(replica, 7, version)
+        await body_of((await reads.read(query, ReadOptions(takes_pages=True))).value, show)
+        assert len(shown) == count
+
+
+def test_the_next_read_continues_after_the_end_of_a_slice() -> None:
+    replica = filled(200)
+    lists, reader = ListCache(replica.machine), CountedSlice(replica.machine.reader)
+    reader.looks = 4
+    with pytest.raises(TakesLong):
+        lists.run(KvList(), None, reader)
+    reader.looks = 4
+    assert lists.run(KvList(), None, reader) == KvList().run(replica.machine.reader)
+
+
+def test_a_long_list_is_not_kept_until_it_is_short_again() -> None:
+    replica = filled(1)
+    lists, reader = ListCache(replica.machine), CountedSlice(replica.machine.reader)
+    assert lists.run(KvList(), None, reader)
+    size = lists.size
+    value = bytes(list_cache.LIST_BYTES_MAX // 4)
+    replica.apply_all([KvSet(key=b"large/%d" % number, value=value) for number in range(4)])
+    assert lists.run(KvList(), None, reader) is None
+    assert lists.size < size
+    replica.apply(KvDeleteTree(prefix=b"large/"))
+    assert not any(lists.run(KvList(), None, reader) for _ in range(list_cache.SKIPPED_READS))
+    assert lists.run(KvList(), None, reader)
+    assert lists.size == size
+
+
+async def test_an_answer_does_not_change_while_its_encoding_pauses(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(long_answers, "TURN_S", -1.0)
+    replica = filled(100)
+    lists, reader = ListCache(replica.machine), CountedSlice(replica.machine.reader)
+    async with asyncio.TaskGroup() as group:
+        bodies = {}
+        for version, show in enumerate((repr, len), 2):
+            write(replica, 99, version)
+            found = lists.run(KvList(), None, reader)
+            assert found
+            task = group.create_task(body_of(found[1], show))
+            bodies[task] = encode_json([show(row) for row in replica.ask(KvList())])
+        await asyncio.sleep(0)
+        assert not any(task.done() for task in bodies)
+    assert [task.result() for task in bodies] == list(bodies.values())
