@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from registry.testing.process import AgentProcess, wait_until
-from support.packages import install
+from support.packages import PLUGIN_NAMES, ignore_plugins, install
 
 PACKAGE = Path(__file__).resolve().parents[2] / "plugins" / "registry-dns-check"
 CHECK = {
@@ -23,9 +24,10 @@ CHECK = {
 }
 
 
-@pytest.fixture(scope="module")
-def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return install("registry-dns-check", tmp_path_factory.mktemp("site"))
+@pytest.fixture
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    yield install("registry-dns-check", tmp_path_factory.mktemp("site"))
+    ignore_plugins(PLUGIN_NAMES)  # the other tests need an agent without it
 
 
 def check_runs(agent: AgentProcess) -> None:
