@@ -489,7 +489,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     Without them, the document has only the endpoint's docstring.
 
     Set `waits` for long polls and event streams. Such requests are limited like blocking reads, and
-    not like work: 16,384 instead of 512 for each plugin. So they must hold little while they wait.
+    not like work: 4,096 instead of 512 for each plugin. So they must hold little while they wait.
 
     Set `basic_auth` for clients that can only send a password: it then counts as their token.
     """

@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.errors import Overloaded, PluginError, RegistryError
 from registry.hooks import PluginContext
-from registry.plugins.threads import OUTSTANDING_MAX, PluginThreads
+from registry.plugins.threads import OUTSTANDING_MAX, WAITING_MAX, PluginThreads
 from registry.redaction import redact_urls
-from registry.runtime.shares import BLOCKING_MAX, Budget, current_caller
+from registry.runtime.shares import Budget, current_caller
 
 logger = logging.getLogger("registry.plugins")
 
@@ -46,6 +46,9 @@ GUARDED_MAX = OUTSTANDING_MAX // 8
 
 #: How many requests the routes of one plugin serve at once. Their clients share this fairly.
 REQUESTS_MAX = OUTSTANDING_MAX // 2
+#: The same for routes that wait; a request takes about 80 KiB. The other half is for cancelled
+#: calls, which count until the plugin has ended them.
+POLLS_MAX = WAITING_MAX // 2
 
 
 #: Packages that a call passes before it reaches the plugin's code.
@@ -129,7 +132,7 @@ class PluginRecord:
     _started: asyncio.Event = field(default_factory=asyncio.Event)
     _turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(GUARDED_MAX))
     _requests: Budget = field(default_factory=lambda: Budget(REQUESTS_MAX, "requests to a plugin"))
-    _waiting: Budget = field(default_factory=lambda: Budget(BLOCKING_MAX, "waiting requests"))
+    _waiting: Budget = field(default_factory=lambda: Budget(POLLS_MAX, "waiting requests"))
 
     def __post_init__(self) -> None:
         self.threads = PluginThreads(self.name)

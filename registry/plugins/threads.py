@@ -21,7 +21,6 @@ from functools import partial
 from typing import Any
 
 from registry.errors import Overloaded
-from registry.runtime.shares import BLOCKING_MAX
 
 #: Worker threads per plugin. Several, so that one hanging call does not delay the others.
 WORKERS_MAX = 4
@@ -32,9 +31,8 @@ IDLE_S = 1.0
 #: How many calls of one plugin may be running or waiting: a hanging plugin must not collect more.
 OUTSTANDING_MAX = 1024
 
-#: The same for requests that wait, such as long polls: twice the number that clients can have,
-#: because a cancelled call counts until it has ended.
-WAITING_MAX = 2 * BLOCKING_MAX
+#: The same for calls that wait, such as long polls.
+WAITING_MAX = 8192
 
 #: How long `close` waits for the plugin's event loop to end.
 CLOSE_LIMIT_S = 2.0
