@@ -51,18 +51,18 @@ async def set_list(
             lambda throttle: deque(_arrays(map(encode_json, views(throttle.through(rows.rows())))))
         )
     elif isinstance(rows, SharedRows) and fits is None:
-        response.body = b"[%b]" % b",".join(await _kept_json(rows.kept, show))
+        response.body = b"[%b]" % b",".join(await _kept_json(rows.cached, show))
     else:
         parts = [encode_json(list(views(some)))[1:-1] async for some in _in_turns(rows)]
         response.body = b"[%b]" % b",".join(filter(None, parts))
 
 
 async def _kept_json(kept: list[CachedRow], show: Callable[[Any], object]) -> list[bytes]:
-    async for some in _in_turns([each for each in kept if each.shown_by is not show]):
+    async for some in _in_turns([each for each in kept if each.rendered_by is not show]):
         for each in some:
-            each.json, each.shown_by = encode_json(show(each.row)), show
+            each.json, each.rendered_by = encode_json(show(each.row)), show
     # During a pause, another request may have encoded a row with another function.
-    return [each.json if each.shown_by is show else encode_json(show(each.row)) for each in kept]
+    return [each.json if each.rendered_by is show else encode_json(show(each.row)) for each in kept]
 
 
 async def _in_turns(rows: list[T]) -> AsyncIterator[list[T]]:

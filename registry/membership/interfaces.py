@@ -18,7 +18,7 @@ not start with its length, so a `StreamBuffer` tells the shell when the message 
   configured timeout), calls `core.handle_request`, writes the response if there is one, and closes.
 * A long message takes long, so there are three steps: `read_stream` in any thread; `handle_request`
   or `handle_reply`, whose iterator does a little work at a time, between other inputs; and
-  `StreamContent.seal` in any thread.
+  `StreamContent.encode` in any thread.
 
 Source: gossip.md, sections 2 to 7.
 """
@@ -129,12 +129,12 @@ class SendPacket(msgspec.Struct, frozen=True):
 
 
 class StreamContent(msgspec.Struct, frozen=True):
-    """A message for a stream. `seal` encodes, compresses and encrypts it, in any thread.
+    """A message for a stream. `encode` encodes, compresses and encrypts it, in any thread.
 
-    `is_long` marks a push/pull of many nodes: with 2,000 nodes `seal` takes 140 ms.
+    `is_long` marks a push/pull of many nodes: with 2,000 nodes `encode` takes 140 ms.
     """
 
-    seal: Callable[[], bytes]
+    encode: Callable[[], bytes]
     is_long: bool = False
 
 

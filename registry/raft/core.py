@@ -82,16 +82,17 @@ class RaftCore:
         rng: random.Random,
         *,
         restarted: bool = False,
-        silent: bool = False,
+        quarantined: bool = False,
         vote_floor: LogPosition = _NO_VOTE_FLOOR,
     ) -> None:
         """Start as a follower from the durable state.
 
         `configuration` is the latest one in the log, committed or not, else the snapshot's (R-40).
         `restarted`: this server ran before and may have heard from a leader just before the
-        restart, so it gives no vote until stickiness has passed (R-37). `silent`: this server may
-        have forgotten votes or acknowledgements (R-10). It ignores all messages and never campaigns
-        until `resume` is called. `vote_floor` is the `position` of that call in an earlier run.
+        restart, so it gives no vote until stickiness has passed (R-37). `quarantined`: this
+        server may have forgotten votes or acknowledgements (R-10). It ignores all messages and
+        never campaigns until `resume` is called.
+        `vote_floor` is the `position` of that call in an earlier run.
         """
         self.config = config
         self._log = RaftLog(log, applied_index)
@@ -111,7 +112,7 @@ class RaftCore:
         self._led_at: int | None = None  # start of the last confirmed round of our last leadership
         self._votes_from = config.stickiness_ticks if restarted else 0
         self._is_leader_gone = False  # the last leader's process has ended, and no new one is known
-        self._is_silent = silent
+        self._is_quarantined = quarantined
         #: A log that ends before this position may lack entries that this server has acknowledged
         #: and forgotten.
         self._vote_floor = vote_floor
@@ -219,9 +220,9 @@ class RaftCore:
         return self._replica.now - max(moments) if moments else None
 
     @property
-    def is_silent(self) -> bool:
+    def is_quarantined(self) -> bool:
         """Whether this server ignores all messages until `resume` is called."""
-        return self._is_silent
+        return self._is_quarantined
 
     @property
     def is_sealed(self) -> bool:
@@ -234,9 +235,9 @@ class RaftCore:
         return self._log.first_index - 1
 
     def accepts(self, message: AnyMessage) -> bool:
-        """Whether the message is for this server and this cluster, and the server is not silent."""
+        """Whether the message is for this server and cluster, and the server is not quarantined."""
         return not (
-            self._is_silent
+            self._is_quarantined
             or message.receiver != self.config.id
             or message.cluster_id != self.config.cluster_id
         )
@@ -269,7 +270,7 @@ class RaftCore:
         handler(message)
 
     def resume(self, term: int, position: LogPosition) -> None:
-        """End the silence of a server that may have forgotten votes and acknowledgements.
+        """End the quarantine of a server that may have forgotten votes and acknowledgements.
 
         The caller guarantees two bounds: this server voted in no term after `term`, and every
         committed entry that it has acknowledged lies at or before `position`, which another server
@@ -277,7 +278,7 @@ class RaftCore:
         reaches `position`. For 2 T it votes for no server, not even itself: after that time, a
         campaign that it may have voted for is over.
         """
-        self._is_silent = False
+        self._is_quarantined = False
         self._vote_floor = position
         hard_state = self._replica.hard_state
         if term > hard_state.term or not hard_state.voted_for:
@@ -563,7 +564,7 @@ class RaftCore:
         (R-44).
         """
         replica = self._replica
-        if self._is_silent or self._may_have_forgotten(self._log.position):
+        if self._is_quarantined or self._may_have_forgotten(self._log.position):
             return False
         if not self.config.segment.has_term(self.term):
             return False  # `resume` has shown that the cluster is in a later segment

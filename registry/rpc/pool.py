@@ -201,8 +201,8 @@ class Pool:
         names = ", ".join(sorted(other_protocol))
         return NoLeader(f"{names} speaks another protocol (it closes without a greeting)")
 
-    def _report_handshake(self, peer: _Peer, problem: RegistryError) -> None:
-        error = str(problem) if isinstance(problem, HandshakeFailed) else ""
+    def _report_handshake(self, peer: _Peer, cause: RegistryError) -> None:
+        error = str(cause) if isinstance(cause, HandshakeFailed) else ""
         if error and not peer.handshake_error:
             logger.warning("handshake with a server failed: error=%s", error)
         peer.handshake_error = error

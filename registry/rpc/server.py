@@ -471,7 +471,7 @@ class _Session(asyncio.Protocol):
             reason = await identify(caller.hello, self.host)
         except Exception:
             # The edge of a connection: a bug here must not end the listener for all others.
-            logger.exception("identification failed: peer=%s", self.host)
+            logger.exception("peer authentication failed: peer=%s", self.host)
             reason = "internal error: the log has more"
         if self._stream.phase is not StreamPhase.OPENING:
             return  # this server is ending

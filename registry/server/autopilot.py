@@ -128,20 +128,20 @@ class AutopilotInput(msgspec.Struct, frozen=True, kw_only=True):
 # Rules
 
 
-def is_healthy(outlook: AutopilotInput, server_id: str) -> bool:
+def is_healthy(inputs: AutopilotInput, server_id: str) -> bool:
     """Return whether a server is alive, in contact with the leader and up to date (R-61)."""
-    member, settings = outlook.member(server_id), outlook.settings
+    member, settings = inputs.member(server_id), inputs.settings
     if member is None or member.status is not MemberStatus.ALIVE:
         return False
-    if server_id == outlook.leader_id:
+    if server_id == inputs.leader_id:
         return True
-    follower = outlook.followers.get(server_id)
+    follower = inputs.followers.get(server_id)
     if follower is None or not follower.match:
         return False
-    trailing = outlook.last_index - follower.match
+    trailing = inputs.last_index - follower.match
     return (
         follower.silence_ms * MILLISECOND <= settings.last_contact_threshold_ns
-        and follower.match_term == outlook.last_term
+        and follower.match_term == inputs.last_term
         and trailing <= settings.max_trailing_logs
     )
 
@@ -165,14 +165,14 @@ def min_quorum(chosen: int, configuration: Configuration, members: Iterable[Serv
     return max(expected, 3) if voters >= 3 else expected
 
 
-def lacks_voter(outlook: AutopilotInput) -> bool:
+def lacks_voter(inputs: AutopilotInput) -> bool:
     """Return whether a server has left, and the cluster survives one failure less until it is back.
 
     If a second one leaves, or `min_quorum` is lowered, the cluster counts as shrunk on purpose.
     """
-    voters = len(voter_ids(outlook.configuration))
-    expected = expected_servers(outlook.configuration, outlook.members)
-    return voters % 2 == 0 and voters < min(expected, outlook.settings.min_quorum or expected)
+    voters = len(voter_ids(inputs.configuration))
+    expected = expected_servers(inputs.configuration, inputs.members)
+    return voters % 2 == 0 and voters < min(expected, inputs.settings.min_quorum or expected)
 
 
 def failure_tolerance(servers: Iterable[ServerHealth], engine: str) -> int:
@@ -182,20 +182,20 @@ def failure_tolerance(servers: Iterable[ServerHealth], engine: str) -> int:
     return max(0, healthy - (1 if engine else majority(len(voters))))
 
 
-def promotions(outlook: AutopilotInput, since: Mapping[str, HealthChange]) -> dict[str, float]:
+def promotions(inputs: AutopilotInput, since: Mapping[str, HealthChange]) -> dict[str, float]:
     """When each healthy learner may become a voter if it stays healthy (R-62).
 
     Returns monotonic times in seconds, by server id. A missing voter is replaced without a wait:
     the majority stays the same, so even an unstable server can only help.
     """
-    wait_s = 0 if lacks_voter(outlook) else outlook.settings.server_stabilization_time_ns / SECOND
+    wait_s = 0 if lacks_voter(inputs) else inputs.settings.server_stabilization_time_ns / SECOND
     due: dict[str, float] = {}
-    for server in outlook.configuration.servers:
-        member, known = outlook.member(server.id), since.get(server.id)
+    for server in inputs.configuration.servers:
+        member, known = inputs.member(server.id), since.get(server.id)
         if server.role is not VotingRole.LEARNER or member is None or member.non_voter:
             continue
-        follower = outlook.followers.get(server.id)
-        if follower is None or follower.match < outlook.configuration.index:
+        follower = inputs.followers.get(server.id)
+        if follower is None or follower.match < inputs.configuration.index:
             continue  # the follower does not have the entry yet that added it
         if known is not None and known.healthy:
             due[server.id] = known.at_s + wait_s
@@ -209,7 +209,7 @@ class Removal(msgspec.Struct, frozen=True):
     member_name: str = ""
 
 
-def next_removal(outlook: AutopilotInput) -> Removal | None:
+def next_removal(inputs: AutopilotInput) -> Removal | None:
     """The next dead server to remove (R-63), or None if there is none or removing it is a risk.
 
     Learners that failed in gossip are removed at once. A failed voter, or a server that gossip does
@@ -219,15 +219,15 @@ def next_removal(outlook: AutopilotInput) -> Removal | None:
     If `cleanup_dead_servers` is off, servers that lost their disk are still removed: they have come
     back under new ids, so the old ids can never return.
     """
-    dead = [found for server in outlook.configuration.servers if (found := _dead(outlook, server))]
+    dead = [found for server in inputs.configuration.servers if (found := _dead(inputs, server))]
     unwanted = dead
-    if not outlook.settings.cleanup_dead_servers:
-        unwanted = [removal for removal in dead if _is_replaced(outlook, removal)]
+    if not inputs.settings.cleanup_dead_servers:
+        unwanted = [removal for removal in dead if _is_replaced(inputs, removal)]
     for removal in unwanted:
         if removal.member_name and removal.server.role is VotingRole.LEARNER:
             return removal
-    voters = len(voter_ids(outlook.configuration))
-    if voters <= min_quorum(outlook.settings.min_quorum, outlook.configuration, outlook.members):
+    voters = len(voter_ids(inputs.configuration))
+    if voters <= min_quorum(inputs.settings.min_quorum, inputs.configuration, inputs.members):
         unwanted = [each for each in unwanted if each.server.role is VotingRole.LEARNER]
     if len(dead) > (voters - 1) // 2:
         logger.debug("too many dead servers to remove: dead=%d voters=%d", len(dead), voters)
@@ -236,35 +236,35 @@ def next_removal(outlook: AutopilotInput) -> Removal | None:
     return min(unwanted, key=lambda removal: bool(removal.member_name), default=None)
 
 
-def _is_replaced(outlook: AutopilotInput, removal: Removal) -> bool:
+def _is_replaced(inputs: AutopilotInput, removal: Removal) -> bool:
     """Return whether gossip does not list this server, but a live server has its address."""
-    return not removal.member_name and any(_live_at(outlook, removal.server.address))
+    return not removal.member_name and any(_live_at(inputs, removal.server.address))
 
 
-def _live_at(outlook: AutopilotInput, address: str) -> list[str]:
+def _live_at(inputs: AutopilotInput, address: str) -> list[str]:
     """The ids of the live servers at an address."""
-    alive = [member for member in outlook.members if member.status is MemberStatus.ALIVE]
+    alive = [member for member in inputs.members if member.status is MemberStatus.ALIVE]
     return [member.id for member in alive if member.rpc_address == address]
 
 
-def _may_come_back(outlook: AutopilotInput, server: Peer) -> bool:
+def _may_come_back(inputs: AutopilotInput, server: Peer) -> bool:
     """Return whether a server that gossip does not list may only be late.
 
     It is not late if a new server has taken its address. A server there that is already a voter has
     moved there, and is not a replacement.
     """
-    voters = set(voter_ids(outlook.configuration))
-    return server.id in outlook.recent and voters.issuperset(_live_at(outlook, server.address))
+    voters = set(voter_ids(inputs.configuration))
+    return server.id in inputs.recent and voters.issuperset(_live_at(inputs, server.address))
 
 
-def _dead(outlook: AutopilotInput, server: Peer) -> Removal | None:
-    if server.id == outlook.leader_id or is_responding(outlook.followers.get(server.id)):
+def _dead(inputs: AutopilotInput, server: Peer) -> Removal | None:
+    if server.id == inputs.leader_id or is_responding(inputs.followers.get(server.id)):
         return None  # it answers heartbeats, whatever gossip says
-    member = outlook.member(server.id)
+    member = inputs.member(server.id)
     if member is not None and member.status is MemberStatus.FAILED:
         return Removal(server, member.name)
     if member is None:
-        return None if _may_come_back(outlook, server) else Removal(server)
+        return None if _may_come_back(inputs, server) else Removal(server)
     # Reconcile removes servers that have left. This is the fallback if that fails.
     return Removal(server) if member.status.is_gone else None
 
@@ -307,7 +307,7 @@ class Autopilot:
         act_at = self.monotonic() + ACT_INTERVAL_S
         while True:
             self.report()
-            now, due = self.monotonic(), promotions(self.outlook(), self._since).values()
+            now, due = self.monotonic(), promotions(self.inputs(), self._since).values()
             if self._wake.is_set() or now >= act_at or any(at <= now for at in due):
                 self._wake.clear()
                 act_at = now + ACT_INTERVAL_S
@@ -316,7 +316,7 @@ class Autopilot:
             pause_s = min([HEALTH_INTERVAL_S, *(at - now for at in due if at > now)])
             await is_set_within(self._wake, pause_s)
 
-    def outlook(self) -> AutopilotInput:
+    def inputs(self) -> AutopilotInput:
         consensus = self.consensus
         return AutopilotInput(
             settings=self.settings(),
@@ -335,34 +335,34 @@ class Autopilot:
 
     def report(self) -> AutopilotReport:
         """The current health of all servers. Each call also updates `stable_since_ms`."""
-        outlook = self.outlook()
-        self._update_health(outlook)
-        servers = tuple(self._shown(outlook, s) for s in outlook.configuration.servers)
+        inputs = self.inputs()
+        self._update_health(inputs)
+        servers = tuple(self._server_health(inputs, s) for s in inputs.configuration.servers)
         is_healthy_all = bool(servers) and all(server.healthy for server in servers)
-        tolerance = failure_tolerance(servers, outlook.configuration.segment.engine)
-        return AutopilotReport(is_healthy_all and not lacks_voter(outlook), tolerance, servers)
+        tolerance = failure_tolerance(servers, inputs.configuration.segment.engine)
+        return AutopilotReport(is_healthy_all and not lacks_voter(inputs), tolerance, servers)
 
-    def _update_health(self, outlook: AutopilotInput) -> None:
+    def _update_health(self, inputs: AutopilotInput) -> None:
         now = self.monotonic(), self.wall_ms()
         before, self._since = self._since, {}
         self._absent_at_s = {
             peer: now[0]
             if view.silence_ms >= CONTACT_MAX_MS
             else self._absent_at_s.get(peer, -math.inf)
-            for peer, view in outlook.followers.items()
+            for peer, view in inputs.followers.items()
         }
-        for server in outlook.configuration.servers:
-            healthy = is_healthy(outlook, server.id)
+        for server in inputs.configuration.servers:
+            healthy = is_healthy(inputs, server.id)
             known = self._since[server.id] = before.get(server.id) or HealthChange(healthy, *now)
             if known.healthy != healthy:
                 self._since[server.id] = HealthChange(healthy, *now)
                 word = "healthy again" if healthy else "unhealthy"
                 logger.info("server is %s: server=%s", word, server.id)
 
-    def _shown(self, outlook: AutopilotInput, server: Peer) -> ServerHealth:
-        member, since = outlook.member(server.id), self._since[server.id]
-        is_leader = server.id == outlook.leader_id
-        follower = outlook.followers.get(server.id, FollowerView(0, 0, -1, False))
+    def _server_health(self, inputs: AutopilotInput, server: Peer) -> ServerHealth:
+        member, since = inputs.member(server.id), self._since[server.id]
+        is_leader = server.id == inputs.leader_id
+        follower = inputs.followers.get(server.id, FollowerView(0, 0, -1, False))
         return ServerHealth(
             id=server.id,
             name=member.name if member else "",
@@ -371,8 +371,8 @@ class Autopilot:
             version=member.build if member else "",
             leader=is_leader,
             last_contact_ms=0 if is_leader else follower.silence_ms,
-            last_term=outlook.last_term if is_leader else follower.match_term,
-            last_index=outlook.last_index if is_leader else follower.match,
+            last_term=inputs.last_term if is_leader else follower.match_term,
+            last_index=inputs.last_index if is_leader else follower.match,
             healthy=since.healthy,
             voter=server.role is VotingRole.VOTER,
             stable_since_ms=since.at_ms,
@@ -384,7 +384,7 @@ class Autopilot:
         The promotion comes first, because it can make a removal safe.
         """
         try:
-            before = self.outlook()
+            before = self.inputs()
             now, due = self.monotonic(), promotions(before, self._since)
             if ready := [server_id for server_id, at in due.items() if at <= now]:
                 index = self.consensus.configuration.index
@@ -392,7 +392,7 @@ class Autopilot:
                 logger.info("promoted a server to voter: server=%s", ready[0])
             # After its promotion, a replacement looks like a voter that has moved.
             late = (s.id for s in before.configuration.servers if _may_come_back(before, s))
-            removal = next_removal(msgspec.structs.replace(self.outlook(), recent=frozenset(late)))
+            removal = next_removal(msgspec.structs.replace(self.inputs(), recent=frozenset(late)))
             if removal is not None:
                 await self._remove(removal)
         except (NotLeader, StorageError):

@@ -301,7 +301,7 @@ class Bootstrap(Inquiry):
             return False
         try:
             if isinstance(decision, Join):
-                if self.consensus.is_silent and not await self._is_forgotten(answers):
+                if self.consensus.is_quarantined and not await self._is_forgotten(answers):
                     return False
                 await self.consensus.adopt_cluster(decision.cluster_id)
                 logger.info("found a cluster to join: cluster=%s", decision.cluster_id or "unnamed")

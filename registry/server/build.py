@@ -149,7 +149,7 @@ def build_server(
             cluster.autopilot.run,
             core.feed.lead,
             partial(drop_abandoned, machine, state.propose),
-            cluster.confirmation.run,
+            cluster.verifier.run,
             *access.leader_tasks,
             *(task for each in extensions for task in each.leader_tasks),
             of_plugins.run,
@@ -432,7 +432,7 @@ class _Cluster:
             return settings_in_force(settings.autopilot, record)
 
         self.autopilot = Autopilot(facts.datacenter, driver, members.pool, autopilot_settings)
-        self.confirmation = PeerVerifier(
+        self.verifier = PeerVerifier(
             network.hello, driver, network.addresses.connected_address, network.rpc.security
         )
         self.reconciler = Reconciler(
@@ -442,7 +442,7 @@ class _Cluster:
             driver,
             members.pool,
             on_server_added=self.autopilot.act_soon,
-            change_error=self.confirmation.change_error,
+            change_error=self.verifier.change_error,
             recorder=core.host.recorder,
         )
         self.rejoin = Rejoin(
@@ -460,7 +460,7 @@ class _Cluster:
             ask=lambda address: core.peers.ask_at(address, PeersCall()),
             replace_former=self.rejoin.replace_former,
         )
-        self.confirmation.confirmed.subscribe(lambda _: self.reconciler.request_pass())
+        self.verifier.confirmed.subscribe(lambda _: self.reconciler.request_pass())
         members.changes.subscribe(self.reconciler.member_changed)
         members.changes.subscribe(lambda _: self.bootstrap.members_changed())
         members.changes.subscribe(lambda _: self.rejoin.members_changed())

@@ -26,7 +26,7 @@ from registry.errors import RegistryError
 from registry.hooks import Change, ChangeSink, CursorLost
 from registry.runtime.task_supervisor import TaskSupervisor
 from registry.server.restores import WriteCommand
-from registry.server.validation import shown_origin
+from registry.server.validation import public_origin
 from registry.state.catalog.records import CHECKS, NODES, SERVICES
 from registry.state.changes import FOLLOWED, LAST, ChangedRow, ChangeJournal, Cursor, RowPosition
 from registry.state.kv import ENTRIES, KvEntry, SecretValue
@@ -215,7 +215,7 @@ class ChangeFeed:
                         kind=kind,
                         key=key,
                         value=value,
-                        origin=shown_origin(row.origin),
+                        origin=public_origin(row.origin),
                     )
 
     def _everything(self, reader: Reader, index: int, kinds: frozenset[str]) -> Iterator[Change]:

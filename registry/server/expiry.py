@@ -48,7 +48,7 @@ GRACE_FACTOR = 2.0
 GROUP_MAX = 64
 
 #: A group is closed once its sessions hold this many locks, because all of them may be released in
-#: one turn of the event loop.
+#: one iteration of the event loop.
 GROUP_LOCKS_MAX = 256
 
 #: Pause before a session that could not be destroyed is tried again.
@@ -121,9 +121,9 @@ class SessionTimers:
     async def _expire(self, session_ids: list[str]) -> None:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(self._end(session_id)) for session_id in session_ids]
-        if problems := [error for task in tasks if (error := task.result())]:
+        if errors := [error for task in tasks if (error := task.result())]:
             text = "could not expire sessions: count=%d error=%s"
-            logger.warning(text, len(problems), problems[0])
+            logger.warning(text, len(errors), errors[0])
 
     async def _end(self, session_id: str) -> RegistryError | None:
         try:

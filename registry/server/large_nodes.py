@@ -24,7 +24,7 @@ from registry.values.catalog import CRITICAL
 from registry.values.session import Session
 
 #: A command with fewer parts than this is applied as it is. Larger ones are proposed in groups of
-#: this size: a whole group may be applied in one turn of the event loop.
+#: this size: a whole group may be applied in one iteration of the event loop.
 GROUP_MAX: Final = 32
 
 #: Releasing this many locks takes as long as removing one service.

@@ -19,7 +19,7 @@ class FeatureLevels:
     def __init__(self, consensus: ClusterConsensus, reader: Reader, members: Members) -> None:
         self._consensus, self._reader, self._members = consensus, reader, members
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
-        #: all members, so it is kept until one of them changes.
+        #: all members, so it is cached until one of them changes.
         self._level_found: tuple[int, Configuration] | None = None
         members.changes.subscribe(self._forget)
 

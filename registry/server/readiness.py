@@ -80,7 +80,7 @@ class ReadinessProbe:
             await asyncio.sleep(STORE_S)
         if not log_status(driver).available:
             return Readiness("cannot use the log engine")
-        if driver.is_silent or driver.durable_position.index < call.index:
+        if driver.is_quarantined or driver.durable_position.index < call.index:
             return Readiness("has not caught up with the log")
         return Readiness(
             unreached=tuple(each for each, ok in zip(others, reached, strict=True) if not ok)

@@ -71,7 +71,7 @@ RETRY_S = 2.0
 
 #: A catalog node is removed after the pool has not known it for this time. If all servers restart
 #: at new addresses, client agents need a while to find them.
-STRAY_S = 2 * PASS_INTERVAL_S
+ORPHAN_GRACE_S = 2 * PASS_INTERVAL_S
 
 #: How many members may have unhandled events. Events beyond it are dropped, and the next pass
 #: handles those members.
@@ -262,7 +262,7 @@ def _joining(
     return AddLearner(id=server.id, address=address, based_on=based_on)
 
 
-def strays(reader: Reader, members: Sequence[Member]) -> list[Node]:
+def orphans(reader: Reader, members: Sequence[Member]) -> list[Node]:
     """The catalog nodes with a gossip check that are not in the pool (any more), by name."""
     known = {fold(member.name) for member in members}
     _, nodes = ListNodes().run(reader)
@@ -273,8 +273,8 @@ def strays(reader: Reader, members: Sequence[Member]) -> list[Node]:
     ]
 
 
-def stray_member(node: Node, facts: LocalServerFacts) -> Member:
-    """The member that a stray node once was, so that it is removed from the catalog like one.
+def orphan_member(node: Node, facts: LocalServerFacts) -> Member:
+    """The member that an orphaned node once was, so that it is removed from the catalog like one.
 
     It is described as a client even if it was a server, so the Raft configuration stays as it is:
     the server may be running although gossip has not found it yet. Autopilot decides about servers,
@@ -311,7 +311,7 @@ class Reconciler:
         self._is_pass_due = False
         self._wake = asyncio.Event()
         self._is_running = False
-        self._strays: dict[str, float] = {}  # when the pool was first seen without a node, by name
+        self._orphans: dict[str, float] = {}  # when the pool was first seen without a node, by name
         self._too_old: set[str] = set()  # the names of the servers that were logged as such
         #: The number of events that did not fit into the queue.
         self.dropped = 0
@@ -336,7 +336,7 @@ class Reconciler:
     async def run(self) -> None:
         """Run until cancelled, when leadership ends. Raises `NotLeader` if it ends earlier."""
         self._events.clear()
-        self._strays.clear()
+        self._orphans.clear()
         self._is_running = True
         loop = asyncio.get_running_loop()
         try:
@@ -368,7 +368,7 @@ class Reconciler:
                 break
 
     async def pass_over_all(self) -> bool:
-        """Handle all members and all stray nodes. Returns whether everything succeeded.
+        """Handle all members and all orphaned nodes. Returns whether everything succeeded.
 
         It starts with a barrier: the state of a leader that lags behind would show false
         differences.
@@ -382,10 +382,10 @@ class Reconciler:
             if position % _MEMBERS_AT_ONCE == 0:
                 await asyncio.sleep(0)
             is_done &= await self.handle(member)
-        return await self._reap_strays() and is_done
+        return await self._reap_orphans() and is_done
 
-    async def _reap_strays(self) -> bool:
-        """Deregister nodes that have not been members for `STRAY_S` of this leadership.
+    async def _reap_orphans(self) -> bool:
+        """Deregister nodes that have not been members for `ORPHAN_GRACE_S` of this leadership.
 
         A new leader's pool may not have found the other members yet, and their sessions and locks
         must survive that.
@@ -393,12 +393,12 @@ class Reconciler:
         members = self.pool.members()
         # In the background, because it reads every node of the catalog.
         unknown = await read_on_snapshot(
-            self.machine.snapshot(), lambda reader: strays(reader, members)
+            self.machine.snapshot(), lambda reader: orphans(reader, members)
         )
         now = self.monotonic()
-        self._strays = {node.node: self._strays.get(node.node, now) for node in unknown}
-        gone = [node for node in unknown if now - self._strays[node.node] >= STRAY_S]
-        results = [await self.handle(stray_member(node, self.facts)) for node in gone]
+        self._orphans = {node.node: self._orphans.get(node.node, now) for node in unknown}
+        gone = [node for node in unknown if now - self._orphans[node.node] >= ORPHAN_GRACE_S]
+        results = [await self.handle(orphan_member(node, self.facts)) for node in gone]
         return all(results)
 
     async def handle(self, member: Member) -> bool:

@@ -2,7 +2,7 @@
 
 The other servers rely on what a voter has acknowledged, and on its single vote in each term. A
 server that lost some of this could help to elect a leader that lacks committed entries. So in two
-cases consensus starts silent (`registry.raft.shell.startup`), and this module ends the silence:
+cases consensus starts in quarantine (`registry.raft.shell.startup`), and this module ends it:
 
 * **The data directory is a copy**, perhaps of an earlier moment. The others know enough about what
   this server may have promised: either the leader, after a majority has confirmed that it leads, or
@@ -13,8 +13,8 @@ cases consensus starts silent (`registry.raft.shell.startup`), and this module e
   removes the earlier server with this id. Then this server joins as a new learner.
 
 A copy that is started beside its original stops with an error. Only the copy stops: an original is
-never silent. In both cases, a server that cannot reach its original stays silent while gossip lists
-that as alive.
+never quarantined. In both cases, a server that cannot reach its original stays in quarantine
+while gossip lists that as alive.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def promised(own_id: str, own: Configuration, answers: Mapping[str, PeersAnswer]
 
 @dataclass(eq=False, kw_only=True)
 class Rejoin(Inquiry):
-    """Ends the silence of one server. Does nothing on servers that are not silent."""
+    """Ends the quarantine of one server. Does nothing on servers that are not quarantined."""
 
     #: Where this server listens.
     address: str
@@ -86,13 +86,13 @@ class Rejoin(Inquiry):
     remove: Callable[[str], Awaitable[None]]
 
     async def run(self) -> None:
-        """Return when this server takes part in consensus; at once if it was never silent.
+        """Return when this server takes part in consensus; at once if it was never quarantined.
 
         Raises `StorageError` if this is a copy and its original is running.
         """
         consensus = self.consensus
         # `Bootstrap` handles a blank server, with the help of `replace_former`.
-        await self._repeat_rounds(until=lambda: consensus.is_blank or not consensus.is_silent)
+        await self._repeat_rounds(until=lambda: consensus.is_blank or not consensus.is_quarantined)
 
     async def round(self) -> bool:
         consensus = self.consensus

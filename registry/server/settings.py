@@ -24,7 +24,7 @@ class ServerSettings:
     acl: AclSettings | None = None
     #: Where snapshots for peers are written; None: they stay in memory.
     snapshot_directory: Path | None = None
-    #: These two decide whether the server starts silent; see `registry.raft.shell.startup`.
+    #: These two decide whether the server starts in quarantine; see `registry.raft.shell.startup`.
     reuses_id: bool = False
     born_at: int = 0
     hold_timeout_s: float = 7.0

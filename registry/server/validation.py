@@ -66,7 +66,7 @@ async def plugin_refusal(
     for validator in validators:
         if any(_concerns(write, validator.prefix) for write in writes):
             try:
-                await validator.validate(writes)  # async, because its guard wraps it
+                await validator.validate(writes)  # async, because plugin isolation wraps it
             except WriteRefused as refusal:
                 kind = _KINDS.get(refusal.status, "bad-request")
                 return Refused(_refusal_text(validator, writes, refusal), kind)
@@ -85,7 +85,7 @@ def _refusal_text(validator: KvValidator, writes: Sequence[KvWrite], refusal: Wr
 
 def kv_writes(command: Command) -> Iterator[KvWrite]:
     """The KV writes of a command, in order. Reads and checks are left out."""
-    origin = shown_origin(command.origin)
+    origin = public_origin(command.origin)
     if isinstance(command, Txn):
         for operation in command.operations:
             if isinstance(operation, KvOperation) and is_write(operation):
@@ -99,7 +99,7 @@ def kv_writes(command: Command) -> Iterator[KvWrite]:
         yield _write(DELETE_TREE, command.prefix, None, 0, origin)
 
 
-def shown_origin(origin: base.WriteOrigin | None) -> Origin | None:
+def public_origin(origin: base.WriteOrigin | None) -> Origin | None:
     """The origin of a write in the form that plugins receive."""
     if origin is None:
         return None

@@ -274,7 +274,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         return ""
 
     def listed_prefixes(self) -> Sequence[bytes]:
-        """The prefixes of keys that need the right `list` with `acl.enable_key_list_policy`."""
+        """The key prefixes that need the permission `list` with `acl.enable_key_list_policy`."""
         return ()
 
     def may_hide(self, permissions: Permissions) -> bool:

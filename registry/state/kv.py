@@ -91,8 +91,8 @@ _TOMBSTONE_DUE, _TREE_DUE, _DELAY_DUE = b"t", b"p", b"d"
 class SecretValue(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """A secret in the place of a value (`registry.server.secrets`). A secret is never empty.
 
-    The log and the store have only `sealed`. A write on its way to the leader, and the answer for a
-    token that may read the secret, have only `plain`. In other answers both are empty.
+    The log and the store have only the ciphertext, `sealed`. A write on its way to the leader, and
+    the result for a token that may read the secret, have only `plain`. Otherwise both are empty.
     """
 
     plain: bytes = b""

@@ -1,6 +1,6 @@
 """Applies `registry.values.limits` to the commands of callers, before they are proposed.
 
-A server's own duties are not limited, and neither is `apply`.
+A server's own tasks are not limited, and neither is `apply`.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ CONFIG = {
     "autopilot": {"server_stabilization_time": "1s"},
 }
 
-#: A claim lasts 2 s.
+#: A lease lasts 2 s.
 FOLLOWER_PAUSE_S = 2.5
 #: The leader waits 4 s for its engine, and an agent holds a request for 7 s without a leader.
 REFUSAL_S_MAX = 15
@@ -172,7 +172,7 @@ class OnEachEngine:
             victim, other = await scene.victim_and_other(number)
             async with scene.load.full_speed():
                 await asyncio.to_thread(victim.kill)
-            if number % 2 == 0:  # otherwise it returns while its old claim still holds
+            if number % 2 == 0:  # otherwise it returns while its old lease still holds
                 await scene.load.write_all_keys(other)
             await asyncio.to_thread(victim.start)
 

@@ -41,7 +41,7 @@ DISK_RULES = {
     "unreached-original": Rule(
         "a blank server removes a live original that it cannot reach",
         [(Rejoin.validate_only_instance, "if unreached:", "if False:")],
-        "server/test_readmission.py"
+        "server/test_rejoin.py"
         "::test_a_blank_server_does_not_remove_an_original_that_it_cannot_reach",
     ),
     "torn-gossip-line": Rule(

@@ -12,7 +12,7 @@ ENGINE_RULES = {
     "fencing": Rule(
         "the engine takes appends of an old epoch",
         [(LogInMemory.append, _APPEND_RULE, "first != self.end + 1")],
-        Seed(3, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
+        Seed(3, "--seconds 10 --servers 3 --engine etcd --faults expired_lease"),
     ),
     "position": Rule(
         "the engine takes an append twice",
@@ -31,13 +31,13 @@ ENGINE_RULES = {
         Seed(0, "--seconds 1 --faults missed_seal"),
     ),
     "lease-end": Rule(
-        "a leader answers reads after its claim has expired",
+        "a leader answers reads after its lease has expired",
         [(LeaseHolder.lease_index, "self._replica.now >= self._lease_until", "False")],
-        Seed(0, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
+        Seed(0, "--seconds 10 --servers 3 --engine etcd --faults expired_lease"),
     ),
     "read-confirmation": Rule(
         "a consistent read does not ask the engine",
         [(EngineCalls._exchange, "not await self._read()", "True")],
-        Seed(9, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
+        Seed(9, "--seconds 10 --servers 3 --engine etcd --faults expired_lease"),
     ),
 }

@@ -66,7 +66,7 @@ MEMBER_RULES = {
     ),
     "min-quorum": Rule(
         "autopilot removes dead voters below min_quorum",
-        [(next_removal, "outlook.settings.min_quorum", "-1")],
+        [(next_removal, "inputs.settings.min_quorum", "-1")],
         Seed(2, "--seconds 15 --servers 3 --faults slow_restart"),
     ),
     "default-min-quorum": Rule(

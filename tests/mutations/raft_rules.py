@@ -47,7 +47,7 @@ RAFT_RULES = {
     ),
     "R-10": Rule(
         "a server that may have forgotten its promises takes part at once",
-        [(RaftCore.__init__, "self._is_silent = silent", "self._is_silent = False")],
+        [(RaftCore.__init__, "self._is_quarantined = quarantined", "self._is_quarantined = False")],
         _REGRESSION + "test_30_a_server_with_a_lost_disk_elects_no_leader_without_its_entries",
     ),
     "R-13": Rule(

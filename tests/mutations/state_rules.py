@@ -1,4 +1,4 @@
-"""Rules of the replicated state, of reads, and of the leader's duties."""
+"""Rules of the replicated state, of reads, and of the leader's tasks."""
 
 from mutations.rule import Rule, Seed
 from registry.features.dns.records import is_critical

@@ -27,7 +27,7 @@ from registry.hooks import (
     hookimpl,
 )
 from registry.server.reading import long_reads
-from registry.server.secrets.encryption import Sealer
+from registry.server.secrets.encryption import Encryptor
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.leaks.cluster import (
@@ -300,14 +300,18 @@ def test_neither_default_allow_nor_observing_shows_it(tmp_path: Path) -> None:
         assert shown(agent, "a", "") == (None, True)
 
 
-async def test_a_sealed_value_is_bound_to_its_key(tmp_path: Path) -> None:
-    sealer = Sealer(registry_key_services(), "file", write_keys(tmp_path / "keys", new_key()))
-    sealed = await sealer.seal(b"a", b"text")
-    assert await sealer.open(b"a", sealed) == b"text"
-    assert await sealer.seal(b"a", b"text") != sealed
-    for key, raw in ((b"b", sealed), (b"a", sealed[:-1] + bytes([sealed[-1] ^ 1])), (b"a", b"x")):
+async def test_an_encrypted_value_is_bound_to_its_key(tmp_path: Path) -> None:
+    encryptor = Encryptor(registry_key_services(), "file", write_keys(tmp_path / "keys", new_key()))
+    encrypted = await encryptor.encrypt(b"a", b"text")
+    assert await encryptor.decrypt(b"a", encrypted) == b"text"
+    assert await encryptor.encrypt(b"a", b"text") != encrypted
+    for key, raw in (
+        (b"b", encrypted),
+        (b"a", encrypted[:-1] + bytes([encrypted[-1] ^ 1])),
+        (b"a", b"x"),
+    ):
         with pytest.raises(SecretUnavailable, match="damaged"):
-            await sealer.open(key, raw)
+            await encryptor.decrypt(key, raw)
 
 
 @pytest.mark.parametrize(

@@ -51,7 +51,7 @@ def test_agents_survive_20_short_runs_and_the_last_one_replays() -> None:
 )
 @pytest.mark.slow
 def test_a_missing_rule_is_noticed(rule: str, found_as: str) -> None:
-    options = f"--seconds 10 --servers 3 --engine etcd --faults expired_claim --without {rule}"
+    options = f"--seconds 10 --servers 3 --engine etcd --faults expired_lease --without {rule}"
     output = simulate(f"--seeds 0-60 {options}", status=1)
     assert re.search(rf"seed (\d+) FAILED {found_as}: .*\n.* --seeds \1 {options} --logs", output)
 

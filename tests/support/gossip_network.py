@@ -174,7 +174,8 @@ class GossipNetwork:
             reply: bytes | None = None
             if receiver is not None and receiver.is_up:
                 reply = (
-                    receive_stream_request(receiver.core, stream.content.seal(), self.now_ms) or b""
+                    receive_stream_request(receiver.core, stream.content.encode(), self.now_ms)
+                    or b""
                 )
                 self._carry_out(receiver)
             self._later(self._rng.uniform(*_DELAY_MS), lambda: answered(reply))

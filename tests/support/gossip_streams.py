@@ -19,7 +19,7 @@ def receive_stream_request(core: SwimCore | PoolCore, data: bytes, now_ms: float
             next(steps)
         except StopIteration as end:
             answer: StreamContent | None = end.value
-            return answer.seal() if answer is not None else None
+            return answer.encode() if answer is not None else None
 
 
 def stream_reply(core: SwimCore | PoolCore, token: int, data: bytes | None, now_ms: float) -> None:

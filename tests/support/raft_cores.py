@@ -74,7 +74,7 @@ class BenchServer:
         self.snapshots_wanted: list[str] = []
         self.core = self._start(restarted=False)
 
-    def _start(self, *, restarted: bool, silent: bool = False) -> RaftCore:
+    def _start(self, *, restarted: bool, quarantined: bool = False) -> RaftCore:
         base = self.written.snapshot_meta()
         return RaftCore(
             self.config,
@@ -84,7 +84,7 @@ class BenchServer:
             base.index if base else 0,
             random.Random(self.config.id),
             restarted=restarted,
-            silent=silent,
+            quarantined=quarantined,
         )
 
     def crash(self) -> None:
@@ -102,14 +102,14 @@ class BenchServer:
         self.synced = MemoryLog(entries)
         self.synced_hard_state = HardState(entries[-1].term if entries else 0)
 
-    def restart(self, *, config: RaftConfig | None = None, silent: bool = False) -> None:
+    def restart(self, *, config: RaftConfig | None = None, quarantined: bool = False) -> None:
         self.config = config or self.config
         base = self.synced.snapshot_meta()
         first, last = self.synced.first_index(), self.synced.last_index()
         self.written = MemoryLog(self.synced.entries(first, last + 1, 1 << 40), base)
         self.committed.clear()
         self.is_up = True
-        self.core = self._start(restarted=True, silent=silent)
+        self.core = self._start(restarted=True, quarantined=quarantined)
 
     def has_durable(self, message: AnyMessage) -> bool:
         """Return whether the durable state covers what `message` promises (section 3)."""
@@ -199,11 +199,11 @@ class Cores:
     def crash(self, server_id: str) -> None:
         self.servers[server_id].crash()
 
-    def restart(self, server_id: str, *, silent: bool = False, **changes: Any) -> None:
+    def restart(self, server_id: str, *, quarantined: bool = False, **changes: Any) -> None:
         config = RaftConfig(id=server_id, **(self.settings | changes))
-        self.servers[server_id].restart(config=config, silent=silent)
+        self.servers[server_id].restart(config=config, quarantined=quarantined)
 
-    def lose_disk(self, server_id: str, *, last_index: int = 0, silent: bool) -> None:
+    def lose_disk(self, server_id: str, *, last_index: int = 0, quarantined: bool) -> None:
         """Crash a server and restart it with an earlier state of its disk.
 
         The other servers lose their connections to it, and the messages in flight.
@@ -213,7 +213,7 @@ class Cores:
         self.drop(lambda m: server_id in (m.sender, m.receiver))
         for other in self.up:
             self[other].unreachable(server_id)
-        self.restart(server_id, silent=silent)
+        self.restart(server_id, quarantined=quarantined)
 
     # -- messages ----------------------------------------------------------------------------
 

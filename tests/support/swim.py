@@ -333,7 +333,7 @@ class SwimPool:
             if not receiver.is_running:
                 self._later(stream.timeout_ms, lambda: replied(None))
                 return
-            reply = receive_stream_request(receiver.driver, stream.content.seal(), self.now_ms)
+            reply = receive_stream_request(receiver.driver, stream.content.encode(), self.now_ms)
             self._flush(receiver)
             self._later(self._rng.uniform(*self._delay_ms), lambda: replied(reply or b""))
 

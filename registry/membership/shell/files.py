@@ -63,8 +63,8 @@ class PoolFiles:
         error = None
         try:
             await asyncio.wrap_future(self._disk.submit(write_keyring, path, output.keys))
-        except OSError as problem:
-            error = f"the keyring could not be written: {problem}"
+        except OSError as cause:
+            error = f"the keyring could not be written: {cause}"
             self._live.log.error("%s file=%s", error, path)
         self._live.now().serf.queries.keyring_persisted(output.token, error)
 

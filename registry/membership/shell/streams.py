@@ -1,7 +1,7 @@
 """Serves incoming TCP streams, and opens those that the core requests. One message each way.
 
 In a pool of 2,000 nodes each push/pull has 700 KB. It takes 140 ms to encode and compress it, and
-90 ms to decompress and decode it; strangers may send 10 MB. One thread does this for the whole
+90 ms to decompress and decode it; attackers may send 10 MB. One thread does this for the whole
 process, so a flood of long messages takes at most half of the interpreter's time. The core then
 applies the decoded message step by step, between other inputs.
 
@@ -90,7 +90,7 @@ class Streams:
         try:
             result = await self._decode(request)
             answer = await self._run_steps(self._live.running.swim.handle_request(result))
-            reply = b"" if answer is None else await seal(answer)
+            reply = b"" if answer is None else await encode_content(answer)
             if reply and not writer.is_closing():
                 self._live.metrics.count("memberlist.tcp.sent", len(reply))
                 writer.write(reply)
@@ -134,11 +134,11 @@ class Streams:
             await asyncio.sleep(0)
 
 
-async def seal(content: StreamContent) -> bytes:
+async def encode_content(content: StreamContent) -> bytes:
     """Return the encoded message."""
     if not content.is_long:
-        return content.seal()
-    return await asyncio.wrap_future(_thread.submit(content.seal))
+        return content.encode()
+    return await asyncio.wrap_future(_thread.submit(content.encode))
 
 
 async def read_message(
@@ -166,7 +166,7 @@ async def read_message(
 
 async def exchange_message(request: OpenStream, bind_ip: str, metrics: PoolMetrics) -> bytes:
     """Send a request and return the reply. Raises `OSError` and `RemoteProtocolError`."""
-    data = await seal(request.content)
+    data = await encode_content(request.content)
     source = source_address(bind_ip, request.address[0])
     reader, writer = await asyncio.open_connection(*request.address, local_addr=source)
     metrics.count("memberlist.tcp.connect")

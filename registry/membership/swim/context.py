@@ -145,7 +145,7 @@ class SwimContext:
         with_crc = entry is not None and entry.versions.protocol_max >= _CRC_SINCE
         for start in range(0, len(messages), COMPOUND_PARTS_MAX):
             parts = messages[start : start + COMPOUND_PARTS_MAX]
-            packet = self.envelope.seal_packet(parts, with_crc=with_crc)
+            packet = self.envelope.encode_packet(parts, with_crc=with_crc)
             self.outputs.append(SendPacket(address, packet))
 
     def take_broadcasts(self, address: Address, room: int) -> list[bytes]:
@@ -170,7 +170,7 @@ class SwimContext:
         self.outputs.append(OpenStream(self._tokens, address, content, timeout_ms))
         return self._tokens
 
-    def sealed(self, message: bytes) -> StreamContent:
+    def stream_content(self, message: bytes) -> StreamContent:
         """Return a short encoded message as the content of a stream."""
-        data = self.envelope.seal_stream(message)
+        data = self.envelope.encode_stream(message)
         return StreamContent(lambda: data)

@@ -158,7 +158,7 @@ class SwimCore:
         """Handle one datagram. Never raises, whatever the bytes are."""
         self.at(now_ms)
         try:
-            for message in self.envelope.open_packet(data):
+            for message in self.envelope.decode_packet(data):
                 self._receive_message(message, source)
         except RemoteProtocolError as error:
             self._context.drop("packet", f"source={source[0]}:{source[1]} {error}")

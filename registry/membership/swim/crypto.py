@@ -108,7 +108,7 @@ class Keyring:
         raise RemoteProtocolError("no installed key could decrypt the message")
 
 
-def sealed_length(plaintext_length: int, version: int = PLAIN) -> int:
+def encrypted_length(plaintext_length: int, version: int = PLAIN) -> int:
     """Return the length after encryption. Streams send and authenticate it before the message."""
     padding = _BLOCK_BYTES - plaintext_length % _BLOCK_BYTES if version == PADDED else 0
     return plaintext_length + padding + OVERHEAD_BYTES

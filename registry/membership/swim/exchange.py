@@ -143,7 +143,7 @@ class Exchange:
         ping = Ping(context.next_seq_no(), name, context.address, context.name)
         context.open_stream(
             address,
-            context.sealed(encode(ping)),
+            context.stream_content(encode(ping)),
             timeout_ms=context.config.stream_timeout_ms,
             on_reply=answered,
         )
@@ -188,11 +188,11 @@ class Exchange:
                 return (yield from self._serve_push_pull(result))
             case OuterLayerError():
                 context.drop("stream", str(result))
-                return context.sealed(encode(ErrorReply(str(result))))
+                return context.stream_content(encode(ErrorReply(str(result))))
             case RemoteProtocolError():
                 context.drop("stream", str(result))
             case Ping() if result.node in ("", context.name):
-                return context.sealed(encode(Ack(result.seq_no)))
+                return context.stream_content(encode(Ack(result.seq_no)))
             case Ping():
                 context.drop("ping-for-another", f"stream ping for {result.node}")
             case UserMessage():
@@ -215,7 +215,7 @@ class Exchange:
         message = PushPull(join, nodes, self._context.delegate.local_state(join=join))
         envelope = self._context.envelope
         return StreamContent(
-            lambda: envelope.seal_stream(encode_push_pull(message)),
+            lambda: envelope.encode_stream(encode_push_pull(message)),
             is_long=len(nodes) > _NODES_PER_STEP,
         )
 

@@ -69,7 +69,7 @@ def encrypt_stream(
     message: bytes, keyring: Keyring, *, version: int = crypto.PLAIN, nonce: bytes | None = None
 ) -> bytes:
     """Encrypt a message for a stream. The header, which has the length, is authenticated too."""
-    length = crypto.sealed_length(len(message), version)
+    length = crypto.encrypted_length(len(message), version)
     header = struct.pack(">BI", MessageType.ENCRYPT, length)
     return header + keyring.encrypt(message, associated=header, version=version, nonce=nonce)
 
@@ -97,7 +97,7 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
 
     # Packets.
 
-    def seal_packet(self, messages: Sequence[bytes], *, with_crc: bool) -> bytes:
+    def encode_packet(self, messages: Sequence[bytes], *, with_crc: bool) -> bytes:
         data = messages[0] if len(messages) == 1 else compound(messages)
         if self.compresses:
             compressed = compress(data)
@@ -109,7 +109,7 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
             data = self.keyring.encrypt(data)
         return data
 
-    def open_packet(self, data: bytes) -> Iterator[bytes]:
+    def decode_packet(self, data: bytes) -> Iterator[bytes]:
         """Return the messages of a datagram. Reading them may raise `RemoteProtocolError`."""
         data = self._decrypt_packet(data)
         if data[:1] == bytes([MessageType.CRC]):
@@ -128,7 +128,7 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
 
     # Streams.
 
-    def seal_stream(self, message: bytes) -> bytes:
+    def encode_stream(self, message: bytes) -> bytes:
         if self.compresses:
             message = compress(message)
         if self.keyring and self.encrypts_outgoing:
@@ -142,7 +142,7 @@ class GossipEnvelope(msgspec.Struct, frozen=True):
             return is_encrypted
         return self.verifies_incoming and not is_encrypted
 
-    def open_stream(self, data: bytes) -> bytes:
+    def decode_stream(self, data: bytes) -> bytes:
         """Return the message. Raises `OuterLayerError`, whose text is the reply to the sender."""
         if self.refuses_stream(data):
             raise OuterLayerError(PLAIN_REFUSED if self.keyring else ENCRYPTED_REFUSED)

@@ -260,7 +260,7 @@ class Prober:
 
         self._context.open_stream(
             probe.node.address,
-            self._context.sealed(encode(self._ping(probe))),
+            self._context.stream_content(encode(self._ping(probe))),
             timeout_ms=left_ms,
             on_reply=answered,
         )

@@ -122,6 +122,6 @@ def read_stream(envelope: GossipEnvelope, data: bytes | None) -> StreamResult:
     if not data:
         return NoReply("the peer closed without an answer; is that its port serf_lan or serf_wan?")
     try:
-        return decode_stream_message(envelope.open_stream(data))
+        return decode_stream_message(envelope.decode_stream(data))
     except RemoteProtocolError as error:
         return error

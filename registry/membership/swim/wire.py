@@ -256,7 +256,7 @@ _IN_STREAMS: dict[int, type[Any]] = {_TYPES[kind]: kind for kind in (Ping, Ack, 
 
 _CACHED_TYPES = frozenset((MessageType.SUSPECT, MessageType.ALIVE, MessageType.DEAD))
 
-#: Longer messages are not cached, so that strangers cannot fill the memory.
+#: Longer messages are not cached, so that attackers cannot fill the memory.
 _CACHED_BYTES_MAX = 2048
 
 PacketMessage: TypeAlias = Ping | IndirectPing | Ack | Nack | Suspect | Alive | Dead | UserMessage

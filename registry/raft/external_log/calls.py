@@ -1,8 +1,8 @@
-"""Makes the calls to the engine for one `LoggedConsensus`, and passes the answers to it.
+"""Makes the calls to the engine for one `ExternalLogCore`, and passes the answers to it.
 
-    follow: read, wait, read, …  ──> claim, read to the end ──> lead: append or read; renew; trim
+    follow: read, wait, read, …  ──> lease, read to the end ──> lead: append or read; renew; trim
        ^                                                          │
-       └───────────────────────── release the claim ──────────────┘
+       └───────────────────────── release the lease ──────────────┘
 
 One append or read is in flight at a time, and the next batch gathers meanwhile. An append whose
 answer is lost is sent again. It names its position, so the engine takes it only once.
@@ -19,7 +19,7 @@ from registry.errors import EngineUnavailable
 from registry.hooks import AppendRefused, LogTrimmed
 from registry.raft.external_log import records
 from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.core import LoggedConsensus
+from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
 from registry.raft.messages import Entry
 from registry.raft.ready import RaftRole
@@ -30,7 +30,7 @@ from registry.runtime.tasks import is_set_within, task_group
 
 logger = logging.getLogger("registry.raft")
 
-#: Within the time of one claim: its renewals, and the attempts after a refusal or a failure.
+#: Within the time of one lease: its renewals, and the attempts after a refusal or a failure.
 _RENEWALS, _ATTEMPTS = 4, 16
 
 _LOST = (
@@ -43,12 +43,12 @@ class EngineCalls:
     """Runs while one segment lasts. The loop calls `stepped` after each of its steps."""
 
     def __init__(
-        self, core: LoggedConsensus, parts: ShellParts, inbox: Inbox, health: EngineHealth
+        self, core: ExternalLogCore, parts: ShellParts, inbox: Inbox, health: EngineHealth
     ) -> None:
         self._core, self._parts, self._inbox, self._health = core, parts, inbox, health
         self._segment = segment = core.config.segment
         tick_s = parts.settings.tick_ms / 1000
-        self._claim_s = core.claim_ticks * tick_s
+        self._lease_s = core.engine_lease_ticks * tick_s
         limit_s = core.patience_ticks * tick_s / 2  # so a leader has a second attempt
         self._engine = LogConnection(parts.open_log, segment.engine, segment.name, limit_s)
         self._holder_name = self._new_holder_name()
@@ -69,7 +69,7 @@ class EngineCalls:
                 except EngineUnavailable as error:
                     self._health.failed(error)
                     self._last = 0, 0
-                await asyncio.sleep(self._claim_s / _ATTEMPTS)
+                await asyncio.sleep(self._lease_s / _ATTEMPTS)
 
     def stepped(self) -> None:
         for condition in [each for each in self._alarms if each()]:
@@ -80,7 +80,7 @@ class EngineCalls:
         is_pending = False
         while True:
             if is_pending:
-                is_new = await is_set_within(self.reloaded, self._claim_s)
+                is_new = await is_set_within(self.reloaded, self._lease_s)
             else:
                 is_new = await self.reloaded.wait()
             self.reloaded.clear()
@@ -101,7 +101,7 @@ class EngineCalls:
     # -- following ---------------------------------------------------------------------------
 
     async def _follow(self) -> None:
-        """Copy entries until this server wants the claim."""
+        """Copy entries until this server wants the lease."""
         core = self._core
         while True:
             core.is_overdue = False
@@ -172,9 +172,9 @@ class EngineCalls:
         return f"{self._parts.server_id}/{self._parts.rng.getrandbits(64):016x}"
 
     async def _campaign(self) -> None:
-        """Ask for the claim once. If it is granted, lead until that ends."""
+        """Ask for the lease once. If it is granted, lead until that ends."""
         core, name = self._core, self._holder_name
-        epoch = await self._engine.call(lambda log: log.claim(name, self._claim_s))
+        epoch = await self._engine.call(lambda log: log.claim(name, self._lease_s))
         if not epoch:
             self._health.succeeded()
             return
@@ -194,7 +194,7 @@ class EngineCalls:
                 for task in tasks:
                     task.cancel()
         self._last = 0, 0
-        await self._engine.call(lambda log: log.claim(name, 0))  # the lease has ended before
+        await self._engine.call(lambda log: log.claim(name, 0))  # the read lease has ended before
 
     async def _write(self, holder: LeaseHolder, epoch: int) -> None:
         while self._core.holder is holder and not self._core.is_sealed:
@@ -204,7 +204,7 @@ class EngineCalls:
                 self._health.succeeded()
             except EngineUnavailable as error:
                 self._health.failed(error)
-                await asyncio.sleep(self._claim_s / _ATTEMPTS)
+                await asyncio.sleep(self._lease_s / _ATTEMPTS)
 
     async def _exchange(self, holder: LeaseHolder, epoch: int) -> None:
         """Append a batch, or else read. Either shows the end of the log to the waiting reads."""
@@ -220,7 +220,7 @@ class EngineCalls:
             await self._engine.call(lambda log: log.append(epoch, first, raw))
         except AppendRefused:
             if not await self._read():  # an earlier attempt may have succeeded
-                await self._in_step(lambda: self._core.resign("claim-lost"))
+                await self._in_step(lambda: self._core.resign("lease-lost"))
             return False
         await self._commit(batch, raw[-1])
         return True
@@ -229,18 +229,18 @@ class EngineCalls:
         while self._core.holder is holder:
             await self._in_step(holder.begin_renewal)
             try:
-                found = await self._engine.call(lambda log: log.claim(name, self._claim_s))
+                found = await self._engine.call(lambda log: log.claim(name, self._lease_s))
             except EngineUnavailable as error:
                 self._health.failed(error)
-                await asyncio.sleep(self._claim_s / _ATTEMPTS)
+                await asyncio.sleep(self._lease_s / _ATTEMPTS)
                 continue
             if found != epoch:
-                await self._in_step(lambda: self._core.resign("claim-lost"))
+                await self._in_step(lambda: self._core.resign("lease-lost"))
                 return
             await self._in_step(holder.renewed)
-            if not holder.uncommitted:  # a full engine may renew claims, but refuse entries
+            if not holder.uncommitted:  # a full engine may renew leases, but refuse entries
                 self._health.succeeded()
-            await asyncio.sleep(self._claim_s / _RENEWALS)
+            await asyncio.sleep(self._lease_s / _RENEWALS)
 
     async def _trim(self, holder: LeaseHolder) -> None:
         trimmed = 0

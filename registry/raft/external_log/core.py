@@ -1,11 +1,11 @@
 """The core of a server whose log is in an engine. Like the Raft core, it does no I/O.
 
-                 no heartbeat                 the claim, and all entries before it
+                 no heartbeat                 the lease, and all entries before it
     FOLLOWER ───────────────────> CANDIDATE ────────────────────────────────────────> LEADER
        ^                              │                                                  │
        └──── a heartbeat ─────────────┴──── another holder, no engine, a transfer ───────┘
 
-It replaces two parts of `RaftCore`: the engine's claim replaces the election, and the engine's
+It replaces two parts of `RaftCore`: the engine's lease replaces the election, and the engine's
 append replaces the quorum. The local log, `Ready` and snapshots stay the same, so one driver runs
 both cores. `registry.raft.external_log.calls` passes the answers of the engine to it.
 
@@ -19,7 +19,7 @@ from typing import Any
 
 from registry.errors import NotLeader
 from registry.raft.core import RaftCore
-from registry.raft.external_log.holder import BATCH_ENTRIES, CLAIM_FACTOR, LeaseHolder
+from registry.raft.external_log.holder import BATCH_ENTRIES, LEASE_FACTOR, LeaseHolder
 from registry.raft.invariants import InvariantViolated
 from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import (
@@ -38,7 +38,7 @@ from registry.raft.ready import RaftRole
 _REPORT_ENTRIES = 64
 
 
-class LoggedConsensus(RaftCore):
+class ExternalLogCore(RaftCore):
     """Consensus of one server in a segment that a log engine keeps."""
 
     #: Set while this server leads.
@@ -58,13 +58,13 @@ class LoggedConsensus(RaftCore):
     # -- state -------------------------------------------------------------------------------
 
     @property
-    def claim_ticks(self) -> int:
-        return CLAIM_FACTOR * self.config.stickiness_ticks
+    def engine_lease_ticks(self) -> int:
+        return LEASE_FACTOR * self.config.stickiness_ticks
 
     @property
     def patience_ticks(self) -> int:
         """How long a leader waits for the engine. An election within etcd takes less."""
-        return max(self.config.election_ticks, 2 * self.claim_ticks)
+        return max(self.config.election_ticks, 2 * self.engine_lease_ticks)
 
     @property
     def takes_entries(self) -> bool:
@@ -127,14 +127,14 @@ class LoggedConsensus(RaftCore):
         self._trimmed_at = last_index
 
     def lead(self, epoch: int) -> None:
-        """Lead if still possible. After the claim, the caller has read the log to its end."""
+        """Lead if still possible. With the lease, the caller has read the log to its end."""
         term = self.config.segment.first_term + epoch
         if term > self.term and self._may_campaign() and not self.is_sealed:
             self._replica.set_hard_state(term, self.id)
             self.holder = LeaseHolder(self._replica)
-            self._change_role(RaftRole.LEADER, self.id, "claimed")
+            self._change_role(RaftRole.LEADER, self.id, "lease-acquired")
         elif self._role is RaftRole.CANDIDATE:
-            self._become_follower(self.term, "", "claim-unused")
+            self._become_follower(self.term, "", "lease-unused")
 
     def resign(self, reason: str) -> None:
         if self.holder is not None and reason:
@@ -186,7 +186,7 @@ class LoggedConsensus(RaftCore):
             self._report()
 
     def gone(self, peer: str) -> None:
-        """Ask for the claim at once. The engine grants it when the old one has expired."""
+        """Ask for the lease at once. The engine grants it when the old one has expired."""
         if peer == self._leader_id:
             self.campaign()
 
@@ -218,7 +218,7 @@ class LoggedConsensus(RaftCore):
         super()._become_follower(term, leader_id, reason)
 
     def _reset_election_timer(self) -> None:
-        """No chance is needed: the engine decides between candidates, and protects a leader."""
+        """No randomness is needed: the engine decides between candidates, and protects a leader."""
         self._election_at = self._replica.now + self.config.stickiness_ticks
 
     def _campaign(self, reason: str, *, transfer: bool = False) -> None:

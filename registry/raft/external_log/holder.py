@@ -32,15 +32,15 @@ from registry.raft.ready import ReadState
 from registry.raft.replica import Replica
 from registry.raft.transfer import TransferInProgress, choose_target
 
-#: A claim lasts this many times the stickiness of Raft, and so does its lease: 2 s and 1.7 s.
-CLAIM_FACTOR = 2
+#: The engine's lease (2 s) and the read lease (1.7 s) are this many times as long as under Raft.
+LEASE_FACTOR = 2
 
 #: Entries of one append. A server stores that many in about a millisecond.
 BATCH_ENTRIES = 256
 
 
 class LeaseHolder:
-    """The server that holds the claim. Its entries enter the local log only after their commit."""
+    """The server that holds the lease. Its entries enter the local log only after their commit."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -157,10 +157,10 @@ class LeaseHolder:
         self._renewal_began_at = self._replica.now
 
     def renewed(self) -> None:
-        """The lease counts from before the call, because the answer may have been delayed."""
+        """The read lease counts from before the call, because the answer may have been delayed."""
         if self._renewal_began_at is not None:
             self.renewed_at = self._renewal_began_at
-            self._lease_until = self.renewed_at + CLAIM_FACTOR * self._replica.config.lease_ticks
+            self._lease_until = self.renewed_at + LEASE_FACTOR * self._replica.config.lease_ticks
 
     def clock_jumped(self) -> None:
         self._lease_until, self._renewal_began_at = 0, None

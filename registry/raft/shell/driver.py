@@ -20,6 +20,7 @@ from registry.raft.messages import AnyMessage, Configuration, EntryKind, LogPosi
 from registry.raft.ready import RaftRole
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
+from registry.raft.shell.cross_segment import CrossSegmentMessages
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.freshness import Freshness
 from registry.raft.shell.group_commit import GroupCommit
@@ -35,7 +36,6 @@ from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import FileSnapshots, MemorySnapshots
 from registry.raft.shell.startup import CoreStartup
 from registry.raft.shell.state import ShellState
-from registry.raft.shell.strays import StrayMessages
 from registry.raft.shell.transitions import Transitions
 from registry.storage.store import Store
 from registry.values.recorder import NullRecorder, Recorder
@@ -65,7 +65,7 @@ class RaftDriver:
 
         Snapshots for peers are written to `snapshot_directory`, or kept in memory if it is None.
         `clock` returns seconds, never goes back, and keeps running while the machine sleeps.
-        `reuses_id` and `born_at` decide whether the server starts silent, see `CoreStartup`.
+        `reuses_id` and `born_at` decide whether the server starts in quarantine, see `CoreStartup`.
 
         Raises `Corrupt` if log and state are inconsistent, `StorageError` if the store belongs to
         another server.
@@ -105,7 +105,7 @@ class RaftDriver:
             applier=applier,
             compaction=compaction,
             segments=segments,
-            strays=StrayMessages(parts, compaction, ticks.clock),
+            cross_segment=CrossSegmentMessages(parts, compaction, ticks.clock),
             transitions=transitions,
         )
         self._loop = RaftLoop(
@@ -240,11 +240,11 @@ class RaftDriver:
 
         Raises `Rejected` if this server already belongs to another cluster.
         """
-        if cluster_id != self.cluster_id or self.is_silent:
+        if cluster_id != self.cluster_id or self.is_quarantined:
             await self._replace_core(lambda: self._startup.adopt(cluster_id))
 
     async def resume(self, term: int, position: LogPosition) -> None:
-        """End the silence of a server with data; see `RaftCore.resume`."""
+        """End the quarantine of a server with data; see `RaftCore.resume`."""
 
         def begin(future: asyncio.Future[Any]) -> None:
             self._startup.trust_copy(position)
@@ -367,9 +367,9 @@ class RaftDriver:
         return self._state.core.config.cluster_id
 
     @property
-    def is_silent(self) -> bool:
+    def is_quarantined(self) -> bool:
         """Whether this server ignores all messages until `resume` is called."""
-        return self._state.core.is_silent
+        return self._state.core.is_quarantined
 
     @property
     def commit_position(self) -> LogPosition:

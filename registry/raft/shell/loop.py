@@ -10,7 +10,7 @@ Life of a write on the leader:
 Input waits in `inbox` and `requests` for the next step. `group_commit` syncs the log; `disk`
 explains why the state needs no sync of its own (R-7).
 
-On a log engine the core is a `LoggedConsensus` (`registry.raft.external_log`), which has the same
+On a log engine the core is an `ExternalLogCore` (`registry.raft.external_log`), which has the same
 inputs and the same `Ready`. `segments` runs the calls to the engine, and `segment_switch` replaces
 the core after a migration.
 """
@@ -143,7 +143,7 @@ class RaftLoop:
     def _deliver(self, message: AnyMessage) -> None:
         core = self.state.core
         if not core.config.segment.has_term(message.term):
-            self.switch.receive_stray(message)
+            self.switch.receive_cross_segment(message)
         elif isinstance(message, SnapshotChunk):
             # The core validates the sender and resets its timers; it does not need the data.
             core.receive(msgspec.structs.replace(message, data=b""))

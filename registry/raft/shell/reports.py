@@ -46,7 +46,7 @@ class LogStatus(msgspec.Struct, frozen=True):
     engine: str = "raft"
     available: bool = True
     name: str = ""  # of the log in the engine
-    epoch: int = 0  # of the latest claim that the server knows
+    epoch: int = 0  # of the latest lease that the server knows
     error: str = ""
     failures: int = 0  # failed calls since the server's start
 
@@ -61,7 +61,7 @@ class LogStatus(msgspec.Struct, frozen=True):
         return {"log_engine": block} if self.is_on_engine else {}
 
     def public(self) -> LogStatus:
-        """The part that each client learns from errors. A problem may name hosts and users."""
+        """The part that each client learns from errors. An error may name hosts and users."""
         return LogStatus(self.engine, self.available)
 
 

@@ -11,13 +11,13 @@ from registry.raft.messages import AnyMessage, SnapshotMeta
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction, ReceivedSnapshot
+from registry.raft.shell.cross_segment import CrossSegmentMessages
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.segments import SegmentWork
 from registry.raft.shell.startup import CoreStartup
 from registry.raft.shell.state import ShellState
-from registry.raft.shell.strays import StrayMessages
 from registry.raft.shell.transitions import Transitions
 
 
@@ -35,7 +35,7 @@ class SegmentSwitch:
         applier: Applier,
         compaction: Compaction,
         segments: SegmentWork,
-        strays: StrayMessages,
+        cross_segment: CrossSegmentMessages,
         transitions: Transitions,
     ) -> None:
         self._state = state
@@ -45,7 +45,7 @@ class SegmentSwitch:
         self._commit = commit
         self._applier = applier
         self._segments = segments
-        self._strays = strays
+        self._cross_segment = cross_segment
         self._transitions = transitions
         compaction.received.subscribe(self._offer_snapshot)
 
@@ -60,10 +60,10 @@ class SegmentSwitch:
             self._log.finish_install(SnapshotMeta(name, seal.index, seal.term, core.configuration))
             self._enter_segment()
 
-    def receive_stray(self, message: AnyMessage) -> None:
+    def receive_cross_segment(self, message: AnyMessage) -> None:
         """Handle a message whose term lies outside of the core's segment."""
         core = self._state.core
-        self._strays.handle(message, core)
+        self._cross_segment.handle(message, core)
         if self._commit.is_idle and self._startup.join_survivor(message, core):
             self._enter_segment()
 
@@ -86,6 +86,6 @@ class SegmentSwitch:
         self._transitions.publish_configuration()
         for server in core.configuration.servers:
             if server.id != core.id:
-                self._strays.announce(core, server.id)
-        for message in self._strays.take_early():
+                self._cross_segment.announce(core, server.id)
+        for message in self._cross_segment.take_early():
             self._inbox.receive(message)

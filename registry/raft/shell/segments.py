@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 
 from registry.raft.core import RaftCore
 from registry.raft.external_log.calls import EngineCalls
-from registry.raft.external_log.core import LoggedConsensus
+from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.migration import create_log, found_on_engine, validate_log
 from registry.raft.membership import Seal
 from registry.raft.shell.inbox import Inbox
@@ -51,7 +51,7 @@ class SegmentWork:
         self.health.succeeded()
         self.calls = None
         if core.config.segment.name:
-            assert isinstance(core, LoggedConsensus)
+            assert isinstance(core, ExternalLogCore)
             self.calls = EngineCalls(core, self._parts, self._inbox, self.health)
         self._replace_task(self.calls.run() if self.calls else None)
 

@@ -39,7 +39,7 @@ from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.storage.wal import sync_directory
 
 #: How many finished snapshots are kept (section 17).
-KEPT = 2
+RETAINED = 2
 
 _ID = re.compile(r"[0-9]+-[0-9]+-[0-9a-f]+")
 _READ_BYTES = 1 << 20
@@ -95,9 +95,9 @@ class SnapshotStore(ABC):
         return self.build(meta)
 
     def prune(self, keep: frozenset[str]) -> None:
-        """Delete all but the newest `KEPT` snapshots and those in `keep`."""
+        """Delete all but the newest `RETAINED` snapshots and those in `keep`."""
         newest = sorted(self.metas.values(), key=lambda meta: meta.index, reverse=True)
-        for meta in newest[KEPT:]:
+        for meta in newest[RETAINED:]:
             if meta.id not in keep:
                 self.drop(meta.id)
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from registry.errors import DamagedStore
 from registry.raft.config import RaftConfig
 from registry.raft.core import RaftCore
-from registry.raft.external_log.core import LoggedConsensus
+from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.membership import new_cluster_id, voter_ids
 from registry.raft.messages import (
     TERMS_PER_SEGMENT,
@@ -36,12 +36,12 @@ class CoreStartup:
 
     Raises `StorageError` if the store belongs to another server.
 
-    The core starts silent if the disk may lack some of this server's votes and acknowledgements
-    (R-10). There are two such cases:
+    The core starts in quarantine if the disk may lack some of this server's votes and
+    acknowledgements (R-10). There are two such cases:
 
     * `reuses_id` is set and the store is blank: an operator has configured the id, so a server
-      whose disk was lost may have used it before. It stays silent until the cluster has removed
-      that server.
+      whose disk was lost may have used it before. It stays in quarantine until the cluster has
+      removed that server.
     * `born_at`, the birth time of the store's directory, differs from that of the last run: the
       directory is a copy, and this server may have continued on the original after the copy was
       made.
@@ -64,8 +64,8 @@ class CoreStartup:
             logger.warning("finishing the installation of snapshot %s after a restart", meta.id)
             install_snapshot(self._parts, meta, staged=None)
         self._raise_term()
-        is_silent = self._may_have_forgotten()
-        if not is_silent:
+        is_quarantined = self._may_have_forgotten()
+        if not is_quarantined:
             self._log.trust(TrustedStart(self._born_at, self._log.origin.vote_floor))
         # A killed process leaves unsynced writes. The core will treat the whole log as durable, so
         # sync it before any vote or acknowledgement relies on it.
@@ -75,7 +75,7 @@ class CoreStartup:
         if not first - 1 <= applied <= last:
             reason = f"the state is at index {applied}, but the Raft log holds {first}..{last}"
             raise DamagedStore("a part of the store", reason)
-        return self._new_core(restarted=not self._log.is_empty, silent=is_silent)
+        return self._new_core(restarted=not self._log.is_empty, quarantined=is_quarantined)
 
     def _may_have_forgotten(self) -> bool:
         if self._log.is_empty:
@@ -106,7 +106,7 @@ class CoreStartup:
     def successor(self, former: RaftCore) -> RaftCore:
         """Create the core for the segment in which the stored log begins now."""
         self._raise_term()
-        core = self._new_core(restarted=True, silent=former.is_silent)
+        core = self._new_core(restarted=True, quarantined=former.is_quarantined)
         core.succeed(former)
         return core
 
@@ -139,7 +139,7 @@ class CoreStartup:
         self._parts.store.sync()
         return self._new_core(restarted=False)
 
-    def _new_core(self, *, restarted: bool, silent: bool = False) -> RaftCore:
+    def _new_core(self, *, restarted: bool, quarantined: bool = False) -> RaftCore:
         settings = self._parts.settings
         config = RaftConfig(
             id=self._parts.server_id,
@@ -155,7 +155,7 @@ class CoreStartup:
             else settings.entry_bytes_max,
             max_apply_bytes=_APPLY_BYTES,
         )
-        kind = LoggedConsensus if config.segment.name else RaftCore
+        kind = ExternalLogCore if config.segment.name else RaftCore
         return kind(
             config,
             self._log,
@@ -164,6 +164,6 @@ class CoreStartup:
             self._parts.machine.applied_index,
             self._parts.rng,
             restarted=restarted,
-            silent=silent,
+            quarantined=quarantined,
             vote_floor=self._log.origin.vote_floor,
         )

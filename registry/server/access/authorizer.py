@@ -28,7 +28,7 @@ from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 from registry.values.bounded_dict import BoundedDict
 
-#: Tokens whose permissions are kept; the oldest is dropped. Unknown tokens are never kept.
+#: Tokens whose permissions are cached; the oldest is dropped. Unknown tokens are never cached.
 TOKENS_MAX: Final = 8192
 
 

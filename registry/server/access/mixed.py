@@ -1,7 +1,7 @@
-"""Keeps a server without access control from opening a cluster that has it.
+"""Prevents a server without access control from exposing a cluster that has it.
 
 Such a server holds the same state as the others and cannot check any token. As a follower it leaves
-all answers to the leader. As the leader it refuses them.
+all requests to the leader. As the leader it refuses them.
 """
 
 from __future__ import annotations

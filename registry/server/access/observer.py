@@ -1,4 +1,4 @@
-"""Makes the permissions of a gate record their use and, in observe mode, report instead of deny."""
+"""Records the use of permissions and, in observe mode, reports instead of denying."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ METRIC: Final = "acl.would_deny"
 
 
 class PermissionsObserver:
-    """The record of one gate. Call `watched` on the event loop; its permissions work in each
-    thread."""
+    """The record of one authorizer. Call `watched` on the event loop; its permissions work in
+    each thread."""
 
     def __init__(self, *, observes: bool, count: Callable[..., None]) -> None:
         """`count` is `Metrics.count`."""

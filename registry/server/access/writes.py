@@ -70,7 +70,7 @@ class CheckedWrites:
                 break
         result = command.visible(permissions, result)
         if authorizer.secrets.is_needed and isinstance(result, TxnOutcome):
-            return await authorizer.secrets.shown_outcome(result, permissions)
+            return await authorizer.secrets.revealed_outcome(result, permissions)
         return result
 
     async def _plugin_refusal(self, command: Command, permissions: Permissions) -> Refused | None:
@@ -83,7 +83,8 @@ class CheckedWrites:
         """Authorize a command, encrypt its secrets, and propose it once."""
         checked = CheckedPermissions(permissions) if command.is_contested else None
         command.authorize(checked or permissions, self.state.machine.reader)
-        # A command that needs no right now may need one in `apply`, unless it only writes keys.
+        # A command that needs no permission now may need one in `apply`, unless it only writes
+        # keys.
         writes = checked.writes if checked else None
         if not writes and type(command) is Txn:
             writes = None

@@ -32,8 +32,8 @@ from registry.values.bounded_dict import BoundedDict
 
 logger = logging.getLogger("registry.server.acl")
 
-#: Answers to keep. Unknown tokens are not kept, so that guessing cannot push out valid ones.
-KEPT_MAX: Final = 8192
+#: Responses to cache. Unknown tokens are not cached, so that guessing cannot push out valid ones.
+CACHED_MAX: Final = 8192
 #: Tokens that may wait for the primary at once. Requests with further tokens are refused.
 ASKED_MAX: Final = 256
 #: The primary counts as down if it needs longer. An election there usually ends within this time.
@@ -52,7 +52,7 @@ class PrimaryGrants:
     ) -> None:
         self._settings, self._reader, self._ask, self._now_s = settings, machine.reader, ask, now_s
         #: Secret -> the primary's answer, and the time until which it is fresh.
-        self._kept = BoundedDict[str, tuple[Grant, float]](KEPT_MAX)
+        self._cache = BoundedDict[str, tuple[Grant, float]](CACHED_MAX)
         #: Secrets that the state has. This saves two reads in each request.
         self._stored: set[str] = set()
         self._asked: dict[str, asyncio.Future[RegistryError | None]] = {}
@@ -73,23 +73,23 @@ class PrimaryGrants:
             # Without replication, a global token is left from earlier and may be revoked by now.
             if token is None or not (token.local or self._settings.replicates_tokens):
                 return False
-            if len(self._stored) < KEPT_MAX:
+            if len(self._stored) < CACHED_MAX:
                 self._stored.add(secret)
         return True
 
     def find(self, secret: str) -> Grant | None:
         if self.is_stored(secret):
             return grant_of(self._reader, secret)
-        if secret in self._kept:
-            return self._kept[secret][0]
+        if secret in self._cache:
+            return self._cache[secret][0]
         if self._failure is None or not secret.isprintable() or self.is_stored(ANONYMOUS_SECRET):
             return None
         return Grant("", down_policy="allow" if self._settings.down_policy == "allow" else "deny")
 
     async def refresh(self, secret: str, *, waits: bool = True) -> None:
         """Ask the primary about a token that is not stored, unless the last answer is fresh."""
-        kept = self._kept.get(secret)
-        if (kept is not None and self._now_s() < kept[1]) or not secret.isprintable():
+        cached = self._cache.get(secret)
+        if (cached is not None and self._now_s() < cached[1]) or not secret.isprintable():
             return
         if secret not in self._asked:
             if len(self._asked) >= ASKED_MAX:
@@ -101,7 +101,7 @@ class PrimaryGrants:
         policy = self._settings.down_policy
         # A silent primary must not delay each request by the time limit.
         is_silent = policy == "extend-cache" and isinstance(self._failure, TimeoutError)
-        if kept is not None and (policy == "async-cache" or is_silent):
+        if cached is not None and (policy == "async-cache" or is_silent):
             return
         if waits and (error := await shielded(self._asked[secret])):
             raise error
@@ -123,12 +123,12 @@ class PrimaryGrants:
 
     def _keep(self, secret: str, grant: Grant | None) -> None:
         self._failure = None
-        self._kept.pop(secret, None)
+        self._cache.pop(secret, None)
         # A local token of the primary is not valid here.
         if grant is None or grant.local or self.is_stored(secret):
             return
         ttl_s = self._settings.ttl_with_roles_s if grant.has_roles else self._settings.ttl_s
-        self._kept[secret] = grant, self._now_s() + ttl_s
+        self._cache[secret] = grant, self._now_s() + ttl_s
 
     def _failed(self, secret: str, error: Exception) -> None:
         policy = self._settings.down_policy
@@ -140,12 +140,12 @@ class PrimaryGrants:
             )
         self._failure = error
         if policy in ("allow", "deny"):
-            self._kept.pop(secret, None)
+            self._cache.pop(secret, None)
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:
         if PERMISSIONS_TOPIC in topics or ALL in topics:
             self._stored.clear()
             if self._settings.replicates_tokens:
                 # A cached response would bring a replicated token back after its deletion.
-                for secret in list(filter(self.is_stored, self._kept)):
-                    del self._kept[secret]
+                for secret in list(filter(self.is_stored, self._cache)):
+                    del self._cache[secret]

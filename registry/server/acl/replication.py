@@ -91,7 +91,7 @@ class AclReplication:
                     self._succeeded(index)
                 pause_s = max(PAUSE_S_MIN, time.monotonic() - began)
             except RegistryError as error:
-                # Errors of the primary arrive here too. They must not end this server's duties.
+                # Errors of the primary arrive here too. They must not end this server's tasks.
                 self._failed(error)
                 index, pause_s = 0, 2 * pause_s
             pause_s = min(pause_s, PAUSE_S_MAX)

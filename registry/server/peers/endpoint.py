@@ -103,7 +103,7 @@ class ServerCalls:
         self._rpc, self._admit, self._ask = rpc, admit, call_router.ask
         self._writes, self._reads = write_router, read_router
         self._dumps: dict[Caller, dict[int, _OpenDump]] = {}
-        self._pages = ResultCursors()
+        self._cursors = ResultCursors()
         self._handlers: dict[str, Callable[..., Awaitable[bytes]]] = {
             **{kind.method: partial(self._answer, kind) for kind in kinds},
             calls.WRITE: self.write,
@@ -166,7 +166,7 @@ class ServerCalls:
         if not isinstance(result.value, Pages):
             value = encode_result(result.value)
         else:
-            handle = self._pages.keep(caller, result.value)
+            handle = self._cursors.open(caller, result.value)
         return calls.encode(
             calls.ReadAnswer(
                 result.index,
@@ -181,7 +181,9 @@ class ServerCalls:
 
     async def read_on(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         """The next pages of a long answer; empty at the end."""
-        return calls.encode(self._pages.take(caller, calls.decode(body, calls.ReadOnCall).handle))
+        return calls.encode(
+            self._cursors.fetch(caller, calls.decode(body, calls.ReadOnCall).handle)
+        )
 
     async def open_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = calls.DumpCall.from_body(body)

@@ -62,7 +62,7 @@ class ServerNetwork:
         self.pool = Pool(self.hello, settings.pool)
         raft_settings = replace(settings.pool, backoff_max_s=RAFT_BACKOFF_MAX_S)
         self.transport = RpcTransport(self.hello, self.addresses, raft_settings)
-        self._identification = PeerAuthenticator(settings.server_id, self.addresses, self.pool)
+        self._authenticator = PeerAuthenticator(settings.server_id, self.addresses, self.pool)
         self.rpc = RpcServer(
             self.hello,
             recorder,
@@ -113,12 +113,12 @@ class ServerNetwork:
 
     def _address_changed(self, server_id: str) -> None:
         self.transport.address_changed(server_id)
-        self._identification.addresses_changed()
+        self._authenticator.addresses_changed()
 
     async def _identify(self, hello: Hello, host: str) -> str:
         if hello.meant not in ("", self.hello.server_id):
             return wrong_server(self.hello)
-        reason = await self._identification.identify(hello, host)
+        reason = await self._authenticator.identify(hello, host)
         if not reason:
             self.transport.revive(hello.server_id)  # it is up, so connect to it now
         return reason

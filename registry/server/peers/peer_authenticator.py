@@ -46,7 +46,7 @@ IDENTIFY_LIMIT_S = 2.0
 RETRY_S = 0.1
 
 #: A nonce is kept this long after its connection has ended, because the question may come late.
-_NONCE_KEPT_S = 5.0
+_NONCE_GRACE_S = 5.0
 
 #: Within one period, each refused caller is logged once, and at most this many.
 _LINES_MAX, _PERIOD_S = 256, 3600.0
@@ -73,7 +73,7 @@ class Nonces:
 
     def expire(self, nonce: str) -> None:
         """Forget the nonce some time after its connection has ended or failed to open."""
-        asyncio.get_running_loop().call_later(_NONCE_KEPT_S, self._peers.pop, nonce, None)
+        asyncio.get_running_loop().call_later(_NONCE_GRACE_S, self._peers.pop, nonce, None)
 
     async def vouch(self, caller: Caller, body: bytes) -> bytes:
         """Answer an acceptor's question: one byte for yes, an empty body for no."""
@@ -95,7 +95,7 @@ class PeerAuthenticator:
 
     def addresses_changed(self) -> None:
         """Ask again at once: a server that could not be reached may have a new address."""
-        # An attempt can be ended only once, and takes some turns of the event loop to end.
+        # An attempt can be ended only once, and takes some iterations of the event loop to end.
         attempts, self._attempts = self._attempts, set()
         for attempt in attempts:
             attempt.reschedule(0)

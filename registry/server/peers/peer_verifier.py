@@ -46,7 +46,7 @@ RETRY_S = 1.0
 
 #: Limit for the servers waiting to be asked, and for those that have answered. If the limit drops a
 #: server, gossip reports it again.
-KEPT_MAX = 1024
+ENTRIES_MAX = 1024
 
 
 def is_responding(follower: FollowerView | None) -> bool:
@@ -67,8 +67,8 @@ class PeerVerifier:
     def __post_init__(self) -> None:
         # Pairs of server id and address. The newest waiting pair is asked first, so that a real
         # server does not queue behind thousands of forged ones.
-        self._found = BoundedDict[tuple[str, str], None](KEPT_MAX)
-        self._waiting = BoundedDict[tuple[str, str], None](KEPT_MAX)
+        self._found = BoundedDict[tuple[str, str], None](ENTRIES_MAX)
+        self._waiting = BoundedDict[tuple[str, str], None](ENTRIES_MAX)
         self._arrived = asyncio.Event()
         #: The id of each server that has answered for the first time.
         self.confirmed = Publisher[str]()

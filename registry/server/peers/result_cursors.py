@@ -1,4 +1,4 @@
-"""Long answers that another agent fetches part by part."""
+"""Cursors over long results, which another agent fetches part by part."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from registry.state.pages import Pages
 #: Approximate size of one part: small enough to encode, send and decode within a millisecond.
 PART_BYTES: Final = 256 * 1024
 
-#: Limit for the open answers of all callers. `ANSWERS_MIN` answers of any size fit.
-KEPT_BYTES_MAX: Final = 256 << 20
-ANSWERS_MIN: Final = 16
+#: Limit for the open cursors of all callers. `CURSORS_MIN` results of any size fit.
+BYTES_MAX: Final = 256 << 20
+CURSORS_MIN: Final = 16
 
 #: If the next part is not requested within this time, the caller was probably cancelled, and the
 #: rest is dropped.
-KEPT_S: Final = 30.0
+IDLE_TIMEOUT_S: Final = 30.0
 
 
 def new_handle() -> int:
@@ -32,7 +32,7 @@ def new_handle() -> int:
 
 
 @dataclass(slots=True)
-class _Kept:
+class _Cursor:
     pieces: deque[bytes]
     expiry: asyncio.TimerHandle
     memory: Claim
@@ -40,57 +40,59 @@ class _Kept:
 
 
 class ResultCursors:
-    """The open answers, by caller and handle."""
+    """The open cursors, by caller and handle."""
 
     def __init__(self) -> None:
-        self._kept: dict[Caller, dict[int, _Kept]] = {}
-        self._memory = Budget(KEPT_BYTES_MAX, "long answers")
+        self._cursors: dict[Caller, dict[int, _Cursor]] = {}
+        self._memory = Budget(BYTES_MAX, "long answers")
         #: The readers of each content. All agents that one change has woken share their pieces.
         self._readers: Counter[int] = Counter()
 
-    def keep(self, caller: Caller, pages: Pages) -> int:
-        """Keep an answer and return its handle. It may displace another one."""
-        if caller not in self._kept:
-            self._kept[caller] = {}
+    def open(self, caller: Caller, pages: Pages) -> int:
+        """Open a cursor and return its handle. It may displace another one."""
+        if caller not in self._cursors:
+            self._cursors[caller] = {}
             caller.on_end.append(lambda: self._forget(caller))
         handle, pieces = new_handle(), pages.pieces
         content_id = id(pieces[0]) if pieces else 0
         memory = Claim(self._memory, current_caller.get(), partial(self._drop, caller, handle))
-        self._kept[caller][handle] = _Kept(pieces, self._expiry(caller, handle), memory, content_id)
+        self._cursors[caller][handle] = _Cursor(
+            pieces, self._expiry(caller, handle), memory, content_id
+        )
         self._readers[content_id] += 1
         size = sum(map(len, pieces)) // self._readers[content_id]
-        memory.resize(min(CALL_BYTES + size, KEPT_BYTES_MAX // ANSWERS_MIN))
+        memory.resize(min(CALL_BYTES + size, BYTES_MAX // CURSORS_MIN))
         return handle
 
-    def take(self, caller: Caller, handle: int) -> list[bytes]:
-        """The next pages, empty at the end. Raises `TimedOut` if the answer was dropped."""
-        kept = self._kept.get(caller, {}).get(handle)
-        if kept is None:
+    def fetch(self, caller: Caller, handle: int) -> list[bytes]:
+        """The next pages, empty at the end. Raises `TimedOut` if the cursor was dropped."""
+        cursor = self._cursors.get(caller, {}).get(handle)
+        if cursor is None:
             raise TimedOut("the rest of a long answer was dropped: it was not fetched in time")
-        kept.expiry.cancel()
+        cursor.expiry.cancel()
         part: list[bytes] = []
         size = 0
-        while kept.pieces and size < PART_BYTES:
-            part.append(kept.pieces.popleft())
+        while cursor.pieces and size < PART_BYTES:
+            part.append(cursor.pieces.popleft())
             size += len(part[-1])
         if part:
-            kept.expiry = self._expiry(caller, handle)
+            cursor.expiry = self._expiry(caller, handle)
         else:
             self._drop(caller, handle)
         return part
 
     def _expiry(self, caller: Caller, handle: int) -> asyncio.TimerHandle:
-        return asyncio.get_running_loop().call_later(KEPT_S, self._drop, caller, handle)
+        return asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, self._drop, caller, handle)
 
     def _drop(self, caller: Caller, handle: int) -> None:
-        kept = self._kept[caller].pop(handle)
-        kept.expiry.cancel()
-        kept.memory.release()
-        self._readers[kept.content_id] -= 1
-        if not self._readers[kept.content_id]:
-            del self._readers[kept.content_id]
+        cursor = self._cursors[caller].pop(handle)
+        cursor.expiry.cancel()
+        cursor.memory.release()
+        self._readers[cursor.content_id] -= 1
+        if not self._readers[cursor.content_id]:
+            del self._readers[cursor.content_id]
 
     def _forget(self, caller: Caller) -> None:
-        for handle in list(self._kept[caller]):
+        for handle in list(self._cursors[caller]):
             self._drop(caller, handle)
-        del self._kept[caller]
+        del self._cursors[caller]

@@ -1,6 +1,6 @@
-"""The rules by which a server's HTTP API may repeat an answer instead of running its query.
+"""The rules by which a server's HTTP API may send a cached response instead of running its query.
 
-Each repetition passes the checks of a read: `Reads.may_answer`, and the token.
+Each cache hit passes the checks of a read: `Reads.may_answer`, and the token.
 If a check fails here, the request runs as an ordinary read, which waits, forwards or refuses.
 """
 
@@ -22,7 +22,7 @@ from registry.state.machine import StateMachine
 from registry.state.topics import Topic, kv_prefix_topic
 from registry.storage.store import Reader
 
-#: The queries whose answers are cached and shared.
+#: The queries whose responses are cached and shared.
 CACHED_QUERIES: Final = frozenset(
     {
         *(KvGet, KvList, KvKeys, ListNodes, ListServices, ServiceNodes),
@@ -30,7 +30,7 @@ CACHED_QUERIES: Final = frozenset(
     }
 )
 
-#: Each written key is looked up once for each length of a kept prefix, and any client can add
+#: Each written key is looked up once for each length of a cached prefix, and any client can add
 #: lengths. So a longer prefix is dropped by the changes under its first bytes.
 PREFIX_BYTES_MAX: Final = 64
 
@@ -39,7 +39,7 @@ _UNCHECKED: Final = object()
 
 
 def invalidation_topics(query: Query, reader: Reader) -> tuple[Topic, ...]:
-    """The topics that drop a non-empty answer from the cache: those of the query.
+    """The topics that drop a non-empty response from the cache: those of the query.
 
     Without topics, any write drops it.
     """

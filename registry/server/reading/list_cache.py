@@ -1,8 +1,8 @@
-"""Keeps the decoded rows of lists between reads, and reads only the changed rows again.
+"""Caches the decoded rows of lists between reads, and reads only the changed rows again.
 
-A kept list has all keys with one prefix, or all instances of one service. It does not depend on the
-token or on filters: the query selects from it in each read. Secret values in it are encrypted, as
-in the store.
+A cached list has all keys with one prefix, or all instances of one service. It does not depend on
+the token or on filters: the query selects from it in each read. Secret values in it are encrypted,
+as in the store.
 
 Each row has a *name* that topics report: its key, or its node. A write does nothing here. The next
 read asks `registry.state.recent` for the changed names, and reads their rows from the store.
@@ -63,20 +63,20 @@ class CachedRow(msgspec.Struct, gc=False):
     name: bytes
     row: Any
     size: int
-    #: The JSON of `shown_by(row)`. `registry.http.long_answers` sets both.
+    #: The JSON of `rendered_by(row)`. `registry.http.long_answers` sets both.
     json: bytes = b""
-    shown_by: Callable[[Any], object] | None = None
+    rendered_by: Callable[[Any], object] | None = None
 
 
 class SharedRows(list[Any]):
     """The rows of an answer. Other reads share them: do not change the rows or their order."""
 
-    __slots__ = ("kept",)
+    __slots__ = ("cached",)
 
-    def __init__(self, rows: list[Any], kept: list[CachedRow]) -> None:
-        """`kept` has the `CachedRow` of each row."""
+    def __init__(self, rows: list[Any], cached: list[CachedRow]) -> None:
+        """`cached` has the `CachedRow` of each row."""
         super().__init__(rows)
-        self.kept = kept
+        self.cached = cached
 
 
 class _CachedList:
@@ -166,7 +166,7 @@ class _CachedList:
 
 
 class ListCache:
-    """The kept lists of one state machine. The least recently read list is dropped first."""
+    """The cached lists of one state machine. The least recently read list is dropped first."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
@@ -181,22 +181,22 @@ class ListCache:
     def run(
         self, query: Query, permissions: Permissions | None, reader: FirstSlice
     ) -> tuple[int, SharedRows] | None:
-        """Like `Query.run_as`, but None if the query's list is not kept. Raises `TakesLong`."""
+        """Like `Query.run_as`, but None if the query's list is not cached. Raises `TakesLong`."""
         if isinstance(query, KvList):
             part = Followed("prefix", query.prefix)
         elif isinstance(query, ServiceHealth | ServiceNodes) and not query.connect:
             part = Followed("service", query.name.encode())
         else:
             return None
-        if (kept := self._current(query, part, reader)) is None:
+        if (cached := self._current(query, part, reader)) is None:
             return None
-        rows = [each.row for each in kept]
+        rows = [each.row for each in cached]
         # Checking a token's permissions for each row may take longer than the slice.
         offered = rows if permissions is None else reader.through(rows)
         index, chosen = query.select(permissions or ALL_PERMISSIONS, reader, offered)
         if chosen == rows:
-            return index, SharedRows(rows, kept.copy())
-        by_identity = dict(zip(map(id, rows), kept, strict=True))
+            return index, SharedRows(rows, cached.copy())
+        by_identity = dict(zip(map(id, rows), cached, strict=True))
         return index, SharedRows(chosen, [by_identity[id(row)] for row in chosen])
 
     def _current(
@@ -206,8 +206,8 @@ class ListCache:
             self._generation = self._machine.generation
             self._lists.clear()
         key = (type(query), part)
-        kept = self._lists.get(key) or _CachedList(part)
+        cached = self._lists.get(key) or _CachedList(part)
         try:
-            return kept.rows if kept.update(query, self._machine, reader) else None
+            return cached.rows if cached.update(query, self._machine, reader) else None
         finally:
-            self._lists.put(key, kept, kept.size)
+            self._lists.put(key, cached, cached.size)

@@ -1,4 +1,4 @@
-"""Reads that may take longer than one turn of the event loop allows.
+"""Reads that may take longer than one iteration of the event loop allows.
 
 The duration of a read is not known in advance. So each read starts on the event loop, with a reader
 that stops it after `FIRST_SLICE_S`. Nearly all reads finish within that time. A longer read starts

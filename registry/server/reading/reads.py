@@ -186,7 +186,7 @@ class Reads:
                 if self._access is not None and type(query) is ResolveToken:
                     found = found[0], self._access.for_agent(found[1])
                 if resolved and self._access and (secrets := self._access.secrets).is_needed:
-                    found = found[0], await secrets.shown(query, found[1], resolved.permissions)
+                    found = found[0], await secrets.revealed(query, found[1], resolved.permissions)
             except StorageError as cause:
                 self.failures.publish(cause)
                 raise
@@ -224,14 +224,14 @@ class Reads:
         self._first_slice.begin()
         try:
             if options.takes_pages and (
-                kept := self._lists.run(query, permissions, self._first_slice)
+                cached := self._lists.run(query, permissions, self._first_slice)
             ):
-                return kept
+                return cached
             if permissions is None:
                 return query.run(self._first_slice)
             return query.run_as(permissions, self._first_slice)
         except TakesLong:
-            # Taken in the same turn of the event loop as the admission, so it is equally fresh.
+            # Taken in the same loop iteration as the admission, so it is equally fresh.
             snapshot = self._machine.snapshot()
         return await answer_on_snapshot(
             query, snapshot, takes_pages=options.takes_pages, permissions=permissions

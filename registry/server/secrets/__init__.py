@@ -1,5 +1,5 @@
 """Secret values: the leader encrypts them before it proposes a write, and the server that answers a
-read decrypts them for tokens with the right `read-secret`.
+read decrypts them for tokens with the permission `read-secret`.
 
-Start at `keeper`. `sealing` has the cryptography, and `key_file` the built-in key service.
+Start at `keeper`. `encryption` has the cryptography, and `key_file` the built-in key service.
 """

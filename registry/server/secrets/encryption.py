@@ -1,8 +1,8 @@
 """Encrypts values with AES-256-GCM under a data key, which a key service wraps.
 
-Each sealed value carries its wrapped data key. So the key service never sees a value, and it is
-called once per data key, not once per value. The name of the KV key is the associated data: a
-sealed value that is copied to another name cannot be decrypted.
+Each encrypted value carries its wrapped data key. So the key service never sees a value, and it is
+called once per data key, not once per value. The name of the KV key is the associated data: an
+encrypted value that is copied to another name cannot be decrypted.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ DATA_KEYS_MAX: Final = 1024
 _NONCE_BYTES = 12
 
 
-class _Sealed(msgspec.Struct, frozen=True, array_like=True):
+class _Envelope(msgspec.Struct, frozen=True, array_like=True):
     service: str
     wrapped_key: bytes
     nonce: bytes
     ciphertext: bytes
 
 
-class Sealer:
-    """Seals with the key service named `service`, and opens with the one that sealed a value.
+class Encryptor:
+    """Encrypts with the key service named `service`, and decrypts with the one a value names.
 
     Both methods raise `SecretUnavailable`.
     """
@@ -50,19 +50,19 @@ class Sealer:
         self._wrapping = asyncio.Lock()
         self._ciphers = BoundedDict[tuple[str, bytes], AESGCM](DATA_KEYS_MAX)
 
-    async def seal(self, key: bytes, plain: bytes) -> bytes:
+    async def encrypt(self, key: bytes, plain: bytes) -> bytes:
         try:
             wrapped, cipher = await self._data_key()
         except RegistryError as error:
             raise SecretUnavailable(f"cannot encrypt {quote(key)}: {error}") from error
         nonce = os.urandom(_NONCE_BYTES)
         ciphertext = cipher.encrypt(nonce, plain, key)
-        return msgspec.msgpack.encode(_Sealed(self._service, wrapped, nonce, ciphertext))
+        return msgspec.msgpack.encode(_Envelope(self._service, wrapped, nonce, ciphertext))
 
-    async def open(self, key: bytes, raw: bytes) -> bytes:
+    async def decrypt(self, key: bytes, raw: bytes) -> bytes:
         try:
-            sealed = msgspec.msgpack.decode(raw, type=_Sealed)
-            return await self._decrypt(key, sealed)
+            envelope = msgspec.msgpack.decode(raw, type=_Envelope)
+            return await self._decrypt(key, envelope)
         except RegistryError as error:
             raise SecretUnavailable(f"cannot decrypt {quote(key)}: {error}") from error
         except (InvalidTag, ValueError, msgspec.MsgspecError) as error:
@@ -81,13 +81,13 @@ class Sealer:
             self._uses += 1
             return self._current
 
-    async def _decrypt(self, key: bytes, sealed: _Sealed) -> bytes:
-        name = sealed.service, sealed.wrapped_key
+    async def _decrypt(self, key: bytes, envelope: _Envelope) -> bytes:
+        name = envelope.service, envelope.wrapped_key
         cipher = self._ciphers.get(name) or AESGCM(
-            await self._named(sealed.service).unwrap(sealed.wrapped_key, self._key_file)
+            await self._named(envelope.service).unwrap(envelope.wrapped_key, self._key_file)
         )
-        plain = cipher.decrypt(sealed.nonce, sealed.ciphertext, key)
-        self._ciphers[name] = cipher  # only now, so that a wrong key is not kept
+        plain = cipher.decrypt(envelope.nonce, envelope.ciphertext, key)
+        self._ciphers[name] = cipher  # only now, so that a wrong key is not cached
         return plain
 
     def _named(self, name: str) -> KeyService:

@@ -1,4 +1,4 @@
-"""Decides which values are secret, seals them in writes, and opens or hides them in answers.
+"""Decides which values are secret, encrypts them in writes, decrypts or redacts them in reads.
 
 A value is secret if the write says so, if its key has a configured prefix, or if the key holds a
 secret already. The state itself refuses a plain value over a secret (`kv.put_entry`).
@@ -47,10 +47,10 @@ from registry.values.quote import quote
 #: The encoded name of the field `SecretValue.sealed`. A page without it has no secret.
 _MARK: Final = b"\xa6sealed"
 
-#: Values that are decrypted in one turn of the event loop; the largest take 0.2 ms each.
-_OPENED_PER_TURN: Final = 16
-#: Results of a transaction that are examined in one turn of the event loop.
-_RESULTS_PER_TURN: Final = 2048
+#: Values that are decrypted in one iteration of the event loop; the largest take 0.2 ms each.
+_DECRYPTED_PER_ITERATION: Final = 16
+#: Results of a transaction that are examined in one iteration of the event loop.
+_RESULTS_PER_ITERATION: Final = 2048
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,13 +75,13 @@ class SecretKeeper:
         self.configure(settings)
         #: Keys whose secret is proposed but not yet applied, with the number of such writes.
         self._pending: Counter[bytes] = Counter()
-        self._opened = 0
+        self._decrypted = 0
 
     def configure(self, settings: SecretSettings) -> None:
         """Drops all data keys, so that a rotated or removed key takes effect."""
-        from registry.server.secrets.encryption import Sealer  # loads cryptography
+        from registry.server.secrets.encryption import Encryptor  # loads cryptography
 
-        self._sealer = Sealer(settings.services, settings.service, settings.key_file)
+        self._encryptor = Encryptor(settings.services, settings.service, settings.key_file)
         self._prefixes = tuple(prefix.encode() for prefix in settings.prefixes)
         self.is_needed |= bool(self._prefixes)
 
@@ -112,7 +112,7 @@ class SecretKeeper:
         permissions: Permissions,
         propose: Callable[[Command], Awaitable[Any]],
     ) -> Any:
-        """Seal the secrets of a command and propose it. Raises `SecretUnavailable`."""
+        """Encrypt the secrets of a command and propose it. Raises `SecretUnavailable`."""
         keys = self.secret_keys(command)
         for write in value_writes(command):
             if refused := self._refusal(write, permissions):
@@ -120,7 +120,7 @@ class SecretKeeper:
         self.is_needed = True
         self._pending.update(keys)
         try:
-            return await propose(await self._sealed(command, keys))
+            return await propose(await self._encrypted(command, keys))
         finally:
             for key in keys:
                 self._pending[key] -= 1
@@ -140,28 +140,28 @@ class SecretKeeper:
             return Refused(f"Permission denied: {text}: to replace it, write a secret", "forbidden")
         return None
 
-    async def _sealed(self, command: Command, keys: set[bytes]) -> Command:
-        async def seal(write: Any) -> Any:
+    async def _encrypted(self, command: Command, keys: set[bytes]) -> Command:
+        async def encrypt(write: Any) -> Any:
             if not (value_writes(write) and write.value and write.key in keys):
                 return write
-            sealed = await self._sealer.seal(write.key, plain_value(write.value))
-            return replace(write, value=SecretValue(sealed=sealed))
+            ciphertext = await self._encryptor.encrypt(write.key, plain_value(write.value))
+            return replace(write, value=SecretValue(sealed=ciphertext))
 
         if isinstance(command, Txn):
-            operations = [await seal(operation) for operation in command.operations]
+            operations = [await encrypt(operation) for operation in command.operations]
             return replace(command, operations=tuple(operations))
-        single: Command = await seal(command)
+        single: Command = await encrypt(command)
         return single
 
-    async def shown_outcome(self, outcome: TxnOutcome, permissions: Permissions) -> TxnOutcome:
-        """Like `shown`, for a transaction that has written."""
+    async def revealed_outcome(self, outcome: TxnOutcome, permissions: Permissions) -> TxnOutcome:
+        """Like `revealed`, for a transaction that has written."""
         try:
             return await self._outcome(outcome, permissions)
         except SecretUnavailable as error:
             raise SecretUnavailable(f"{error} (the transaction was applied)") from error
 
-    async def shown(self, asked: Query, value: Any, permissions: Permissions) -> Any:
-        """An answer with each secret decrypted or hidden. Raises `SecretUnavailable`."""
+    async def revealed(self, asked: Query, value: Any, permissions: Permissions) -> Any:
+        """A result with each secret decrypted or redacted. Raises `SecretUnavailable`."""
         if not isinstance(asked, KvGet | KvList | TxnRead) or isinstance(value, Refused):
             return value
         reader = permissions if asked.reveals else None
@@ -172,7 +172,7 @@ class SecretKeeper:
         if isinstance(value, Pages):
             return await self._pages(value, reader)
         if not any(isinstance(entry.value, SecretValue) for _, entry in value):
-            return value  # a copy would lose the kept JSON of its rows
+            return value  # a copy would lose the cached JSON of its rows
         return await self._pairs(value, reader)
 
     async def _outcome(self, outcome: TxnOutcome, permissions: Permissions | None) -> TxnOutcome:
@@ -182,7 +182,7 @@ class SecretKeeper:
                 results[at] = KvResult(
                     each.key, await self._entry(each.key, each.entry, permissions)
                 )
-            if not (at + 1) % _RESULTS_PER_TURN:
+            if not (at + 1) % _RESULTS_PER_ITERATION:
                 await asyncio.sleep(0)
         return replace(outcome, results=tuple(results))
 
@@ -208,13 +208,15 @@ class SecretKeeper:
             return entry
         if permissions is None or not _may_read(permissions, key):
             return replace(entry, value=SecretValue())
-        self._opened += 1
-        if not self._opened % _OPENED_PER_TURN:
+        self._decrypted += 1
+        if not self._decrypted % _DECRYPTED_PER_ITERATION:
             await asyncio.sleep(0)
-        return replace(entry, value=SecretValue(await self._sealer.open(key, entry.value.sealed)))
+        return replace(
+            entry, value=SecretValue(await self._encryptor.decrypt(key, entry.value.sealed))
+        )
 
 
 def _may_read(permissions: Permissions, key: bytes) -> bool:
     # `explain` decides also in the mode "observe"; `allows` records the use for `acl suggest`.
-    need = Permission("key", key.decode("utf-8", "surrogateescape"), "read-secret")
-    return permissions.explain(need).allowed and permissions.allows(*need)
+    permission = Permission("key", key.decode("utf-8", "surrogateescape"), "read-secret")
+    return permissions.explain(permission).allowed and permissions.allows(*permission)

@@ -32,12 +32,12 @@ def any_token(self: Any, permissions: Permissions, reader: Reader) -> None:
 
 
 def servers_only(self: Any, permissions: Permissions, reader: Reader) -> None:
-    """No token may ask. A server's own duties do not pass the authorizer."""
+    """No token may ask. A server's own tasks do not pass the authorizer."""
     raise PermissionDenied
 
 
 def needs(resource: str, access: str, field: str = "") -> Callable[..., None]:
-    """One right is needed. `field` is the field with the name, if the resource has names."""
+    """One permission is needed. `field` is the field with the name, if the resource has names."""
 
     def authorize(self: Any, permissions: Permissions, reader: Reader) -> None:
         name = getattr(self, field) if field else ""
@@ -64,8 +64,8 @@ def validate_stored(permissions: Permissions, resource: str, name: str, access: 
     if has_permission(permissions, resource, name, "read"):
         permissions.validate(resource, name, access)
     elif not permissions.allows(resource, name, access):
-        need = Permission(resource, "<hidden>", access)
-        raise PermissionDenied(decision=Decision(need, False, permissions.accessor, "", ""))
+        permission = Permission(resource, "<hidden>", access)
+        raise PermissionDenied(decision=Decision(permission, False, permissions.accessor, "", ""))
 
 
 # Declarations of `visible`

@@ -40,8 +40,8 @@ class CheckedPermissions(Permissions):
             self.writes.add(f"{resource}:{name!s}")
         return allowed
 
-    def explain(self, need: Permission) -> Decision:
-        return self._permissions.explain(need)
+    def explain(self, permission: Permission) -> Decision:
+        return self._permissions.explain(permission)
 
 
 class _LoggedPermissions(Permissions):

@@ -16,8 +16,8 @@ from registry.state.acl.tables import (
     RULES_INDEX,
     TOKENS,
     TOKENS_INDEX,
-    AclDuty,
     AclQuery,
+    InternalAclCommand,
     acl_index,
     content_hash,
     find_token,
@@ -92,7 +92,7 @@ class GetReplicas(AclQuery, tag="acl-replicas", frozen=True, kw_only=True):
         return index, Replicas(tokens=tuple(each for each in tokens if each and not each.local))
 
 
-class StoreReplicas(AclDuty, tag="acl-replicas-store", frozen=True, kw_only=True):
+class StoreReplicas(InternalAclCommand, tag="acl-replicas-store", frozen=True, kw_only=True):
     """Store records that the primary datacenter has validated."""
 
     replicas: Replicas
@@ -112,7 +112,7 @@ class StoreReplicas(AclDuty, tag="acl-replicas-store", frozen=True, kw_only=True
             save_token(tx, token)
 
 
-class DropReplicas(AclDuty, tag="acl-replicas-drop", frozen=True, kw_only=True):
+class DropReplicas(InternalAclCommand, tag="acl-replicas-drop", frozen=True, kw_only=True):
     """Delete records that the primary datacenter does not have."""
 
     kind: ReplicaKind

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from registry.acl.rules import NAMED, OPERATOR_PARTS, UNNAMED, AclRule
 from registry.state.acl.tables import (
     POLICIES,
-    AclDuty,
+    InternalAclCommand,
     TokenMaker,
     find_token,
     save_token,
@@ -81,7 +81,7 @@ def close_bootstrap(tx: Transaction) -> None:
         tx.mark_changed(BOOTSTRAP_INDEX)
 
 
-class SetUpAcl(AclDuty, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True):
+class SetUpAcl(InternalAclCommand, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True):
     """Create the built-in objects that are missing. A master token counts as the bootstrap."""
 
     master_secret: str = ""

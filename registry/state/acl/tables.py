@@ -82,7 +82,7 @@ class TokenMaker(AclCommand, frozen=True, kw_only=True):
         return replace(token, accessor_id=accessor, secret_id=secret, created_ms=self.now_ms)
 
 
-class AclDuty(AclCommand, frozen=True, kw_only=True):
+class InternalAclCommand(AclCommand, frozen=True, kw_only=True):
     """A command that only the leader itself proposes. No token allows it."""
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:

@@ -65,8 +65,8 @@ def write_dump(reader: Reader) -> Iterator[bytes]:
         frame = _FRAME.pack(len(payload), crc32(payload)) + payload
         digest.update(frame)
         yield frame
-    seal = digest.digest()
-    yield _FRAME.pack(len(seal), crc32(seal)) + seal
+    checksum = digest.digest()
+    yield _FRAME.pack(len(checksum), crc32(checksum)) + checksum
 
 
 def _payloads(reader: Reader) -> Iterator[bytes]:

@@ -63,7 +63,7 @@ from registry.values.catalog import PASSING, Check, InstanceHealth, Node, Servic
 _TABLES = ("nodes", "services", "checks")
 
 #: Nodes that a read of many services caches, a few kilobytes each.
-_NODES_KEPT = 10_000
+_CACHED_NODES_MAX = 10_000
 
 #: Selects checks in all states.
 ANY_STATE = "any"
@@ -292,10 +292,10 @@ _NodeReader = Callable[[str], tuple[Node | None, tuple[Check, ...]]]
 def _node_reader(reader: Reader) -> _NodeReader:
     """A function that returns a node by name, and the checks of the node itself.
 
-    It caches the last `_NODES_KEPT` nodes, so that nodes with several services are read once.
+    It caches the last `_CACHED_NODES_MAX` nodes, so that nodes with several services are read once.
     """
 
-    @lru_cache(_NODES_KEPT)
+    @lru_cache(_CACHED_NODES_MAX)
     def read(name: str) -> tuple[Node | None, tuple[Check, ...]]:
         return get_node(reader, name), node_level_checks(reader, name)
 

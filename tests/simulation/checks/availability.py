@@ -97,7 +97,7 @@ class Availability(Check):
         return (
             server.is_running
             and server.process.is_alive
-            and not server.driver.is_silent  # it has an older disk, and needs all other voters
+            and not server.driver.is_quarantined  # it has an older disk, and needs all other voters
             and not server.store.failing
             and server.job_s_max < 2 * JOB_S_MAX
             and server.process.blocked_until_s <= server.scheduler.now_s

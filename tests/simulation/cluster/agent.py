@@ -209,7 +209,7 @@ class Agent(Host):
 
         driver._loop.step, driver._log.save = stepped, saved
 
-    def observe_duties(self, server: Any) -> None:
+    def observe_leader_tasks(self, server: Any) -> None:
         """Call the checks before the proposals of a leader."""
         self.server, self.feature_level = server, server.settings.facts.feature_level
         driver, autopilot, checks = server.driver, server.autopilot, self.cluster.checks
@@ -242,7 +242,7 @@ class _ObservedNode(AgentNode):
     def _role(self) -> AgentRole:
         if isinstance(role := super()._role(), ServerRole):
             self.agent.observe(role.server.driver)
-            self.agent.observe_duties(role.server)
+            self.agent.observe_leader_tasks(role.server)
         elif isinstance(role, ClientRole):
             self.agent.backend = role.backend
         return role

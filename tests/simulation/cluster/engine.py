@@ -16,7 +16,7 @@ from simulation.world.process import Process, current_process
 
 ENGINES = ("postgres", "etcd")
 
-#: Longer than a claim and the time limit of a call together.
+#: Longer than a lease and the time limit of a call together.
 _LATE_S_MAX = 7.0
 
 
@@ -41,7 +41,7 @@ class _Call(NamedTuple):
 
 
 class Engines:
-    """All logs of a run. In "etcd", a holder cannot renew a claim that has expired."""
+    """All logs of a run. In "etcd", a holder cannot renew a lease that has expired."""
 
     def __init__(self, host: Host) -> None:
         self.process, self._scheduler, self._rng = Process(host), host.scheduler, host.rng

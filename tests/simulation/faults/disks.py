@@ -136,7 +136,7 @@ def _is_whole(cluster: Cluster) -> bool:
     ids = tuple(sorted(driver.server_id for driver in drivers))
     return all(
         voter_ids(driver.configuration) == ids
-        and not driver.is_silent
+        and not driver.is_quarantined
         and driver.durable_position >= leader.driver.commit_position
         for driver in drivers
     )

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+from simulation.checks.iterations import ITERATION_ROWS_MAX, short_iterations
 from simulation.checks.recovery import Recovery
-from simulation.checks.turns import TURN_ROWS_MAX, short_turns
 from simulation.cluster.archives import archive_of, key_row, rows_of
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES, Mishap
@@ -68,14 +68,14 @@ async def restore(cluster: Cluster) -> None:
 
 
 async def big_tree(cluster: Cluster) -> None:
-    """Restore, list, save and delete many keys, in short turns of the event loops."""
-    keys = [f"tree/{number:04}" for number in range(TURN_ROWS_MAX * 3 // 2)]
+    """Restore, list, save and delete many keys, in short iterations of the event loops."""
+    keys = [f"tree/{number:04}" for number in range(ITERATION_ROWS_MAX * 3 // 2)]
     # Together, these two neighbours are too large for one log entry.
     added = key_row("big/1", bytes(100 << 10)) | key_row("big/2", bytes(1 << 20))
     for key in keys:
         added |= key_row(key)
     archive = archive_of(rows_of((await cluster.read("/v1/snapshot")).body) | added)
-    with short_turns(cluster):
+    with short_iterations(cluster):
         await cluster.put("/v1/snapshot", archive)
         names = (await cluster.read("/v1/kv/tree/?keys&consistent")).json()
         entries = (await cluster.read("/v1/kv/tree/?recurse&consistent")).json()

@@ -36,8 +36,8 @@ async def bad_calls(cluster: Cluster) -> None:
     await _disturb(cluster, Mishap, "", 0.3)
 
 
-async def expired_claim(cluster: Cluster) -> None:
-    """The leader cannot renew its claim, and does not hear of its successor."""
+async def expired_lease(cluster: Cluster) -> None:
+    """The leader cannot renew its lease, and does not hear of its successor."""
     if (leader := cluster.leader()) is not None:
         cluster.note("leader cut off", leader.name)
         is_racing = cluster.rng.random() < 0.5
@@ -50,17 +50,17 @@ async def expired_claim(cluster: Cluster) -> None:
             await asyncio.sleep(cluster.rng.uniform(2, 6))
 
 
-async def revoked_claim(cluster: Cluster) -> None:
-    """The engine's clock jumps, so a claim ends early. Only default reads may suffer."""
+async def revoked_lease(cluster: Cluster) -> None:
+    """The engine's clock jumps, so a lease ends early. Only default reads may suffer."""
     leader = cluster.leader()
     if leader is None:
         return
     with cluster.network.disturbed(links_of(cluster, leader), CUT):
-        await asyncio.sleep(1.5)  # the others ask for the claim by now
+        await asyncio.sleep(1.5)  # the others ask for the lease by now
         now_s = cluster.engines.process.time()
         for log in cluster.engines.logs.values():
             if log.expires_s > now_s:
-                cluster.note("claim revoked")
+                cluster.note("lease revoked")
                 ends_s = cluster.scheduler.now_s + log.expires_s - now_s
                 cluster.leases_void_until_s = max(cluster.leases_void_until_s, ends_s)
                 log.expires_s = now_s

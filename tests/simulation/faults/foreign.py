@@ -15,7 +15,7 @@ class _ForeignServer(Agent):
     def observe(self, driver: Any) -> None:
         pass
 
-    def observe_duties(self, server: Any) -> None:
+    def observe_leader_tasks(self, server: Any) -> None:
         pass
 
 

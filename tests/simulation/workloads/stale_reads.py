@@ -13,7 +13,7 @@ class StaleReads(Workload):
         lost = [each for each in cluster.servers if each.is_running and not each.driver.leader_id]
         path = "/v1/kv/a?stale" + (f"&max_stale={limit_ms}ms" if limit_ms else "")
         agent = self.rng.choice(lost or cluster.agents)
-        for _ in range(2):  # the second answer may be a kept one
+        for _ in range(2):  # the second response may come from the cache
             reply = await cluster.http(agent, "GET", path)
             if reply.status not in (200, 404):
                 return

@@ -1,4 +1,4 @@
-"""The one place that replaces functions: clocks, chance, sockets, threads and files.
+"""The one place that replaces functions: clocks, randomness, sockets, threads and files.
 
 Everything else reaches an agent as an argument, as a plugin or through its event loop.
 """

@@ -368,7 +368,7 @@ class TestOneServer:
             assert not driver.try_lease_read()
             assert driver.last_contact_ms() == NEVER_MS
             assert driver.statistics()["state"] == "Follower"
-            assert changes[-1].role is RaftRole.FOLLOWER, "the leader's duties end"
+            assert changes[-1].role is RaftRole.FOLLOWER, "the leader's tasks end"
             for refused in (
                 driver.propose(b"late"),
                 driver.read_barrier(),

@@ -1,4 +1,4 @@
-"""The rules of `LoggedConsensus` and `LeaseHolder`. Each test gives the engine's answers itself."""
+"""The rules of `ExternalLogCore` and `LeaseHolder`. Each test gives the engine's answers itself."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from registry.errors import EngineUnavailable
 from registry.raft.config import RaftConfig
-from registry.raft.external_log.core import LoggedConsensus
+from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
 from registry.raft.invariants import InvariantViolated
 from registry.raft.membership import ChangePending, ChangeRejected, Demote, Promote, Remove, Seal
@@ -40,12 +40,14 @@ TERM = SEGMENT.first_term + 1
 class Bench:
     """One server of the voters a, b, c and the learner d, just after the seal."""
 
-    def __init__(self, name: str = "a", *, silent: bool = False) -> None:
+    def __init__(self, name: str = "a", *, quarantined: bool = False) -> None:
         servers = replace(configuration_of(*"abc", learners="d", index=SEAL), segment=SEGMENT)
         self.log = MemoryLog(base=SnapshotMeta("", SEAL, 2, servers))
         config, state = RaftConfig(id=name, segment=SEGMENT), HardState(SEGMENT.first_term)
         rng = random.Random(1)
-        self.core = LoggedConsensus(config, self.log, state, servers, SEAL, rng, silent=silent)
+        self.core = ExternalLogCore(
+            config, self.log, state, servers, SEAL, rng, quarantined=quarantined
+        )
 
     @property
     def holder(self) -> LeaseHolder:
@@ -87,15 +89,15 @@ def led() -> Bench:
     return bench
 
 
-@pytest.mark.parametrize(("name", "silent"), [("d", False), ("removed", False), ("a", True)])
-def test_only_a_voter_that_takes_part_uses_a_claim(name: str, silent: bool) -> None:
-    core = Bench(name, silent=silent).core
+@pytest.mark.parametrize(("name", "quarantined"), [("d", False), ("removed", False), ("a", True)])
+def test_only_a_voter_outside_quarantine_uses_a_lease(name: str, quarantined: bool) -> None:
+    core = Bench(name, quarantined=quarantined).core
     core.lead(1)
     assert core.role is RaftRole.FOLLOWER
 
 
 def test_a_repeated_epoch_is_not_used(led: Bench) -> None:
-    led.core.resign("claim-lost")
+    led.core.resign("lease-lost")
     for epoch, role in ((1, RaftRole.FOLLOWER), (2, RaftRole.LEADER)):
         led.core.lead(epoch)
         assert led.core.role is role
@@ -132,7 +134,7 @@ def test_a_foreign_entry_ends_the_leadership_before_it_is_applied(led: Bench, te
     assert (ready.role_change.role, ready.failed_reads) == (RaftRole.FOLLOWER, (7,))
 
 
-def test_the_lease_counts_from_before_the_renewal_and_ends_before_the_claim() -> None:
+def test_the_read_lease_starts_before_the_renewal_and_ends_before_the_engine_lease() -> None:
     bench = Bench()
     bench.core.lead(1)
     bench.holder.begin_renewal()
@@ -140,7 +142,7 @@ def test_the_lease_counts_from_before_the_renewal_and_ends_before_the_claim() ->
     assert bench.core.lease_read_index() is None
     bench.holder.renewed()
     assert bench.core.lease_read_index() == SEAL
-    bench.core.tick(bench.core.claim_ticks * 9 // 10 - T)
+    bench.core.tick(bench.core.engine_lease_ticks * 9 // 10 - T)
     assert bench.core.lease_read_index() is None
 
 
@@ -168,7 +170,7 @@ def test_a_proposed_seal_ends_lease_and_proposals(led: Bench) -> None:
         led.core.propose(b"x")
     led.commit()
     assert not led.core.takes_entries  # the end of this log confirms no read any more
-    led.core.resign("claim-lost")
+    led.core.resign("lease-lost")
     led.core.lead(2)
     assert led.core.role is RaftRole.FOLLOWER
 
@@ -179,7 +181,7 @@ def test_a_slow_entry_stops_the_reading_of_followers_only(led: Bench) -> None:
     led.commit()
     led.commit()
     assert led.core.takes_entries
-    led.core.resign("claim-lost")
+    led.core.resign("lease-lost")
     assert not led.core.takes_entries
 
 
@@ -276,7 +278,7 @@ def test_a_restarted_server_applies_its_log_without_the_engine() -> None:
     core, entries = bench.core, log_of(TERM, TERM, first=SEAL + 1)
     core.extend(entries)
     bench.step()
-    bench.core = LoggedConsensus(
+    bench.core = ExternalLogCore(
         core.config, bench.log, core.hard_state, core.configuration, SEAL, random.Random(1)
     )
     assert bench.step("committed") == list(entries)

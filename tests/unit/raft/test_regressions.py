@@ -1058,7 +1058,7 @@ def test_30_a_server_with_a_lost_disk_elects_no_leader_without_its_entries(
 ) -> None:
     cores, index = lagging()
     cores.crash("a")
-    cores.lose_disk("c", last_index=last_index, silent=True)
+    cores.lose_disk("c", last_index=last_index, quarantined=True)
     cores.heal()
     cores.run(5 * T, "b", "c")
     assert cores.leaders == []
@@ -1072,7 +1072,7 @@ def test_30_a_server_with_a_lost_disk_elects_no_leader_without_its_entries(
 def test_30_without_silence_the_entry_is_lost() -> None:
     cores, index = lagging()
     cores.crash("a")
-    cores.lose_disk("c", silent=False)
+    cores.lose_disk("c", quarantined=False)
     cores.heal()
     cores.run(5 * T, "b", "c")
     assert cores.leaders == ["b"]
@@ -1085,7 +1085,7 @@ def test_30_it_votes_for_candidates_that_have_all_its_entries() -> None:
     cores, index = lagging()
     position, term = LogPosition(cores["a"].term, index), cores["a"].term
     cores.crash("a")
-    cores.lose_disk("c", last_index=1, silent=True)
+    cores.lose_disk("c", last_index=1, quarantined=True)
     cores["c"].resume(term, position)
     assert cores["c"].hard_state == HardState(term, ABSTAINS)
     cores.heal()
@@ -1100,7 +1100,7 @@ def test_30_it_votes_for_candidates_that_have_all_its_entries() -> None:
 
 def test_30_it_does_not_vote_while_an_election_with_its_lost_vote_may_run() -> None:
     cores = Cores("a", "b", "c", pre_vote=False, check_quorum=False)
-    cores.lose_disk("c", last_index=1, silent=True)
+    cores.lose_disk("c", last_index=1, quarantined=True)
     cores["c"].resume(1, LogPosition(1, 1))
     cores["c"].campaign()
     assert cores["c"].role is FOLLOWER
@@ -1124,7 +1124,7 @@ def test_30_a_shortened_log_counts_only_after_it_is_filled_again() -> None:
     ((_, index),) = leader.propose(b"x")
     cores.settle()
     assert leader.progress["c"].match == index
-    cores.lose_disk("c", last_index=1, silent=False)
+    cores.lose_disk("c", last_index=1, quarantined=False)
     cores.cut("a", "c")
     cores.release_disk("a")
     cores.settle()

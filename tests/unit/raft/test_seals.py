@@ -24,8 +24,8 @@ from registry.raft.messages import (
     VoteRequest,
 )
 from registry.raft.ready import RaftRole
+from registry.raft.shell.cross_segment import CrossSegmentMessages
 from registry.raft.shell.settings import RaftSettings
-from registry.raft.shell.strays import StrayMessages
 from registry.raft.transfer import TransferInProgress
 from registry.state.kv import KvSet
 from support.memory_log import MemoryLog
@@ -81,49 +81,49 @@ def test_a_report_commits_only_the_same_seal(cores: Cores) -> None:
 
 
 def test_a_copy_that_knows_of_a_later_segment_does_not_campaign(cores: Cores) -> None:
-    cores.restart("b", silent=True)
+    cores.restart("b", quarantined=True)
     cores["b"].resume(LATER, LogPosition())
     cores["b"].tick(200)
     assert cores["b"].role is RaftRole.FOLLOWER
 
 
-class Strays:
+class Receiver:
     """Server a in segment 1."""
 
-    def __init__(self, *, silent: bool = False) -> None:
+    def __init__(self, *, quarantined: bool = False) -> None:
         config, servers = RaftConfig(id="a", segment=Segment(1, seal=SEAL)), configuration_of(*"ab")
         log, rng = MemoryLog(log_of(1)), random.Random(1)
-        self.core = RaftCore(config, log, HardState(OWN), servers, 0, rng, silent=silent)
+        self.core = RaftCore(config, log, HardState(OWN), servers, 0, rng, quarantined=quarantined)
         self.now_s, self.parts = 0.0, Mock(settings=RaftSettings())
-        self.strays = StrayMessages(self.parts, Mock(), lambda: self.now_s)
+        self.cross_segment = CrossSegmentMessages(self.parts, Mock(), lambda: self.now_s)
 
     def answers(self, kind: Any, term: int, sender: str = "b", **fields: Any) -> list[Any]:
         sent: list[Any] = []
         self.parts.transport.send = sent.extend
-        self.strays.handle(kind(sender=sender, receiver="a", term=term, **fields), self.core)
+        self.cross_segment.handle(kind(sender=sender, receiver="a", term=term, **fields), self.core)
         assert self.core.hard_state == HardState(OWN)
         return sent
 
 
 def test_a_server_of_an_earlier_segment_learns_the_seal() -> None:
     sealed = Sealed(sender="a", receiver="b", term=OWN, seal=SEAL)
-    assert Strays().answers(HeartbeatRequest, 7) == [sealed]
-    assert not Strays(silent=True).answers(HeartbeatRequest, 7)
-    assert not Strays().answers(HeartbeatRequest, 7, cluster_id="other")
-    assert not Strays().answers(Sealed, LATER, seal=SEAL)
+    assert Receiver().answers(HeartbeatRequest, 7) == [sealed]
+    assert not Receiver(quarantined=True).answers(HeartbeatRequest, 7)
+    assert not Receiver().answers(HeartbeatRequest, 7, cluster_id="other")
+    assert not Receiver().answers(Sealed, LATER, seal=SEAL)
 
 
 def test_a_server_waits_for_the_seal_before_it_asks_for_a_snapshot() -> None:
-    server = Strays()
+    server = Receiver()
     assert not server.answers(HeartbeatRequest, LATER)
     server.now_s = 1.0
     blank = HeartbeatReply(sender="a", receiver="b", term=LATER)
     assert server.answers(HeartbeatRequest, LATER) == [blank]
-    assert [len(server.strays.take_early()) for _ in range(2)] == [2, 0]
+    assert [len(server.cross_segment.take_early()) for _ in range(2)] == [2, 0]
 
 
 def test_only_one_candidate_at_a_time_is_asked_for_a_snapshot() -> None:
-    server = Strays()
+    server = Receiver()
     for now_s, sender, expected in (
         (0, "b", []),
         (5, "b", [False]),
@@ -136,7 +136,7 @@ def test_only_one_candidate_at_a_time_is_asked_for_a_snapshot() -> None:
 
 
 def test_the_snapshot_of_a_candidate_does_not_make_it_the_leader() -> None:
-    core, meta = Strays().core, SnapshotMeta("", 3, 2, configuration_of())
+    core, meta = Receiver().core, SnapshotMeta("", 3, 2, configuration_of())
     fields: dict[str, Any] = {"meta": meta, "offset": 0, "data": b"", "checksum": 0, "done": True}
     core.receive(SnapshotChunk(sender="b", receiver="a", term=OWN, **fields))
     assert core.leader_id is None

@@ -202,7 +202,7 @@ async def test_down_policies(policy: str, known: bool, unknown: bool) -> None:
             assert reads(await found(grants, "other"), default) is unknown
 
 
-async def test_neither_a_kept_answer_nor_the_down_policy_revives_a_replicated_token() -> None:
+async def test_neither_a_cached_response_nor_the_down_policy_revives_a_replicated_token() -> None:
     pair = Pair()
     token = pair.one.token()
     async with pair.lookups(replicates_tokens=True, down_policy="allow") as grants:
@@ -260,7 +260,7 @@ def test_acl_read_does_not_open_secrets(query: Query) -> None:
         DropReplicas(kind="role", ids=()),
     ],
 )
-def test_no_token_allows_a_duty_of_the_leader(command: Command) -> None:
+def test_no_token_allows_an_internal_command(command: Command) -> None:
     with pytest.raises(PermissionDenied):
         command.authorize(ALL_PERMISSIONS, Replica().machine.reader)
 

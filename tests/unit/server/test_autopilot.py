@@ -137,7 +137,7 @@ class TestHealth:
     def test_a_follower(
         self, follower: FollowerView | None, member: Member, expected: bool
     ) -> None:
-        outlook = AutopilotInput(
+        inputs = AutopilotInput(
             settings=DEFAULT_SETTINGS,
             leader_id=server_id("a"),
             last_index=1000,
@@ -146,7 +146,7 @@ class TestHealth:
             followers={} if follower is None else {server_id("b"): follower},
             members=servers_of([member], "dc1"),
         )
-        assert is_healthy(outlook, server_id("b")) is expected
+        assert is_healthy(inputs, server_id("b")) is expected
 
     def test_the_leader_is_healthy_while_gossip_shows_it_alive(self) -> None:
         three = cluster("abc")
@@ -295,7 +295,7 @@ class TestPruning:
             some.member(name, FAILED)
         for name in unknown:
             del some.pool.by_name[name]
-        found = next_removal(some.autopilot.outlook())
+        found = next_removal(some.autopilot.inputs())
         assert (found and found.server.id) == (expected and server_id(expected))
 
     @pytest.mark.parametrize("status", [FAILED, LEFT])
@@ -307,7 +307,7 @@ class TestPruning:
         name = "b" if role is VotingRole.VOTER else "e"
         some.slandered = name
         some.member(name, status)
-        assert next_removal(some.autopilot.outlook()) is None
+        assert next_removal(some.autopilot.inputs()) is None
 
     async def test_a_partition_of_five_servers_removes_none(self) -> None:
         """Scenario 38, over several steps."""
@@ -394,13 +394,13 @@ class TestPruning:
     def test_an_unknown_learner_counts_among_the_dead(self) -> None:
         some = cluster("ab", "x")
         del some.pool.by_name["x"]
-        assert next_removal(some.autopilot.outlook()) is None
+        assert next_removal(some.autopilot.inputs()) is None
 
     def test_a_server_that_came_back_with_another_name_is_kept(self) -> None:
         some = cluster("abcd")
         some.member("b", FAILED)
         some.pool.put(server_member("b2", id=server_id("b")))
-        assert next_removal(some.autopilot.outlook()) is None
+        assert next_removal(some.autopilot.inputs()) is None
 
 
 class TestExpectedServers:
@@ -422,7 +422,7 @@ class TestExpectedServers:
         some = cluster(voters)
         some.member(voters[-1], ALIVE, expect=str(expect))  # the leader has come without the flag
         some.member("stranger", ALIVE, expect="9")
-        assert min_quorum(0, some.configuration, some.autopilot.outlook().members) == expected
+        assert min_quorum(0, some.configuration, some.autopilot.inputs().members) == expected
 
     @pytest.mark.parametrize("voters", ["abc", "abcde"])
     async def test_an_absent_server_keeps_its_vote_and_is_reported(self, voters: str) -> None:

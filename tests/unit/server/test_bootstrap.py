@@ -317,10 +317,10 @@ class TestRaces:
         drivers = {name: machine.driver for name, machine in race.machines.items()}
         async with race.running():
             await until(lambda: drivers["a"].leader_id != "" != drivers["b"].leader_id)
-            assert drivers["c"].is_silent
+            assert drivers["c"].is_quarantined
             race.mute.clear()
             await until(race.agreed)
-            assert not drivers["c"].is_silent
+            assert not drivers["c"].is_quarantined
 
     async def test_servers_that_join_later_elect_the_first_server(self) -> None:
         """They cannot vote before they join. No server waits for an election timeout."""

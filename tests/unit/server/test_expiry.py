@@ -12,7 +12,7 @@ from registry.errors import Overloaded
 from registry.server.expiry import GROUP_LOCKS_MAX, GROUP_MAX, RETRY_SECONDS, SessionTimers
 
 TTL = 10.0
-#: How many turns of the event loop are enough to propose everything that can be proposed.
+#: How many iterations of the event loop are enough to propose everything that can be proposed.
 TURNS = 20
 
 

@@ -233,8 +233,8 @@ async def test_a_configured_id_is_reused_only_after_its_old_entry_is_removed(
     await cluster.kill(lost.name)
     await leader.server.write(KvSet(key=b"k", value=b"v"))
     back = cluster.start_again(lost, store=None, reuses_id=True)
-    assert back.driver.is_silent
-    await until(lambda: not back.driver.is_silent)
+    assert back.driver.is_quarantined
+    await until(lambda: not back.driver.is_quarantined)
     assert "has its former entry removed and joins as a new server" in caplog.text
     await until(lambda: "promoted a server to voter" in caplog.text)
     assert leader.roles()[back.id] is VotingRole.VOTER

@@ -204,12 +204,12 @@ async def test_the_health_of_one_server() -> None:
 async def test_autopilot_uses_the_settings_of_an_operator() -> None:
     async with one_server() as server:
         await until(lambda: status(server, "a") == "passing")
-        assert server.autopilot.outlook().settings.cleanup_dead_servers
+        assert server.autopilot.inputs().settings.cleanup_dead_servers
         settings = server.settings.autopilot
         await server.write(SetAutopilot(settings=type(settings)(max_trailing_logs=7)))
-        outlook = server.autopilot.outlook()
-        assert outlook.settings.max_trailing_logs == 7
-        assert not outlook.settings.cleanup_dead_servers
+        inputs = server.autopilot.inputs()
+        assert inputs.settings.max_trailing_logs == 7
+        assert not inputs.settings.cleanup_dead_servers
 
 
 async def test_external_nodes_are_not_changed() -> None:

@@ -21,7 +21,7 @@ from registry.raft.membership import (
 from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.server import reconcile
 from registry.server.reconcile import (
-    STRAY_S,
+    ORPHAN_GRACE_S,
     LocalServerFacts,
     Reconciler,
     catalog_command,
@@ -433,7 +433,7 @@ class TestPasses:
             Register(node="web", address="1.1.1.1", checks=(Check(name="ping", status="passing"),))
         )
         del pool.by_name["b"], pool.by_name["c"]
-        for clock[0] in (1.0, 3.0, 63.0, STRAY_S):
+        for clock[0] in (1.0, 3.0, 63.0, ORPHAN_GRACE_S):
             await reconciler.pass_over_all()
             assert cluster.nodes() == ["a", "b", "c", "outside", "web"]
         clock[0] += 1.0
@@ -452,7 +452,7 @@ class TestPasses:
         member = pool.by_name.pop("c")
         await reconciler.pass_over_all()
         pool.put(member)
-        clock[0] = STRAY_S
+        clock[0] = ORPHAN_GRACE_S
         await reconciler.pass_over_all()
         del pool.by_name["c"]
         await reconciler.pass_over_all()

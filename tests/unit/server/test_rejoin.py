@@ -158,8 +158,8 @@ async def test_a_server_with_a_restored_disk_asks_the_leader(cluster: LocalClust
     follower = await cluster.follower()
     await restore_old_disk(cluster, follower)
     cluster.restart(follower)
-    assert follower.driver.is_silent
-    await until(lambda: not follower.driver.is_silent)
+    assert follower.driver.is_quarantined
+    await until(lambda: not follower.driver.is_quarantined)
     leader = await cluster.leader()
     await until(lambda: follower.driver.applied_index == leader.driver.applied_index)
 
@@ -175,10 +175,10 @@ async def test_without_a_leader_it_waits_for_all_others(
     cluster.restart(follower)
     cluster.restart(others[0])
     await until(lambda: f"have not answered: {others[1].id}" in caplog.text)
-    assert follower.driver.is_silent
+    assert follower.driver.is_quarantined
     assert not others[0].driver.leader_id
     cluster.restart(others[1])
-    await until(lambda: not follower.driver.is_silent)
+    await until(lambda: not follower.driver.is_quarantined)
     leader = await cluster.leader()
     assert (await leader.server.read(KvGet(key=b"k"), ReadOptions())).value.value == b"v"
 
@@ -195,7 +195,7 @@ async def test_a_cluster_that_was_moved_by_copying_starts(cluster: LocalCluster)
     # From now on the copies are the originals.
     await cluster.kill(leader)
     cluster.restart(leader)
-    assert not leader.driver.is_silent
+    assert not leader.driver.is_quarantined
 
 
 async def test_a_copy_of_a_running_server_stops(cluster: LocalCluster) -> None:

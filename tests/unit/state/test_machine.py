@@ -335,14 +335,14 @@ def test_a_restore_wakes_all_readers_and_raises_the_generation() -> None:
 
 
 def damaged(raw: bytes, how: str) -> bytes:
-    end = {"cut short": len(raw) - 10, "without its seal": len(raw) - 40, "empty": 0}
+    end = {"cut short": len(raw) - 10, "without its checksum": len(raw) - 40, "empty": 0}
     if how in end:
         return raw[: end[how]]
     if how == "of another version":
         return b"registry-state-0\n" + raw[17:]
     if how == "with more after it":
         return raw + b"x"
-    at = {"a flipped bit": len(raw) // 2, "a flipped bit in the seal": len(raw) - 1}[how]
+    at = {"a flipped bit": len(raw) // 2, "a flipped bit in the checksum": len(raw) - 1}[how]
     return raw[:at] + bytes([raw[at] ^ 1]) + raw[at + 1 :]
 
 
@@ -351,11 +351,11 @@ def damaged(raw: bytes, how: str) -> bytes:
     [
         "empty",
         "cut short",
-        "without its seal",
+        "without its checksum",
         "of another version",
         "with more after it",
         "a flipped bit",
-        "a flipped bit in the seal",
+        "a flipped bit in the checksum",
     ],
 )
 def test_a_damaged_dump_is_rejected_and_changes_nothing(how: str) -> None:

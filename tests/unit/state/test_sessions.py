@@ -127,7 +127,7 @@ def test_an_invalid_session_is_refused(
 
 
 @pytest.mark.parametrize(
-    ("session_id", "problem"),
+    ("session_id", "error"),
     [
         pytest.param("abc", "UUID must be 36 characters", id="short"),
         pytest.param("é" * 18, "Invalid UUID", id="36 bytes, not 36 digits"),

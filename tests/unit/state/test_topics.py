@@ -102,7 +102,7 @@ async def test_5000_waiters_wake_in_one_pass() -> None:
     async with asyncio.TaskGroup() as group:
         for number in range(5_000):
             group.create_task(wait(number))
-        await asyncio.sleep(0)  # one turn of the event loop, so that all tasks wait
+        await asyncio.sleep(0)  # one iteration of the event loop, so that all tasks wait
         assert len(hub) == 2
         hub.publish(frozenset({kv_topic(b"cold")}))
         await asyncio.sleep(0)

@@ -6,7 +6,7 @@ from typing import Final
 
 from registry.features.acl.state.tokens import ids_error
 from registry.state.acl.setup import BOOTSTRAP_INDEX, MANAGEMENT_LINKS, bootstrap_index
-from registry.state.acl.tables import AclDuty, TokenMaker, save_token, with_current_links
+from registry.state.acl.tables import InternalAclCommand, TokenMaker, save_token, with_current_links
 from registry.state.base import Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.acl import Token
@@ -15,7 +15,7 @@ from registry.values.acl import Token
 BOOTSTRAPPED: Final = "Bootstrap Token (Global Management)"
 
 
-class BootstrapAcl(AclDuty, TokenMaker, tag="acl-bootstrap", frozen=True, kw_only=True):
+class BootstrapAcl(InternalAclCommand, TokenMaker, tag="acl-bootstrap", frozen=True, kw_only=True):
     """Create a management token, once. `reset_index` is from the reset file of the leader."""
 
     reset_index: int = 0

@@ -33,8 +33,8 @@ from registry.features.acl.state.validation import (
 from registry.state.acl.tables import (
     LOGINS,
     AclCommand,
-    AclDuty,
     AclQuery,
+    InternalAclCommand,
     TokenMaker,
     find_token,
     login_key,
@@ -151,7 +151,7 @@ class DeleteAuthMethod(AclCommand, tag="acl-method-delete", frozen=True, kw_only
             tx.mark_changed(_INDEX, _topic("method", self.name), _topic("method"))
 
 
-class ShrinkAuthMethod(AclDuty, tag="acl-method-shrink", frozen=True, kw_only=True):
+class ShrinkAuthMethod(InternalAclCommand, tag="acl-method-shrink", frozen=True, kw_only=True):
     """Delete some rules and tokens of an auth method, and return whether there may be more.
 
     The leader repeats this before `DeleteAuthMethod`, so that no single command takes long.
@@ -226,7 +226,7 @@ class DeleteBindingRule(AclCommand, tag="acl-binding-delete", frozen=True, kw_on
         return None
 
 
-class CompleteLogin(AclDuty, TokenMaker, tag="acl-login", frozen=True, kw_only=True):
+class CompleteLogin(InternalAclCommand, TokenMaker, tag="acl-login", frozen=True, kw_only=True):
     """Create the token of a verified login. Roles and policies that do not exist are left out.
 
     Verifying takes time. The login is refused if its method or one of its rules has changed since.

@@ -30,8 +30,8 @@ from registry.state.acl.tables import (
     TOKENS,
     TOKENS_TOPIC,
     AclCommand,
-    AclDuty,
     AclQuery,
+    InternalAclCommand,
     TokenMaker,
     accessor_topic,
     acl_index,
@@ -226,7 +226,7 @@ class DeleteToken(AclCommand, tag="acl-token-delete", frozen=True, kw_only=True)
         return None
 
 
-class ReapTokens(AclDuty, tag="acl-token-reap", frozen=True, kw_only=True):
+class ReapTokens(InternalAclCommand, tag="acl-token-reap", frozen=True, kw_only=True):
     """Delete some expired tokens, the oldest first."""
 
     def apply(self, tx: Transaction) -> None:

@@ -9,7 +9,7 @@ from registry.membership.shell.streams import dial_error
 
 
 @pytest.mark.parametrize(
-    ("problem", "expected"),
+    ("error", "expected"),
     [
         (ConnectionRefusedError(111, "Connection refused"), "connect: connection refused"),
         (TimeoutError(), "i/o timeout"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from registry.errors import Rejected, RemoteProtocolError
-from registry.membership.swim.crypto import OVERHEAD_BYTES, PADDED, Keyring, sealed_length
+from registry.membership.swim.crypto import OVERHEAD_BYTES, PADDED, Keyring, encrypted_length
 
 ONE, TWO, THREE = bytes([1]) * 16, bytes([2]) * 24, bytes([3]) * 32
 
@@ -58,12 +58,12 @@ def test_invalid_changes_of_a_keyring_are_rejected() -> None:
 @pytest.mark.parametrize("version", [0, 1])
 def test_both_versions_decrypt_and_have_the_predicted_length(length: int, version: int) -> None:
     ring = Keyring([THREE])
-    sealed = ring.encrypt(bytes(length), version=version, associated=b"header")
-    assert sealed[0] == version
-    assert len(sealed) == sealed_length(length, version)
-    assert ring.decrypt(sealed, associated=b"header") == bytes(length)
+    encrypted = ring.encrypt(bytes(length), version=version, associated=b"header")
+    assert encrypted[0] == version
+    assert len(encrypted) == encrypted_length(length, version)
+    assert ring.decrypt(encrypted, associated=b"header") == bytes(length)
     if version != PADDED:
-        assert len(sealed) == length + OVERHEAD_BYTES
+        assert len(encrypted) == length + OVERHEAD_BYTES
 
 
 def test_associated_data_is_authenticated() -> None:
@@ -96,8 +96,8 @@ def test_an_unencrypted_message_is_rejected(payload: bytes) -> None:
 )
 def test_damaged_padding_is_rejected(padded: bytes) -> None:
     ring = Keyring([ONE])
-    sealed = ring.encrypt(padded)
-    as_padded = bytes([PADDED]) + sealed[1:]
+    encrypted = ring.encrypt(padded)
+    as_padded = bytes([PADDED]) + encrypted[1:]
     with pytest.raises(RemoteProtocolError, match="padding"):
         ring.decrypt(as_padded)
 

@@ -20,8 +20,8 @@ def envelope(key: bytes | None = None, **switches: bool) -> GossipEnvelope:
     return GossipEnvelope(keyring=Keyring([key]) if key is not None else None, **switches)
 
 
-def opened(data: bytes, by: GossipEnvelope | None = None) -> list[bytes]:
-    return list((by or envelope()).open_packet(data))
+def decoded(data: bytes, by: GossipEnvelope | None = None) -> list[bytes]:
+    return list((by or envelope()).decode_packet(data))
 
 
 @pytest.mark.parametrize("key", [None, KEY], ids=["plain", "encrypted"])
@@ -31,20 +31,20 @@ def test_a_packet_opens_to_its_original_messages(
     key: bytes | None, with_crc: bool, messages: list[bytes]
 ) -> None:
     both = envelope(key)
-    assert opened(both.seal_packet(messages, with_crc=with_crc), both) == messages
+    assert decoded(both.encode_packet(messages, with_crc=with_crc), both) == messages
 
 
 def test_a_packet_is_compressed_only_if_that_makes_it_shorter() -> None:
-    assert envelope().seal_packet([NACK], with_crc=False) == NACK
-    assert envelope().seal_packet([LONG], with_crc=False)[0] == 9
-    assert envelope(compresses=False).seal_packet([LONG], with_crc=False) == LONG
+    assert envelope().encode_packet([NACK], with_crc=False) == NACK
+    assert envelope().encode_packet([LONG], with_crc=False)[0] == 9
+    assert envelope(compresses=False).encode_packet([LONG], with_crc=False) == LONG
 
 
 def test_a_stream_is_always_compressed() -> None:
-    sealed = envelope().seal_stream(NACK)
-    assert sealed[0] == 9
-    assert len(sealed) > len(NACK)
-    assert envelope(compresses=False).open_stream(sealed) == NACK
+    encoded = envelope().encode_stream(NACK)
+    assert encoded[0] == 9
+    assert len(encoded) > len(NACK)
+    assert envelope(compresses=False).decode_stream(encoded) == NACK
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_a_stream_is_always_compressed() -> None:
 )
 def test_compound_and_compress_may_nest(wrap: object) -> None:
     assert callable(wrap)
-    assert opened(wrap(NACK)) == [NACK]
+    assert decoded(wrap(NACK)) == [NACK]
 
 
 def test_the_depth_of_nesting_is_limited() -> None:
@@ -67,7 +67,7 @@ def test_the_depth_of_nesting_is_limited() -> None:
     for _ in range(5):
         data = packets.compound([data])
     with pytest.raises(RemoteProtocolError, match="nested deeper"):
-        opened(data)
+        decoded(data)
 
 
 def test_all_nested_layers_share_one_limit() -> None:
@@ -75,17 +75,17 @@ def test_all_nested_layers_share_one_limit() -> None:
     data = packets.compress(b"\x08" + bytes(60_000))
     bomb = packets.compound([data] * 100)
     with pytest.raises(RemoteProtocolError, match="expands to too many bytes"):
-        opened(bomb)
+        decoded(bomb)
 
 
 def test_a_packet_cannot_expand_beyond_the_size_of_a_datagram() -> None:
     with pytest.raises(RemoteProtocolError, match="longer than 65536"):
-        opened(packets.compress(bytes(100_000)))
+        decoded(packets.compress(bytes(100_000)))
 
 
 def test_an_incomplete_part_is_dropped_with_all_later_parts() -> None:
     whole = packets.compound([NACK, LONG, NACK])
-    messages = envelope().open_packet(whole[:-20])
+    messages = envelope().decode_packet(whole[:-20])
     assert next(messages) == NACK
     with pytest.raises(RemoteProtocolError, match="cut off"):
         next(messages)
@@ -104,19 +104,19 @@ def test_an_incomplete_part_is_dropped_with_all_later_parts() -> None:
 )
 def test_a_damaged_packet_is_rejected(data: bytes) -> None:
     with pytest.raises(RemoteProtocolError):
-        opened(data)
+        decoded(data)
 
 
 def test_255_parts_can_be_read_but_only_127_can_be_sent() -> None:
     lengths = len(NACK).to_bytes(2, "big") * 255
-    assert opened(b"\x07\xff" + lengths + NACK * 255) == [NACK] * 255
+    assert decoded(b"\x07\xff" + lengths + NACK * 255) == [NACK] * 255
     with pytest.raises(AssertionError):
         packets.compound([NACK] * 128)
 
 
 def test_a_checksum_inside_a_compound_is_not_removed() -> None:
     inner = packets.add_crc(NACK)
-    assert opened(packets.compound([inner])) == [inner]
+    assert decoded(packets.compound([inner])) == [inner]
 
 
 # Which nodes understand each other while encryption is turned on step by step.
@@ -141,29 +141,29 @@ def test_a_checksum_inside_a_compound_is_not_removed() -> None:
 def test_which_encryption_settings_understand_each_other(
     sender: GossipEnvelope, receiver: GossipEnvelope, arrives: bool
 ) -> None:
-    packet = sender.seal_packet([NACK], with_crc=True)
-    stream = sender.seal_stream(NACK)
+    packet = sender.encode_packet([NACK], with_crc=True)
+    stream = sender.encode_stream(NACK)
     if arrives:
-        assert opened(packet, receiver) == [NACK]
-        assert receiver.open_stream(stream) == NACK
+        assert decoded(packet, receiver) == [NACK]
+        assert receiver.decode_stream(stream) == NACK
     else:
         with pytest.raises(RemoteProtocolError):
-            opened(packet, receiver)
+            decoded(packet, receiver)
         with pytest.raises(OuterLayerError):
-            receiver.open_stream(stream)
+            receiver.decode_stream(stream)
 
 
 @pytest.mark.parametrize(
     ("data", "receiver", "text"),
     [
         pytest.param(
-            envelope().seal_stream(NACK),
+            envelope().encode_stream(NACK),
             envelope(KEY),
             "Encryption is configured but remote state is not encrypted",
             id="plain",
         ),
         pytest.param(
-            envelope(KEY).seal_stream(NACK),
+            envelope(KEY).encode_stream(NACK),
             envelope(),
             "Remote state is encrypted and encryption is not configured",
             id="encrypted",
@@ -174,18 +174,18 @@ def test_the_reply_to_a_refused_stream_says_why(
     data: bytes, receiver: GossipEnvelope, text: str
 ) -> None:
     with pytest.raises(OuterLayerError, match=text):
-        receiver.open_stream(data)
+        receiver.decode_stream(data)
     told = decode_stream_message(
-        receiver.open_stream(receiver.seal_stream(encode(ErrorReply(text))))
+        receiver.decode_stream(receiver.encode_stream(encode(ErrorReply(text))))
     )
     assert told == ErrorReply(text)
 
 
 def test_the_length_of_an_encrypted_stream_is_authenticated() -> None:
-    sealed = bytearray(envelope(KEY).seal_stream(NACK))
-    sealed[1] ^= 1
+    encoded = bytearray(envelope(KEY).encode_stream(NACK))
+    encoded[1] ^= 1
     with pytest.raises(OuterLayerError):
-        envelope(KEY).open_stream(bytes(sealed))
+        envelope(KEY).decode_stream(bytes(encoded))
 
 
 def test_the_overhead_of_encryption() -> None:

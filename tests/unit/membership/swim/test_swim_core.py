@@ -136,7 +136,7 @@ def test_no_packet_makes_the_core_raise(datagrams: list[bytes], is_encrypted: bo
     core.advance(10_000)
     for packet in sent(core.take_output()):
         reader = GossipEnvelope(keyring=Keyring([KEY]) if is_encrypted else None)
-        for message in reader.open_packet(packet.data):
+        for message in reader.decode_packet(packet.data):
             decode_packet_message(message)
 
 
@@ -295,7 +295,7 @@ def test_serf_messages_follow_news_about_nodes_in_a_packet() -> None:
     delegate.outgoing = [b"hello"]
     core.receive_packet(encode(Ping(1, "me")), SOMEBODY, 1)
     (packet,) = sent(core.take_output())
-    kinds = [message[0] for message in GossipEnvelope().open_packet(packet.data)]
+    kinds = [message[0] for message in GossipEnvelope().decode_packet(packet.data)]
     assert kinds == [MessageType.ACK, MessageType.ALIVE, MessageType.USER]
 
 
@@ -337,7 +337,7 @@ def test_more_messages_than_a_compound_holds_go_in_several_packets() -> None:
     core, delegate = started(msgspec.structs.replace(QUIET, packet_bytes_max=9000))
     delegate.outgoing = [b"x"] * 300
     core.receive_packet(encode(Ping(1, "me")), SOMEBODY, 1)
-    counts = [len(list(GossipEnvelope().open_packet(p.data))) for p in sent(core.take_output())]
+    counts = [len(list(GossipEnvelope().decode_packet(p.data))) for p in sent(core.take_output())]
     assert counts == [127, 127, 48]
 
 
@@ -345,7 +345,7 @@ def test_user_messages_are_sent_by_packet_and_also_received_by_stream() -> None:
     core, delegate = started()
     core.send_user(SOMEBODY, b"hello")
     assert core.take_output() == [SendPacket(SOMEBODY, encode_user(b"hello"))]
-    data = GossipEnvelope().seal_stream(encode_user_stream(b"hello"))
+    data = GossipEnvelope().encode_stream(encode_user_stream(b"hello"))
     assert receive_stream_request(core, data, 1) is None
     assert delegate.received == [b"hello"]
 
@@ -373,11 +373,11 @@ def test_a_stream_with_the_wrong_encryption_gets_an_error_reply(
 ) -> None:
     core, _ = started(key=ours)
     peer = GossipEnvelope(keyring=Keyring([theirs]) if theirs is not None else None)
-    data = peer.seal_stream(encode(Ping(7, "me")))
+    data = peer.encode_stream(encode(Ping(7, "me")))
     reply = receive_stream_request(core, data, 1)
     assert reply is not None
     reader = GossipEnvelope(keyring=Keyring([ours]) if ours is not None else None)
-    assert isinstance(decode_stream_message(reader.open_stream(reply)), ErrorReply)
+    assert isinstance(decode_stream_message(reader.decode_stream(reply)), ErrorReply)
 
 
 def test_an_unexpected_message_on_a_stream_gets_no_reply() -> None:
@@ -591,7 +591,7 @@ def pinged(outputs: list[SwimOutput]) -> list[str]:
     return [
         message.node
         for packet in sent(outputs)
-        for part in GossipEnvelope().open_packet(packet.data)
+        for part in GossipEnvelope().decode_packet(packet.data)
         if isinstance(message := decode_packet_message(part), Ping)
     ]
 
@@ -605,7 +605,7 @@ def run_answered(core: SwimCore, until_ms: int) -> list[SwimOutput]:
             seen.append(output)
             if not isinstance(output, SendPacket):
                 continue
-            for part in GossipEnvelope().open_packet(output.data):
+            for part in GossipEnvelope().decode_packet(output.data):
                 message = decode_packet_message(part)
                 if isinstance(message, Ping):
                     core.receive_packet(encode(Ack(message.seq_no, b"")), output.address, at_ms)
@@ -640,7 +640,9 @@ def test_a_suspect_of_a_large_pool_is_challenged_by_eight_at_once() -> None:
         if pinged(outputs) == ["n0"]:
             challengers.append(name)
             (packet,) = sent(outputs)
-            (_, accusation) = map(decode_packet_message, GossipEnvelope().open_packet(packet.data))
+            (_, accusation) = map(
+                decode_packet_message, GossipEnvelope().decode_packet(packet.data)
+            )
             assert accusation == Suspect(1, "n0", name), "so that it can contradict"
         else:
             assert pinged(outputs) == []
@@ -668,7 +670,7 @@ def test_a_challenger_pings_twice_and_then_accuses() -> None:
         for packet in sent(core.take_output()):
             accused |= {
                 message.accuser
-                for part in GossipEnvelope().open_packet(packet.data)
+                for part in GossipEnvelope().decode_packet(packet.data)
                 if isinstance(message := decode_packet_message(part), Suspect)
             }
     assert len(accused) >= 8
@@ -689,7 +691,7 @@ def test_many_joins_cause_an_early_push_pull(seed: int) -> None:
     later = [o for o in run_answered(core, 20_000) if isinstance(o, OpenStream)]
     assert later
     assert len(early + later) <= 2, "the regular interval of this pool is 90 s"
-    assert isinstance(decode_stream_message(later[-1].content.seal()), PushPull)
+    assert isinstance(decode_stream_message(later[-1].content.encode()), PushPull)
 
 
 def test_a_node_that_was_paused_does_not_suspect_others() -> None:

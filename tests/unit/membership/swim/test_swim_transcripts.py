@@ -201,7 +201,7 @@ class SwimTranscript:
     def _answer(self, output: SwimOutput) -> bool:
         if not isinstance(output, SendPacket):
             return False
-        for part in self._envelope.open_packet(output.data):
+        for part in self._envelope.decode_packet(output.data):
             ping = decode_packet_message(part)
             if isinstance(ping, Ping):
                 self._hear(Ack(ping.seq_no))
@@ -214,11 +214,11 @@ class SwimTranscript:
     def _described(self, output: SwimOutput) -> str:
         match output:
             case SendPacket():
-                parts = [described(part) for part in self._envelope.open_packet(output.data)]
+                parts = [described(part) for part in self._envelope.decode_packet(output.data)]
                 return f"-> {output.address[0]} " + " + ".join(parts)
             case OpenStream():
                 self._stream = output
-                return f"=> {output.address[0]} {described_stream(output.content.seal())}"
+                return f"=> {output.address[0]} {described_stream(output.content.encode())}"
             case JoinFinished():
                 return f"join finished error={output.error}"
             case JoinUnconfirmed():

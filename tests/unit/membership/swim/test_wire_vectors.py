@@ -68,7 +68,7 @@ def test_the_recordings_are_there() -> None:
 @pytest.mark.parametrize("vector", UDP, ids=name_of)
 def test_a_recorded_packet_encodes_to_the_same_bytes(vector: dict[str, Any]) -> None:
     raw = bytes.fromhex(vector["hex"])
-    messages = list(envelope_for(vector).open_packet(raw))
+    messages = list(envelope_for(vector).decode_packet(raw))
     assert len(messages) == len(list(leaves(vector["decoded"])))
     for message, leaf in zip(messages, leaves(vector["decoded"]), strict=True):
         decoded = decode_packet_message(message)
@@ -83,7 +83,7 @@ def test_a_recorded_packet_encodes_to_the_same_bytes(vector: dict[str, Any]) -> 
 @pytest.mark.parametrize("vector", TCP, ids=name_of)
 def test_a_recorded_stream_encodes_to_the_same_bytes(vector: dict[str, Any]) -> None:
     raw = bytes.fromhex(vector["hex"])
-    message = envelope_for(vector).open_stream(raw)
+    message = envelope_for(vector).decode_stream(raw)
     decoded = decode_stream_message(message)
     (leaf,) = leaves(vector["decoded"])
     if isinstance(decoded, PushPull):
@@ -133,7 +133,7 @@ def test_another_key_does_not_decrypt_a_recording(vector: dict[str, Any]) -> Non
 
 def opened(envelope: GossipEnvelope, vector: dict[str, Any], raw: bytes) -> list[bytes]:
     is_packet = vector["transport"] == "udp"
-    return list(envelope.open_packet(raw)) if is_packet else [envelope.open_stream(raw)]
+    return list(envelope.decode_packet(raw)) if is_packet else [envelope.decode_stream(raw)]
 
 
 def leaves(decoded: dict[str, Any]) -> Iterator[dict[str, Any]]:

@@ -99,10 +99,10 @@ async def test_garbage_from_an_unknown_caller_does_not_harm_the_cluster(
         )
         for method in methods:
             sent = [*GARBAGE, *(msgspec.msgpack.encode(body) for body in bodies(method))]
-            problems = await asyncio.gather(*(ask(connection, method, body) for body in sent))
+            errors = await asyncio.gather(*(ask(connection, method, body) for body in sent))
             bad += [
                 f"{method} {body[:60]!r}: {error}"
-                for body, error in zip(sent, problems, strict=True)
+                for body, error in zip(sent, errors, strict=True)
                 if "internal error" in error or "lost the connection" in error
             ]
         assert connection.is_open

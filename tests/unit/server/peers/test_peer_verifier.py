@@ -36,11 +36,11 @@ def make(consensus: Consensus | None = None, connected_address: str = "") -> Pee
 
 @asynccontextmanager
 async def asking(consensus: Consensus | None = None) -> AsyncIterator[PeerVerifier]:
-    confirmation = make(consensus)
+    verifier = make(consensus)
     async with asyncio.TaskGroup() as group:
-        running = group.create_task(confirmation.run())
+        running = group.create_task(verifier.run())
         await asyncio.sleep(0)
-        yield confirmation
+        yield verifier
         running.cancel()
 
 
@@ -56,14 +56,14 @@ async def server(server_id: str) -> AsyncIterator[str]:
 
 
 async def test_a_new_server_is_accepted_after_it_has_answered() -> None:
-    async with server("id-b") as address, asking() as confirmation, asyncio.timeout(5):
+    async with server("id-b") as address, asking() as verifier, asyncio.timeout(5):
         found = asyncio.Event()
-        confirmation.confirmed.subscribe(lambda _: found.set())
+        verifier.confirmed.subscribe(lambda _: found.set())
         change = AddLearner(id="id-b", address=address, based_on=1)
-        assert confirmation.change_error(change) == "it has not answered yet"
+        assert verifier.change_error(change) == "it has not answered yet"
         await found.wait()
-        assert confirmation.change_error(change) is None
-        assert confirmation.change_error(AddLearner(id="id-b", address=SILENT, based_on=1))
+        assert verifier.change_error(change) is None
+        assert verifier.change_error(AddLearner(id="id-b", address=SILENT, based_on=1))
 
 
 def test_a_new_address_is_accepted_when_raft_is_connected_there() -> None:
@@ -78,24 +78,24 @@ def test_a_new_address_is_accepted_when_raft_is_connected_there() -> None:
 
 async def test_an_address_where_another_server_answers_is_refused() -> None:
     """A real server does not wait behind thousands of addresses that do not answer."""
-    async with server("id-b") as address, asking() as confirmation, asyncio.timeout(5):
+    async with server("id-b") as address, asking() as verifier, asyncio.timeout(5):
         found = asyncio.Event()
-        confirmation.confirmed.subscribe(lambda _: found.set())
+        verifier.confirmed.subscribe(lambda _: found.set())
         wrong = AddLearner(id="id-c", address=address, based_on=1)
         for number in range(2000):
             nobody = f"127.0.0.1:{1 + number % 9}"
-            confirmation.change_error(AddLearner(id=f"{number}", address=nobody, based_on=1))
-        assert confirmation.change_error(wrong)
-        confirmation.change_error(AddLearner(id="id-b", address=address, based_on=1))
+            verifier.change_error(AddLearner(id=f"{number}", address=nobody, based_on=1))
+        assert verifier.change_error(wrong)
+        verifier.change_error(AddLearner(id="id-b", address=address, based_on=1))
         await found.wait()
-        assert confirmation.change_error(wrong)
+        assert verifier.change_error(wrong)
 
 
 def test_the_number_of_learners_is_limited() -> None:
     learners = [Peer(f"{n}", f"10.0.0.1:{n}", VotingRole.LEARNER) for n in range(LEARNERS_MAX)]
-    confirmation = make(Consensus(Configuration(tuple(learners), 1)))
+    verifier = make(Consensus(Configuration(tuple(learners), 1)))
     change = AddLearner(id="id-b", address=SILENT, based_on=1)
-    assert confirmation.change_error(change) == "there are 16 learners already"
+    assert verifier.change_error(change) == "there are 16 learners already"
 
 
 @pytest.mark.parametrize(
@@ -111,5 +111,5 @@ def test_a_server_is_removed_only_when_it_stops_answering(
     view: FollowerView | None, expected: str | None
 ) -> None:
     seen = {"id-b": view} if view else {}
-    confirmation = make(Consensus(seen=seen))
-    assert confirmation.change_error(Remove(id="id-b", based_on=1)) == expected
+    verifier = make(Consensus(seen=seen))
+    assert verifier.change_error(Remove(id="id-b", based_on=1)) == expected

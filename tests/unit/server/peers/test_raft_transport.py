@@ -354,7 +354,7 @@ async def test_a_server_may_connect_before_gossip_lists_it(ends: tuple[End, End]
     async with running(a, b):
         a.network.transport.set_peers(peers(a, b))
         a.send("b", 1)
-        await until(lambda: bool(b.network._identification._attempts))
+        await until(lambda: bool(b.network._authenticator._attempts))
         for port in free_ports(20):  # gossip changes can arrive at any moment
             b.learn_addresses(End("a", port))
             await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""Kept lists give the same answers as the store, and read and encode only the changed rows."""
+"""Cached lists give the same answers as the store, and read and encode only the changed rows."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from support.random_commands import PREFIXES, RandomCommands
 from support.seeds import seed_from
 from support.state import START_MS, Replica
 
-SEED = seed_from("REGISTRY_KEPT_LISTS_SEED")
+SEED = seed_from("REGISTRY_LIST_CACHE_SEED")
 
 CHOICES: list[dict[str, Any]] = [
     {},
@@ -46,7 +46,7 @@ QUERIES: list[Query] = [
     ServiceHealth(name="db"),
 ]
 HIDDEN = {"key": "a/b", "node": "n1", "service": "db"}
-SOME_RIGHTS = Permissions([AclRule(*each, True, "deny") for each in HIDDEN.items()], "allow")
+SOME_PERMISSIONS = Permissions([AclRule(*each, True, "deny") for each in HIDDEN.items()], "allow")
 
 
 class CountedSlice(FirstSlice):
@@ -106,7 +106,7 @@ async def test_answers_equal_those_of_the_store(
         elif step % 200 == 199:
             replica.restore(dump)
         for query in rng.sample(QUERIES, 5):
-            permissions = rng.choice((None, SOME_RIGHTS))
+            permissions = rng.choice((None, SOME_PERMISSIONS))
             reader.looks = rng.choice((1000, rng.randrange(8)))
             try:
                 found = lists.run(query, permissions, reader)
@@ -116,7 +116,7 @@ async def test_answers_equal_those_of_the_store(
             assert lists.size <= list_cache.BYTES_MAX
             if found is not None:
                 index, rows = query.run_as(permissions, store) if permissions else query.run(store)
-                where = f"REGISTRY_KEPT_LISTS_SEED={SEED}, step {step}, {query}"
+                where = f"REGISTRY_LIST_CACHE_SEED={SEED}, step {step}, {query}"
                 assert found == (index, rows), where
                 assert await body_of(found[1], repr) == encode_json(list(map(repr, rows))), where
                 seen["with rows"] += bool(rows)
@@ -156,7 +156,7 @@ def test_the_next_read_continues_after_the_end_of_a_slice() -> None:
     assert lists.run(KvList(), None, reader) == KvList().run(replica.machine.reader)
 
 
-def test_a_long_list_is_not_kept_until_it_is_short_again() -> None:
+def test_a_long_list_is_not_cached_until_it_is_short_again() -> None:
     replica = filled(1)
     lists, reader = ListCache(replica.machine), CountedSlice(replica.machine.reader)
     assert lists.run(KvList(), None, reader)

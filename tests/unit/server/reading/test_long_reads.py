@@ -1,4 +1,4 @@
-"""Reads that take longer than a turn of the event loop return the same answers on every server."""
+"""Reads that take longer than one loop iteration return the same results on every server."""
 
 from __future__ import annotations
 
@@ -189,47 +189,47 @@ def pages_of(count: int) -> Pages:
     return Pages(KvKeys, encode_pages(b"%0100d" % number for number in range(count)))
 
 
-class TestKeptPages:
+class TestResultCursors:
     @pytest.fixture
     def caller(self) -> Caller:
         return Caller(Hello("dc1", "n1"), "127.0.0.1")
 
     async def test_pages_are_returned_in_parts(self, caller: Caller) -> None:
-        kept, pages = ResultCursors(), pages_of(10_000)
+        cursors, pages = ResultCursors(), pages_of(10_000)
         expected = list(pages.pieces)
-        handle = kept.keep(caller, pages)
+        handle = cursors.open(caller, pages)
         found = []
-        while part := kept.take(caller, handle):
+        while part := cursors.fetch(caller, handle):
             assert sum(map(len, part)) < result_cursors.PART_BYTES + 2 * PAGE_BYTES
             found += part
         assert found == expected
         with pytest.raises(TimedOut):
-            kept.take(caller, handle)
+            cursors.fetch(caller, handle)
 
     async def test_abandoned_answers_make_room_for_new_ones(
         self, caller: Caller, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(result_cursors, "KEPT_BYTES_MAX", 1 << 20)
-        kept = ResultCursors()
-        handles = [kept.keep(caller, pages_of(1)) for _ in range(200)]
-        assert kept.take(caller, handles[-1])
+        monkeypatch.setattr(result_cursors, "BYTES_MAX", 1 << 20)
+        cursors = ResultCursors()
+        handles = [cursors.open(caller, pages_of(1)) for _ in range(200)]
+        assert cursors.fetch(caller, handles[-1])
         with pytest.raises(TimedOut):
-            kept.take(caller, handles[0])
+            cursors.fetch(caller, handles[0])
 
     async def test_pages_are_dropped_when_the_caller_disconnects(self, caller: Caller) -> None:
-        kept = ResultCursors()
-        handle = kept.keep(caller, pages_of(1))
+        cursors = ResultCursors()
+        handle = cursors.open(caller, pages_of(1))
         for call in caller.on_end:
             call()
         with pytest.raises(TimedOut):
-            kept.take(caller, handle)
+            cursors.fetch(caller, handle)
 
     async def test_pages_are_dropped_after_a_time_without_requests(
         self, caller: Caller, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(result_cursors, "KEPT_S", 0.0)
-        kept = ResultCursors()
-        handle = kept.keep(caller, pages_of(1))
+        monkeypatch.setattr(result_cursors, "IDLE_TIMEOUT_S", 0.0)
+        cursors = ResultCursors()
+        handle = cursors.open(caller, pages_of(1))
         await asyncio.sleep(0.001)  # the expiry timer
         with pytest.raises(TimedOut):
-            kept.take(caller, handle)
+            cursors.fetch(caller, handle)

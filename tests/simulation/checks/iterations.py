@@ -1,4 +1,4 @@
-"""No turn of an agent's event loop reads or writes many rows of the store.
+"""No iteration of an agent's event loop reads or writes many rows of the store.
 
 Computing takes no virtual time, so rows are the measure of work. Counting them is slow, and proves
 nothing with a small state. So only the drill `big_tree` has this check.
@@ -22,15 +22,15 @@ from simulation.world.process import Process, running
 _ROW_S = 10e-6
 
 #: The first slice of a read has 300 rows, and the deletion of a tree looks at 513.
-TURN_ROWS_MAX = 2000
+ITERATION_ROWS_MAX = 2000
 
 
 class _RowMeter:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._is_exempt = False
-        self._turn_s = 0.0  # each turn has its own virtual time
-        self._turn_rows = self._rows = 0
+        self._iteration_s = 0.0  # each iteration has its own virtual time
+        self._iteration_rows = self._rows = 0
 
     def clock(self) -> float:
         return self._rows * _ROW_S
@@ -39,12 +39,14 @@ class _RowMeter:
         cluster, process = self._cluster, running.process
         if self._is_exempt or process is None or process is cluster.tester:
             return
-        if self._turn_s != cluster.scheduler.now_s:
-            self._turn_s, self._turn_rows = cluster.scheduler.now_s, 0
+        if self._iteration_s != cluster.scheduler.now_s:
+            self._iteration_s, self._iteration_rows = cluster.scheduler.now_s, 0
         self._rows += 1
-        self._turn_rows += 1
-        if self._turn_rows > TURN_ROWS_MAX:
-            cluster.fail("long turn", f"{process.host.name} touches over {TURN_ROWS_MAX} rows")
+        self._iteration_rows += 1
+        if self._iteration_rows > ITERATION_ROWS_MAX:
+            cluster.fail(
+                "long iteration", f"{process.host.name} touches over {ITERATION_ROWS_MAX} rows"
+            )
 
     def one_row(self, method: Callable[..., Any]) -> Callable[..., Any]:
         def counted(*arguments: Any) -> Any:
@@ -75,7 +77,7 @@ class _RowMeter:
 
 
 @contextmanager
-def short_turns(cluster: Cluster) -> Iterator[None]:
+def short_iterations(cluster: Cluster) -> Iterator[None]:
     """No agent may start within this block: a start loads the whole simulated store."""
     meter = _RowMeter(cluster)
     wrappers = (

@@ -4,7 +4,7 @@ A term belongs to one segment, and a core never sees a term of another one. So a
 a seal stays a correct member of its old segment, until it moves on in one step:
 
     from an earlier segment    answer with `Sealed`, which commits the seal if the sender has it
-    from a later segment       keep it for the next core; if none comes, ask for a snapshot
+    from a later segment       buffer it for the next core; if none comes, ask for a snapshot
 
 See `registry/raft/external_log/DESIGN.md`.
 """
@@ -33,21 +33,21 @@ from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.parts import ShellParts
 
 #: Enough for an election and the first appends. A lost message only costs time.
-_KEPT_MAX = 16
+_BUFFERED_MAX = 16
 
 #: Election timeouts without a chunk before the next candidate is asked for a snapshot. Two
 #: transfers at a time would discard each other's chunks.
 _CANDIDATE_TIMEOUTS = 4
 
 
-class StrayMessages:
+class CrossSegmentMessages:
     """Handles the messages of one server whose terms lie outside of its segment."""
 
     def __init__(
         self, parts: ShellParts, compaction: Compaction, clock: Callable[[], float]
     ) -> None:
         self._parts, self._compaction, self._clock = parts, compaction, clock
-        self._early: deque[AnyMessage] = deque(maxlen=_KEPT_MAX)
+        self._early: deque[AnyMessage] = deque(maxlen=_BUFFERED_MAX)
         self._asks_from_s = 0.0
         self._transfer_at_s = -math.inf  # of the last chunk, or the last request to a candidate
 
@@ -70,7 +70,7 @@ class StrayMessages:
             self._transfer_at_s = self._clock()
             self._compaction.receiving.accept(message)
         else:
-            self._keep(message, core)
+            self._buffer(message, core)
 
     def announce(self, core: RaftCore, peer: str) -> None:
         """Tell a peer that the segment before ours has ended."""
@@ -83,7 +83,7 @@ class StrayMessages:
         self._early.clear()
         return early
 
-    def _keep(self, message: AnyMessage, core: RaftCore) -> None:
+    def _buffer(self, message: AnyMessage, core: RaftCore) -> None:
         if not self._early:
             # Usually this server reaches the seal a moment later, and needs no snapshot.
             settings = self._parts.settings
