@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import cache
 from typing import Any
 
 from registry import builtins
@@ -88,6 +89,10 @@ def builtin_plugins() -> Plugins:
     return plugins
 
 
+#: For tests that add no plugin. Registering the features takes milliseconds.
+shared_builtin_plugins = cache(builtin_plugins)
+
+
 def make_facade(
     *,
     backend: Backend | None = None,
@@ -107,7 +112,7 @@ def make_facade(
         sync_local=more.pop("sync_local", _nothing),
         membership=more.pop("membership", None) or OneMember(),
         datacenters=more.pop("datacenters", None) or NoDatacenters(),
-        plugins=plugins or builtin_plugins(),
+        plugins=plugins or shared_builtin_plugins(),
         reload=more.pop("reload", _nothing_changed),
         leave=more.pop("leave", _nothing),
         **more,

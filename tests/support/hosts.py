@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from registry.agent.plugin_calls import plugin_call_table
 from registry.config.values import AgentConfig
 from registry.hooks import ExternalLog
 from registry.rpc.pool import RpcPoolSettings
@@ -24,7 +25,7 @@ from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure
 from registry.state.machine import StateMachine
 from registry.storage.store import Store
-from registry.testing.serving import builtin_plugins
+from registry.testing.serving import shared_builtin_plugins
 from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
 from registry.values.recorder import NullRecorder
@@ -112,7 +113,17 @@ def server_without_agent(
         observer=None,
     )
     machine = StateMachine(store, report=log_failure)
-    caches = builtin_plugins().from_features(
-        "registry_query_caches", config=AgentConfig(), machine=machine
+    plugins = shared_builtin_plugins()
+    of_features = {each.request: each.answer for each in plugins.call_handlers()}
+    return build_server(
+        settings,
+        store,
+        machine,
+        replace(host, **of_host),
+        calls={**of_features, **plugin_call_table(plugins)},
+        extend=lambda parts: plugins.from_features("registry_server", server=parts),
+        caches=plugins.from_features(
+            "registry_query_caches", config=AgentConfig(), machine=machine
+        ),
+        rng=rng,
     )
-    return build_server(settings, store, machine, replace(host, **of_host), caches=caches, rng=rng)

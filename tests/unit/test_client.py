@@ -379,7 +379,7 @@ def tls_server(chain: tuple[Path, Path], trusted: Path | None = None) -> Iterato
 
 
 @pytest.mark.parametrize(
-    ("names", "settings", "variables", "problem"),
+    ("names", "settings", "variables", "error"),
     [
         pytest.param(["127.0.0.1"], {}, {}, "self-signed certificate", id="not-trusted"),
         pytest.param(["127.0.0.1"], {"ca_file": "CA"}, {}, "", id="ca-file"),

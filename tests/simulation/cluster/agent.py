@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import pkgutil
 import sys
 from collections.abc import Callable, Sequence
 from functools import cache
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from registry import builtins
+from registry import features
 from registry.agent.client_backend import ClientBackend
 from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
@@ -28,6 +30,7 @@ from registry.raft.shell.driver import RaftDriver
 from registry.server.autopilot import Removal
 from registry.server.rpc_handlers import ClusterHandlers
 from registry.server.server import Server
+from registry.testing.serving import builtin_plugins
 from registry.values.members import MemberStatus
 from simulation.cluster import plugin
 from simulation.cluster.consensus import core_state
@@ -45,12 +48,14 @@ DATA_DIR = f"{ROOT}/data"
 #: Two clocks may differ by twice this much; leases allow for 15 %.
 _DRIFT_MAX = 0.05
 
+# Features import their modules when an agent starts. Files and sockets are simulated by then.
+for _module in pkgutil.walk_packages(features.__path__, f"{features.__name__}."):
+    import_module(_module.name)
+
 
 @cache
 def _plugins() -> Plugins:
-    plugins = Plugins()
-    for name, builtin in builtins.load().items():
-        plugins.add(name, builtin, source=BUILTIN)
+    plugins = builtin_plugins()
     plugins.add("simulation", plugin, source=BUILTIN)
     plugins.configure({})
     return plugins

@@ -7,6 +7,7 @@ import random
 from collections.abc import Iterable
 from contextlib import closing, suppress
 
+from registry.builtins import register_state
 from registry.errors import RegistryError
 from registry.rpc.stream import RpcResponse, Side, Stream, StreamPhase
 from registry.server.peers import calls
@@ -18,6 +19,8 @@ from registry.storage.keys import STATE, encode_parts
 from simulation.cluster.archives import archive_of, dump_of, key_row
 from simulation.cluster.cluster import Cluster
 from support.strangers.server_port import INTEGERS, client, extreme
+
+register_state()
 
 #: Without access control, any caller may change these settings of the whole cluster.
 _SETTINGS = ("acl-", "authority-", "operator-", "state-level", "rechecked")

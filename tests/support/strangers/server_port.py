@@ -15,9 +15,11 @@ from unittest.mock import Mock
 
 import msgspec
 
+from registry.agent import plugin_calls
 from registry.errors import RegistryError
 from registry.features.acl import calls as acl_calls
 from registry.features.acl import usage
+from registry.features.queries import execution
 from registry.raft import messages
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, SnapshotMeta
 from registry.rpc.stream import PREFACE, AnyFrame, Hello, Side, Stream, StreamPhase
@@ -162,7 +164,8 @@ def raft_messages(who: Mapping[str, Any]) -> Iterator[messages.AnyMessage]:
 
 def server_methods() -> list[str]:
     """The RPC methods of a server's endpoint."""
-    values = (*vars(calls).values(), *vars(acl_calls).values(), *vars(usage).values())
+    modules = (calls, plugin_calls, acl_calls, usage, execution)
+    values = [value for module in modules for value in vars(module).values()]
     kinds = [each for each in values if isinstance(each, type) and hasattr(each, "method")]
     sent = [each for each in kinds if issubclass(each, calls.Call)]
     return list(ServerCalls(Mock(), Mock(), Mock(), Mock(), Mock(), sent).handlers())

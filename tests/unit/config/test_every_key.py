@@ -275,8 +275,8 @@ SHOWN_BY = {
         "audit.enabled audit.sink"
     ),
     "unit/features/audit/test_audit_log.py::test_filters_exclude_lines": "audit.filter",
-    "unit/http/acl/test_observe.py::test_observe_mode_allows_logs_and_counts": "acl.mode",
-    "unit/http/acl/test_observe.py::test_recording_alone_opens_nothing": "acl.record_usage",
+    "unit/features/acl/test_observe.py::test_observe_mode_allows_logs_and_counts": "acl.mode",
+    "unit/features/acl/test_observe.py::test_recording_alone_opens_nothing": "acl.record_usage",
     "unit/http/test_rules.py::test_blocked_endpoints": "http_config.block_endpoints",
     "unit/http/test_rules.py::test_configured_headers_are_in_every_response": (
         "http_config.response_headers"

@@ -273,7 +273,7 @@ def _table(error: Exception) -> Routes:
 
 
 @pytest.mark.parametrize(
-    ("problem", "status", "text"),
+    ("error", "status", "text"),
     [
         (NoLeader(), 500, "No cluster leader"),
         (Overloaded("too many proposals wait"), 429, "too many proposals wait"),

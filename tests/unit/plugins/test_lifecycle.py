@@ -80,7 +80,7 @@ def configure(plugins: Plugins, given: dict[str, Any]) -> None:
 async def test_registry_start(plugins: Plugins) -> None:
     recorder = Recorder()
     plugins.add("mine", recorder)
-    configure(plugins, {"mine": {"pace": 5}})
+    configure(plugins, {"mine": {"throttle": 5}})
     await life_of(plugins).start()
     assert recorder.notes == [("start", 5, "plugin-mine")]
     assert recorder.context is not None
@@ -95,7 +95,7 @@ async def test_registry_settings_changed(plugins: Plugins) -> None:
     configure(plugins, {})
     life = life_of(plugins)
     await life.start()
-    configure(plugins, {"mine": {"pace": 7}})
+    configure(plugins, {"mine": {"throttle": 7}})
     await life.settings_changed({"mine"})
     assert recorder.notes[1:] == [("changed", 7)]
     assert len(other.notes) == 1
@@ -185,7 +185,7 @@ async def test_a_plugin_runs_while_it_has_its_settings(plugins: Plugins) -> None
     class Needs(Recorder):
         @hookimpl
         def registry_settings(self) -> Any:
-            return msgspec.defstruct("Needed", [("pace", int)], frozen=True)
+            return msgspec.defstruct("Needed", [("throttle", int)], frozen=True)
 
     waiting = Needs()
     plugins.add("waiting", waiting)
@@ -193,7 +193,7 @@ async def test_a_plugin_runs_while_it_has_its_settings(plugins: Plugins) -> None
     life = life_of(plugins)
     await life.start()
     assert waiting.notes == []
-    configure(plugins, {"waiting": {"pace": 3}})
+    configure(plugins, {"waiting": {"throttle": 3}})
     await life.settings_changed({"waiting"})
     assert waiting.notes == [("start", 3, "plugin-waiting")]
     configure(plugins, {})

@@ -82,7 +82,7 @@ def errors_of(plugin: object) -> list[str]:
 
 
 def test_every_hook_with_contributions_is_called() -> None:
-    life = {"settings", "settings_changed", "start", "stop"}
+    life = {"settings", "settings_changed", "permissions", "start", "stop"}
     names = {name for name in vars(hooks) if name.startswith("registry_")}
     assert {*GOOD} == names - {f"registry_{name}" for name in life}
 

@@ -134,7 +134,7 @@ async def test_results_below_the_threshold_are_not_reported() -> None:
 
 
 @pytest.mark.parametrize(
-    ("problem", "output"),
+    ("error", "output"),
     [(ValueError("no such record"), "no such record"), (KeyError(), "KeyError")],
 )
 async def test_a_check_that_raises_is_critical(error: Exception, output: str) -> None:

@@ -305,7 +305,7 @@ def raises(error: Exception) -> Callable[[], Any]:
     return act
 
 
-@pytest.mark.parametrize("problem", [NoLeader(), LookupError("a bug")], ids=["leader", "bug"])
+@pytest.mark.parametrize("error", [NoLeader(), LookupError("a bug")], ids=["leader", "bug"])
 async def test_a_failed_read_is_servfail(
     error: Exception, caplog: pytest.LogCaptureFixture
 ) -> None:

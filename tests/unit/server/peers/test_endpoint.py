@@ -90,7 +90,8 @@ async def test_garbage_from_an_unknown_caller_does_not_harm_the_cluster(
     cluster: LocalCluster, methods: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = await cluster.leader()
-    assert set(leader.network.rpc.handlers) == {*methods, peer_authenticator.METHOD}
+    with_acl_only = {calls.ServerTokenCall.method}
+    assert set(leader.network.rpc.handlers) == {*methods, peer_authenticator.METHOD} - with_acl_only
     term, servers = leader.driver.term, leader.driver.configuration.servers
     bad: list[str] = []
     for server in (leader, await cluster.follower()):
