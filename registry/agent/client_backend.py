@@ -201,19 +201,19 @@ class ClientBackend:
                 # This server may be cut off from the others, so the next request uses another one.
                 self.servers.failed(server)
                 raise
-            except Unreachable as problem:
+            except Unreachable as error:
                 self._count("client.rpc.failed")
-                logger.debug("server is unreachable: server=%s error=%s", server, problem)
-            except (ConnectionLost, TimeoutError) as problem:
+                logger.debug("server is unreachable: server=%s error=%s", server, error)
+            except (ConnectionLost, TimeoutError) as error:
                 self._count("client.rpc.failed")
-                why = str(problem) or "no answer"
+                why = str(error) or "no answer"
                 logger.warning("server failed: server=%s error=%s", server, why)
                 self._failed(server)
                 if not call.repeatable:
-                    reason = str(problem) or f"no answer from {server} in {limit_s:g} s"
-                    raise OutcomeUnknown(f"outcome unknown: {reason}") from problem
-                if isinstance(problem, TimeoutError):
-                    raise NoLeader from problem  # the timeout covered the whole hold time
+                    reason = str(error) or f"no answer from {server} in {limit_s:g} s"
+                    raise OutcomeUnknown(f"outcome unknown: {reason}") from error
+                if isinstance(error, TimeoutError):
+                    raise NoLeader from error  # the timeout covered the whole hold time
             self._failed(server)
             failed += 1
 

@@ -14,8 +14,8 @@ from registry.runtime.private_files import make_private_directory, open_private,
 
 LAYOUT_FILE = "layout-1"
 
-#: Files that Consul does not write.
-_OWN_FILES = ("registrations", "check-states", "cluster-id", "node-id.guard")
+#: Files that Consul does not write. In 0.x, the suffix of a checksum file was `.guard`.
+_OWN_FILES = ("registrations", "check-states", "cluster-id", "node-id.crc", "node-id.guard")
 
 #: The first versions had one file for each registration. Consul's begin with a capital field name.
 _OWN_REGISTRATIONS = {"services/*": b'{"service":', "checks/*": b'{"check":'}

@@ -12,7 +12,7 @@ from registry.config.discovery import JOIN_KEYS
 from registry.config.values import AgentConfig, Tokens
 from registry.plugin_api import Api, PluginStore
 from registry.plugins.lifecycle import AgentFacts, SendCall
-from registry.values.discovery import shown_join
+from registry.values.discovery import redact_join
 from registry.values.recorder import Recorder
 
 
@@ -25,14 +25,14 @@ def agent_facts(
     store_of: Callable[[str], PluginStore],
     send_call: SendCall,
 ) -> AgentFacts:
-    shown = replace(config, encrypt="", acl=replace(config.acl, tokens=Tokens()))
-    shown = replace(shown, **{key: (*map(shown_join, getattr(config, key)),) for key in JOIN_KEYS})
+    safe = replace(config, encrypt="", acl=replace(config.acl, tokens=Tokens()))
+    safe = replace(safe, **{key: (*map(redact_join, getattr(config, key)),) for key in JOIN_KEYS})
     return AgentFacts(
         node_name=config.node_name,
         node_id=node_id,
         datacenter=config.datacenter,
         is_server=config.server,
-        config=msgspec.to_builtins(shown),
+        config=msgspec.to_builtins(safe),
         api_of=api_of,
         store_of=store_of,
         data_dir=data_dir,

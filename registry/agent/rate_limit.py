@@ -1,6 +1,6 @@
 """Rate limits: `limits.rpc_rate` for what an agent sends, `request_limits` for what a server takes.
 
-A server's own duties, consensus and gossip pass neither of them.
+A server's own tasks, consensus and gossip pass neither of them.
 """
 
 from __future__ import annotations

@@ -157,7 +157,7 @@ class Reloader:
     def _read(self, after_edit: bool) -> LoadedConfig:
         """Read and validate the configuration files.
 
-        After an edit of definitions only, the other keys are not settled and validated again.
+        After an edit of definitions only, the other keys are not finalized and validated again.
         """
         if after_edit and (same := reload_definitions(self.loaded, self._flags, self._plugins)):
             return same

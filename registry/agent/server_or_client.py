@@ -71,7 +71,7 @@ from registry.values.retries import OUTAGE_S_MAX
 logger = logging.getLogger("registry.agent")
 
 #: Election timeout of `-dev`; its only server does not wait for it. Consul's 52 ms would be too
-#: short for the claim and the calls of a log engine, to which the agent can migrate at any time.
+#: short for the lease and the calls of a log engine, to which the agent can migrate at any time.
 DEV_ELECTION_TIMEOUT_MS = 1000
 
 #: Time limit for transferring leadership before a leader leaves.
@@ -229,7 +229,7 @@ class ClientRole(AgentRole):
 
 
 class ServerRole(AgentRole):
-    """A server agent: its store, its part in consensus, and its duties as leader."""
+    """A server agent: its store, its part in consensus, and its tasks as leader."""
 
     def __init__(
         self,

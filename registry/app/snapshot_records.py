@@ -52,7 +52,7 @@ class SnapshotRow(NamedTuple):
         """The name of a key."""
         return self.key.decode("utf-8", "backslashreplace")
 
-    def shown(self) -> Any:
+    def render(self) -> Any:
         """Return the row as JSON data. Not for `INTERNAL` rows. Raises `Corrupt`."""
         try:
             if self.table == kv.ENTRIES:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from registry import builtins
 from registry.agent.local.preparing import service_checks
 from registry.agent.process.startup import load_plugins, start_errors
-from registry.config.error_collector import ErrorCollector, HostProblem
+from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, read_paths
 from registry.config.findings import Finding, Verdict
 from registry.config.flags import COMMAND_LINE, AgentFlags
@@ -31,7 +31,7 @@ class Validation(NamedTuple):
     """All findings, and the errors among them that make the configuration invalid on every host."""
 
     findings: list[Finding]
-    mistakes: ErrorCollector
+    errors: ErrorCollector
 
 
 def validate_paths(
@@ -59,13 +59,13 @@ def validate_paths(
         if error.field == "config-format":
             raise
         return Validation(list(map(_failure, error.problems)), ErrorCollector(list(error.problems)))
-    loaded, sources, mistakes, _ = examination
-    findings = [*map(_failure, mistakes.found), *loaded.findings, *_keys(sources)]
+    loaded, sources, errors, _ = examination
+    findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources)]
     findings += _invalid_filters(loaded)
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     return Validation(
         [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
-        ErrorCollector([each for each in mistakes.found if not isinstance(each, HostProblem)]),
+        ErrorCollector([each for each in errors.found if not isinstance(each, MissingOnHost)]),
     )
 
 
@@ -82,8 +82,8 @@ def _is_only_a_part(flags: AgentFlags, plugins: Plugins) -> bool:
 
 
 def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
-    loaded, sources, mistakes, is_settled = examination
-    if not is_settled:
+    loaded, sources, errors, is_finalized = examination
+    if not is_finalized:
         return
     places = {each.subject: each.place for each in loaded.definition_findings}
     for service in loaded.services:
@@ -94,9 +94,9 @@ def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
         start_errors(loaded, plugins).raise_any()
     for error in more.found:
         if error.field in places:
-            mistakes.add(ConfigError(error.reason, file=places[error.field], field=error.field))
+            errors.add(ConfigError(error.reason, file=places[error.field], field=error.field))
         else:
-            mistakes.add(located(sources, error))
+            errors.add(located(sources, error))
 
 
 def _invalid_filters(loaded: LoadedConfig) -> Iterator[Finding]:
@@ -108,7 +108,7 @@ def _invalid_filters(loaded: LoadedConfig) -> Iterator[Finding]:
 
 
 def _failure(error: ConfigError) -> Finding:
-    verdict = Verdict.FAILS_HERE if isinstance(error, HostProblem) else Verdict.FAILS
+    verdict = Verdict.FAILS_HERE if isinstance(error, MissingOnHost) else Verdict.FAILS
     reason = str(error).removeprefix(f"{error.file}: ")
     return Finding(verdict, error.field or "", reason, error.file or "")
 

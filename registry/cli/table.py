@@ -108,7 +108,7 @@ COMMANDS = {
 GROUPS = {
     "acl": "Manage access control",
     "acl auth-method": "Manage the methods that verify logins",
-    "acl binding-rule": "Manage the rules that give rights to logins",
+    "acl binding-rule": "Manage the rules that give permissions to logins",
     "acl policy": "Manage policies",
     "acl role": "Manage roles",
     "acl templated-policy": "Show the built-in templates of policies",

@@ -112,15 +112,15 @@ def _parse_address(address: str) -> tuple[str, str]:
         address = f"{scheme}://{address}"
     elif scheme not in ("http", "https"):
         raise ConfigError(f"Unknown protocol scheme: {scheme}")
-    shown = redact_url(address)
+    redacted = redact_url(address)
     try:
         parts = urlsplit(address)
         port = parts.port
     except ValueError as error:
-        raise ConfigError(f"not an address of an agent: {shown} ({INVALID_URL})") from error
+        raise ConfigError(f"not an address of an agent: {redacted} ({INVALID_URL})") from error
     if not parts.hostname:
         raise ConfigError(
-            f"not an address of an agent: {shown} (want host:port, http://, https:// or unix://)"
+            f"not an address of an agent: {redacted} (want host:port, http://, https:// or unix://)"
         )
     host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
     port = port or (443 if parts.scheme == "https" else 80)

@@ -11,7 +11,7 @@ _METHODS = ("GET", "HEAD", "OPTIONS", "PUT", "POST", "DELETE")
 
 
 def audit_errors(audit: Audit) -> Iterator[tuple[str, str]]:
-    """Yield the key and the text of each mistake."""
+    """Yield the key and the text of each error."""
     if not audit.sink:
         yield "audit.enabled", "audit.enabled needs an audit.sink with a path"
     for name, sink in audit.sink.items():

@@ -1,7 +1,7 @@
 """Decodes what a configuration file or the body of a registration contains into typed values.
 
 `read_value` reads one value of a `ValueKind`, and `decode` all keys of a file. An unknown member or
-a value of the wrong type is a `KeyProblem` with Consul's text, which differs between files and
+a value of the wrong type is a `InvalidKey` with Consul's text, which differs between files and
 HTTP.
 """
 
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any, Literal, NamedTuple, TypeAlias
 
-from registry.config.error_collector import ErrorCollector, KeyProblem
+from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.key_table import KEYS, ROOT, Key
 from registry.errors import closest_name, did_you_mean
 from registry.values.absent_features import absence_reason, is_absent
@@ -42,7 +42,7 @@ class ObjectMember(NamedTuple):
     kind: ValueKind
     file: tuple[str, ...]
     http: tuple[str, ...]
-    shown: str = ""  # its name in the API's document
+    api_name: str = ""  # its name in the API's document
 
 
 @dataclass(frozen=True)
@@ -65,7 +65,7 @@ class ObjectKind:
 
 
 def read_value(kind: ValueKind, path: str, value: Any, source: DefinitionOrigin = "file") -> Any:
-    """Return `value` as `kind`, by the rules of its source. Raises `KeyProblem`."""
+    """Return `value` as `kind`, by the rules of its source. Raises `InvalidKey`."""
     readers = _HTTP_READERS if source == "http" else _FILE_READERS
     match kind:
         case "any":
@@ -112,7 +112,7 @@ def _read_members(
                 continue
             reason = f'json: unknown field "{written}"' if is_http else f"invalid config key {path}"
             hint = absence_reason(written) or ("" if is_http else _member_hint(kind, written))
-            raise KeyProblem(path, reason + hint)
+            raise InvalidKey(path, reason + hint)
         if item is not None:
             found[member.target] = read_value(member.kind, path, item, source)
     found.pop("", None)
@@ -160,13 +160,13 @@ class Decoded:
     definitions: dict[str, list[tuple[str, Mapping[str, Any]]]]
 
 
-def decode(mapping: Mapping[str, Any], mistakes: ErrorCollector) -> Decoded:
-    """Return the valid keys of one file, in lower case, and add the others to `mistakes`."""
+def decode(mapping: Mapping[str, Any], errors: ErrorCollector) -> Decoded:
+    """Return the valid keys of one file, in lower case, and add the others to `errors`."""
     decoded = Decoded({}, {}, {"services": [], "checks": [], "watches": []})
 
     def add(key: Key, value: Any, target: dict[str, Any]) -> None:
-        for name, member, item in _keys_below(key, key.path, value, mistakes):
-            with mistakes.collect():
+        for name, member, item in _keys_below(key, key.path, value, errors):
+            with errors.collect():
                 if member.kind == "definition":
                     decoded.definitions[f"{name}s"].append((name, _object(name, item)))
                 elif member.kind == "definitions":
@@ -188,12 +188,12 @@ def decode(mapping: Mapping[str, Any], mistakes: ErrorCollector) -> Decoded:
 def _keys_below(
     key: Key, path: str, value: Any, found: ErrorCollector
 ) -> Iterator[tuple[str, Key, Any]]:
-    """Yield (name, key, value) of each member that is set. An unknown member is a mistake."""
+    """Yield (name, key, value) of each member that is set. An unknown member is an error."""
     for written, item in _object(path, value).items():
         name = written.casefold()
         if name not in key.members:
             unknown = _below(path, written)
-            found.add(KeyProblem(unknown, f"invalid config key {unknown}{_key_hint(key, name)}"))
+            found.add(InvalidKey(unknown, f"invalid config key {unknown}{_key_hint(key, name)}"))
         elif item is not None:
             yield name, key.members[name], item
 
@@ -231,10 +231,10 @@ def _key_value(key: Key, path: str, value: Any) -> Any:
 
 def _entry(key: Key, path: str, value: Any) -> dict[str, Any]:
     """Return one object of a key that holds several."""
-    mistakes = ErrorCollector()
-    given = _keys_below(key, path, value, mistakes)
+    errors = ErrorCollector()
+    given = _keys_below(key, path, value, errors)
     read = {name: _key_value(each, _below(path, name), item) for name, each, item in given}
-    mistakes.raise_any()
+    errors.raise_any()
     return read
 
 
@@ -274,7 +274,7 @@ def _fits_64_bits(number: float) -> bool:
 def _typed(types: Any, expected: str, path: str, value: Any) -> Any:
     if not _is(value, types):
         reason = f"expected type '{expected}', got unconvertible type '{_names(value).go_type}'"
-        raise KeyProblem(path, f"'{path}' {reason}")
+        raise InvalidKey(path, f"'{path}' {reason}")
     return value
 
 
@@ -283,15 +283,15 @@ def _integer(expected: str, path: str, value: Any) -> int:
     is_whole = isinstance(value, float) and value.is_integer()
     number: int = _typed(int, expected, path, int(value) if is_whole else value)
     if not _fits_64_bits(number):
-        raise KeyProblem(path, f"'{path}' is out of range: {_float(path, value):g}")
+        raise InvalidKey(path, f"'{path}' is out of range: {_float(path, value):g}")
     if number < 0 and expected == "uint":
-        raise KeyProblem(path, f"cannot parse '{path}', {number} overflows uint")
+        raise InvalidKey(path, f"cannot parse '{path}', {number} overflows uint")
     return number
 
 
 def _float(path: str, value: Any) -> float:
     if not abs(_typed((int, float), "float64", path, value)) <= sys.float_info.max:
-        raise KeyProblem(path, f"'{path}' is out of range")
+        raise InvalidKey(path, f"'{path}' is out of range")
     return float(value)
 
 
@@ -301,13 +301,13 @@ def _duration(path: str, value: Any) -> int:
     try:
         return parse_duration(text)
     except ValueError as error:
-        raise KeyProblem(path, f'{path}: invalid duration: "{text}": {error}') from None
+        raise InvalidKey(path, f'{path}: invalid duration: "{text}": {error}') from None
 
 
 def _list(path: str, value: Any) -> Sequence[Any]:
     if not isinstance(value, (list, tuple)):
         got = _names(value).go_kind
-        raise KeyProblem(path, f"'{path}': source data must be an array or slice, got {got}")
+        raise InvalidKey(path, f"'{path}': source data must be an array or slice, got {got}")
     return value
 
 
@@ -320,7 +320,7 @@ def _object(path: str, value: Any) -> Mapping[str, Any]:
         hint = "; a file may have this block only once" if is_repeated else ""
         if is_repeated and path.rpartition(".")[2] in ("service", "check"):
             hint += f", but any number of `{path.rpartition('.')[2]}s` blocks"
-        raise KeyProblem(path, f"'{path}' expected a map, got '{_names(value).go_kind}'{hint}")
+        raise InvalidKey(path, f"'{path}' expected a map, got '{_names(value).go_kind}'{hint}")
     return value
 
 
@@ -347,7 +347,7 @@ def _http_typed(types: Any, expected: str, path: str, value: Any) -> Any:
         return value
     got, field = _names(value).json, path.partition(".")[2]
     target = f"Go struct field {field}" if field else "Go value"
-    raise KeyProblem(path, f"json: cannot unmarshal {got} into {target} of type {expected}")
+    raise InvalidKey(path, f"json: cannot unmarshal {got} into {target} of type {expected}")
 
 
 def _http_string(path: str, value: Any) -> Any:
@@ -362,7 +362,7 @@ def _http_duration(path: str, value: Any) -> int:
     try:
         return parse_duration(value) if isinstance(value, str) else 0
     except ValueError as error:
-        raise KeyProblem(path, str(error)) from None
+        raise InvalidKey(path, str(error)) from None
 
 
 def _http_strings(path: str, value: Any) -> tuple[str, ...]:

@@ -17,7 +17,7 @@ from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import ConfigError
 from registry.hooks import CheckType
 from registry.plugins.isolation import IsolatedTransform
-from registry.values.api_names import spelled
+from registry.values.api_names import api_name
 
 _DEFAULTS = CheckDefinition()
 
@@ -27,14 +27,14 @@ def service_body(
 ) -> dict[str, Any]:
     """Return the request body for this service; fields with default values are omitted."""
     names = [name for name in service.__struct_fields__ if name not in ("token", "checks")]
-    body = {spelled(name): _as_json(getattr(service, name)) for name in names}
+    body = {api_name(name): _as_json(getattr(service, name)) for name in names}
     body["Checks"] = [check_body(check, check_types) for check in service.checks]
     return {name: value for name, value in body.items() if value}
 
 
 def _as_json(value: Any) -> Any:
     if isinstance(value, Struct):
-        return {spelled(name): item for name, item in asdict(value).items()}
+        return {api_name(name): item for name, item in asdict(value).items()}
     if isinstance(value, dict):
         return {name: _as_json(item) for name, item in value.items()}
     return [_as_json(item) for item in value] if isinstance(value, tuple) else value
@@ -47,7 +47,7 @@ def check_body(check: CheckDefinition, check_types: Iterable[CheckType] = ()) ->
         value = getattr(check, field)
         if value == getattr(_DEFAULTS, field) or field.startswith("plugin_"):
             continue
-        name = "CheckID" if field == "id" else spelled(field)
+        name = "CheckID" if field == "id" else api_name(field)
         body[name] = f"{value}ns" if field.endswith("_ns") else value
     key, settings = check.plugin_type, check.plugin_settings
     declares = not key or any(kind.key == key and kind.fields for kind in check_types)

@@ -7,7 +7,7 @@
   has always accepted. Durations are text or numbers of nanoseconds.
 
 The members follow from the types in `registry.config.definitions`, from the mesh settings, and from
-what check types declare. An unknown member or a value of the wrong type raises `KeyProblem` (a
+what check types declare. An unknown member or a value of the wrong type raises `InvalidKey` (a
 `ConfigError`); over HTTP its reason follows `Request decode failed: `.
 `registry.config.definition_rules` then validates the values.
 """
@@ -33,11 +33,11 @@ from registry.config.decoding import (
     read_value,
 )
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
-from registry.config.error_collector import KeyProblem
+from registry.config.error_collector import InvalidKey
 from registry.config.key_table import kind_of
 from registry.errors import closest_name, did_you_mean
 from registry.hooks import CheckField, CheckType
-from registry.values.api_names import spelled
+from registry.values.api_names import api_name
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.watch_views import WATCH_TYPES
@@ -111,7 +111,7 @@ def check_kind(
     of_all = _members(CheckDefinition, *of_types, "plugin_type", "plugin_settings")
     common = {each.target: each for each in of_all}
     if in_service:
-        common["id"] = common["id"]._replace(http=("checkid",), shown="CheckID")
+        common["id"] = common["id"]._replace(http=("checkid",), api_name="CheckID")
         # The check belongs to the service around it, so its own service id is ignored.
         common["service_id"] = common["service_id"]._replace(target="")
     of_mesh = ObjectMember("", "string", file=(), http=("proxyhttp", "proxygrpc"))
@@ -153,8 +153,8 @@ def _declared(check_types: Iterable[CheckType | CheckSyntax]) -> Iterable[Object
         file, http = (name, *each.file_names), (name.replace("_", ""), *each.http_names)
         if target not in CheckDefinition.__struct_fields__:
             http = (*http, name)
-        shown = each.api_name or spelled(each.name)
-        found.setdefault(each.name, ObjectMember(target, each.kind, file, http, shown))
+        documented = each.api_name or api_name(each.name)
+        found.setdefault(each.name, ObjectMember(target, each.kind, file, http, documented))
     return found.values()
 
 
@@ -169,7 +169,7 @@ def _member(target: str, kind: ValueKind) -> ObjectMember:
     joined = name.replace("_", "")
     file = (name, joined) if name in _JOINED_IN_FILES else (name,)
     http = (name, joined) if name in _SPLIT_OVER_HTTP else (joined,)
-    return ObjectMember(target, kind, file, http, spelled(name))
+    return ObjectMember(target, kind, file, http, api_name(name))
 
 
 def _record(struct: type[Struct]) -> ObjectKind:
@@ -206,7 +206,7 @@ _BUILT_IN_HANDLERS = ("args", "handler", "http_handler_config")
 def read_watch(
     mapping: Any, where: str = "watch", handlers: Collection[str] = ()
 ) -> WatchDefinition:
-    """Return the watch that `mapping` defines in a file. Raises `KeyProblem` if it is invalid.
+    """Return the watch that `mapping` defines in a file. Raises `InvalidKey` if it is invalid.
 
     `handlers` are the keys of watch handlers from plugins. Unlike services and checks, watches are
     validated here, because the known members depend on the type (compatibility.md, section 4.8).
@@ -214,10 +214,10 @@ def read_watch(
     given = {name.casefold(): value for name, value in read_value("object", where, mapping).items()}
     kind = read_value("string", f"{where}.type", given.pop("type", ""))
     if not kind:
-        raise KeyProblem(where, f"{where}: a watch needs a type")
+        raise InvalidKey(where, f"{where}: a watch needs a type")
     if kind not in WATCH_TYPES:
         known = ", ".join(WATCH_TYPES)
-        raise KeyProblem(where, f"{where}: unknown watch type {kind!r}; known: {known}")
+        raise InvalidKey(where, f"{where}: unknown watch type {kind!r}; known: {known}")
     _, required, optional = WATCH_TYPES[kind]
     own = tuple(filter(None, ("datacenter", "token", required, *optional)))
     _reject_unknown(where, given, (*own, "handler_type", *_BUILT_IN_HANDLERS, *handlers))
@@ -227,9 +227,9 @@ def read_watch(
     for name in own:
         values |= _watch_field(name, f"{where}.{name}", given.pop(name, None))
     if required and not values.get(required):
-        raise KeyProblem(where, f"{where}: a watch of type {kind} needs a {required}")
+        raise InvalidKey(where, f"{where}: a watch of type {kind} needs a {required}")
     if values.get("service") and values.get("state"):
-        raise KeyProblem(where, f"{where}: a watch of checks takes a service or a state, not both")
+        raise InvalidKey(where, f"{where}: a watch of checks takes a service or a state, not both")
     return WatchDefinition(type=kind, **values)
 
 
@@ -237,7 +237,7 @@ def _reject_unknown(where: str, given: Iterable[str], known: Collection[str]) ->
     if unknown := sorted(set(given) - {name.casefold() for name in known}):
         hint = did_you_mean(closest_name(unknown[0], known))
         reason = f"{where}: Invalid parameters: [{' '.join(unknown)}]{hint}"
-        raise KeyProblem(f"{where}.{unknown[0]}", reason)
+        raise InvalidKey(f"{where}.{unknown[0]}", reason)
 
 
 def _watch_field(name: str, path: str, value: Any) -> dict[str, Any]:
@@ -246,26 +246,26 @@ def _watch_field(name: str, path: str, value: Any) -> dict[str, Any]:
     if field is None:
         of_http = (each.removeprefix("http_") for each in WATCH_FIELDS if each.startswith("http_"))
         hint = did_you_mean(closest_name(name.removeprefix("http_"), of_http))
-        raise KeyProblem(path, f"invalid config key {path}{hint}")
+        raise InvalidKey(path, f"invalid config key {path}{hint}")
     return {} if value is None else {field.name: read_value(kind_of(field), path, value)}
 
 
 def _watch_handler(where: str, given: dict[str, Any], handlers: Iterable[str]) -> dict[str, Any]:
     """Remove the handler from `given` and return it: args, handler, HTTP, or one of a plugin.
 
-    Raises `KeyProblem` unless there is exactly one.
+    Raises `InvalidKey` unless there is exactly one.
     """
     kind = read_value("string", f"{where}.handler_type", given.pop("handler_type", ""))
     if kind not in ("", "script", "http"):
-        raise KeyProblem(where, f"{where}: handler_type must be script or http, not {kind!r}")
+        raise InvalidKey(where, f"{where}: handler_type must be script or http, not {kind!r}")
     named = {name.casefold(): name for name in handlers if name not in _BUILT_IN_HANDLERS}
     found = [name for name in (*_BUILT_IN_HANDLERS, *named) if given.get(name) is not None]
     wanted = ("http_handler_config",) if kind == "http" else ("args", "handler")
     if kind and not any(name in wanted for name in found):
-        raise KeyProblem(where, f"{where}: handler_type {kind} needs {' or '.join(wanted)}")
+        raise InvalidKey(where, f"{where}: handler_type {kind} needs {' or '.join(wanted)}")
     if len(found) != 1:
         error = "has several handlers" if found else "has no handler"
-        raise KeyProblem(where, f"{where}: the watch {error}; give args or http_handler_config")
+        raise InvalidKey(where, f"{where}: the watch {error}; give args or http_handler_config")
     name = found[0]
     path, value = f"{where}.{name}", given.pop(name)
     if name in named:
@@ -275,7 +275,7 @@ def _watch_handler(where: str, given: dict[str, Any], handlers: Iterable[str]) -
         return _http_handler(path, value)
     values = _watch_field(name, path, value)
     if not values[name]:
-        raise KeyProblem(path, f"{path} must not be empty")
+        raise InvalidKey(path, f"{path} must not be empty")
     return values
 
 
@@ -284,7 +284,7 @@ def _http_handler(where: str, value: Any) -> dict[str, Any]:
     for written, item in read_value("object", where, value).items():
         values |= _watch_field(f"http_{written.casefold()}", f"{where}.{written}", item)
     if not values.get("http_path"):
-        raise KeyProblem(where, f"{where}: needs a path, the URL to call")
+        raise InvalidKey(where, f"{where}: needs a path, the URL to call")
     if not values["http_path"].lower().startswith(("http://", "https://")):
-        raise KeyProblem(where, f"{where}.path: {values['http_path']!r} is not an HTTP URL")
+        raise InvalidKey(where, f"{where}.path: {values['http_path']!r} is not an HTTP URL")
     return values

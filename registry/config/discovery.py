@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from registry.config.error_collector import KeyProblem
+from registry.config.error_collector import InvalidKey
 from registry.config.values import AgentConfig
 from registry.errors import PluginError
 from registry.hooks import DiscoveryFailed
@@ -16,7 +16,7 @@ JOIN_KEYS = ("retry_join", "retry_join_wan", "start_join", "start_join_wan")
 
 
 def discovery_warnings(
-    config: AgentConfig, plugins: Plugins, refuse: Callable[[KeyProblem], None]
+    config: AgentConfig, plugins: Plugins, refuse: Callable[[InvalidKey], None]
 ) -> list[str]:
     """Return the providers' warnings, and pass each string that cannot work to `refuse`."""
     warnings = []
@@ -29,5 +29,5 @@ def discovery_warnings(
                 provider = provider_named(name, plugins.discovery_providers())
                 warnings += [f"{subject}: {line}" for line in provider.validate(arguments)]
             except (ValueError, DiscoveryFailed, PluginError) as error:
-                refuse(KeyProblem(key, f"{subject}: {error}"))
+                refuse(InvalidKey(key, f"{subject}: {error}"))
     return warnings

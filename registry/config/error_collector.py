@@ -11,7 +11,7 @@ from registry.errors import ConfigError, ConfigErrors
 _Locate = Callable[[ConfigError], ConfigError]
 
 
-class KeyProblem(ConfigError):
+class InvalidKey(ConfigError):
     """One key is wrong. The reason contains the full key, so the message does not repeat it."""
 
     def __init__(self, path: str, reason: str, *, file: str | None = None) -> None:
@@ -19,7 +19,7 @@ class KeyProblem(ConfigError):
         self.field = path
 
 
-class HostProblem(KeyProblem):
+class MissingOnHost(InvalidKey):
     """This host lacks what a key names, such as a file or an address. Another host may have it."""
 
 

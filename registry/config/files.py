@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from registry.config.decoding import Decoded, decode
-from registry.config.error_collector import ErrorCollector, KeyProblem
+from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
 from registry.config.watched_paths import FileVersion, WatchedPaths, file_versions, watched_paths
@@ -49,7 +49,7 @@ class ConfigSource(msgspec.Struct, frozen=True):
         """Return `error` with the file and line of its key."""
         if error.file is not None or error.field is None:
             return error
-        kind = type(error) if isinstance(error, KeyProblem) else KeyProblem
+        kind = type(error) if isinstance(error, InvalidKey) else InvalidKey
         return kind(error.field, error.reason, file=self.locate(error.field))
 
 
@@ -68,18 +68,18 @@ class Unreadable(ConfigError):
 
 
 def read_source(
-    name: str, text: str, mapping: Mapping[str, Any], mistakes: ErrorCollector
+    name: str, text: str, mapping: Mapping[str, Any], errors: ErrorCollector
 ) -> ConfigSource:
     """Validate `mapping` against the table of keys. Errors, with file and line, go to
-    `mistakes`."""
+    `errors`."""
     found = ErrorCollector()
     source = ConfigSource(name, text, decode(mapping, found))
-    mistakes.found += map(source.located, found.found)
+    errors.found += map(source.located, found.found)
     return source
 
 
 def read_paths(
-    paths: Sequence[str], config_format: str, formats: Mapping[str, Load], mistakes: ErrorCollector
+    paths: Sequence[str], config_format: str, formats: Mapping[str, Load], errors: ErrorCollector
 ) -> Iterator[ConfigSource]:
     """Read files and directories in the given order; the files of a directory by name.
 
@@ -91,12 +91,12 @@ def read_paths(
         reason = f"unknown format {config_format!r}; known: {known}"
         raise ConfigError(reason, field="config-format")
     for given in paths:
-        with mistakes.collect(Unreadable.from_error):
+        with errors.collect(Unreadable.from_error):
             for path in _find_files(given, None if config_format else formats):
-                with mistakes.collect(Unreadable.from_error):
+                with errors.collect(Unreadable.from_error):
                     if text := _read_text(path):
                         load = formats[f".{config_format}" if config_format else path.suffix]
-                        yield read_source(str(path), text, load(path, text), mistakes)
+                        yield read_source(str(path), text, load(path, text), errors)
 
 
 def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:

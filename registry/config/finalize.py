@@ -18,7 +18,7 @@ from msgspec.structs import asdict, replace
 
 from registry.config.address_templates import Interface, expand, private_ipv4, public_ipv6
 from registry.config.encryption import without_unusable_tls
-from registry.config.error_collector import ErrorCollector, KeyProblem
+from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.features import without_disabled_features
 from registry.config.findings import Finding, Verdict
 from registry.config.merging import merged, overlaid, with_field_of
@@ -56,12 +56,12 @@ class HostFacts(msgspec.Struct, frozen=True):
     interfaces: Iterable[Interface] = ()
 
 
-def settle(
+def finalize(
     values: Mapping[str, Any], *, host: HostFacts, dev: bool = False
 ) -> tuple[AgentConfig, list[str | Finding]]:
     """Return the final configuration of merged `values`, and warnings.
 
-    Raises `KeyProblem`, or `ConfigErrors` if several rules are broken.
+    Raises `InvalidKey`, or `ConfigErrors` if several rules are broken.
     """
     values, warnings = with_tls_defaults(values), list[str | Finding]()
     base = AgentConfig(dev_mode=True, consul=DEV_TIMING) if dev else AgentConfig()
@@ -82,7 +82,7 @@ def settle(
     config = without_disabled_features(config, values, warnings)
     try:
         config = _with_addresses(config, values, host.interfaces, warnings)
-    except KeyProblem as error:
+    except InvalidKey as error:
         raise _with_other_errors(error, values, host, dev=dev) from None
     validate_config(config)
     return config, [*warnings, *config_warnings(config)]
@@ -109,23 +109,23 @@ def _with_room_for_values(
 
 
 def _with_other_errors(
-    error: KeyProblem, values: Mapping[str, Any], host: HostFacts, *, dev: bool
+    error: InvalidKey, values: Mapping[str, Any], host: HostFacts, *, dev: bool
 ) -> ConfigError:
     """Return the error about an address together with all other errors in the configuration.
 
-    They are found by settling again without the wrong address.
+    They are found by finalizing again without the wrong address.
     """
     assert error.field is not None, "an error about an address names its key"
     others = deepcopy(dict(values))
     above, _, name = error.field.rpartition(".")
     (others[above] if above else others).pop(name, None)
     others.setdefault("advertise_addr", "127.0.0.1")  # else its search may fail
-    mistakes = ErrorCollector([error])
+    errors = ErrorCollector([error])
     try:
-        settle(others, host=host, dev=dev)
+        finalize(others, host=host, dev=dev)
     except ConfigError as more:
-        mistakes.found += [each for each in more.problems if each.field != error.field]
-    return mistakes.error
+        errors.found += [each for each in more.problems if each.field != error.field]
+    return errors.error
 
 
 def with_tls_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -178,10 +178,10 @@ def _with_addresses(
         try:
             found = expand(text, interfaces).strip()
         except ValueError as error:
-            raise KeyProblem(key, f"{key}: {error}") from None
+            raise InvalidKey(key, f"{key}: {error}") from None
         if text.strip() and not found:
             if key == "bind_addr":
-                raise KeyProblem(key, f"{key}: {text} gives no address")
+                raise InvalidKey(key, f"{key}: {text} gives no address")
             warnings.append(f"{key}: {text} gives no address on this machine")
         return found
 
@@ -199,11 +199,11 @@ def _with_addresses(
         address = one(key) or default
         fits = ipaddress.ip_address(address).version == version
         if one(key) and not fits:
-            raise KeyProblem(key, f"{key}: {address} is not an IPv{version} address")
+            raise InvalidKey(key, f"{key}: {address} is not an IPv{version} address")
         return address if fits else ""
 
     if not config.bind_addr:
-        raise KeyProblem("bind_addr", "bind_addr cannot be empty")
+        raise InvalidKey("bind_addr", "bind_addr cannot be empty")
     bind = one("bind_addr") or config.bind_addr
     lan = one("advertise_addr") or _own_address(bind, interfaces)
     wan = one("advertise_addr_wan") or lan
@@ -249,7 +249,7 @@ def _own_address(bind: str, interfaces: Iterable[Interface]) -> str:
     found = private_ipv4(interfaces) if address.version == 4 else public_ipv6(interfaces)
     if len(found) != 1:
         what = f"Multiple {kind} addresses found." if found else f"No {kind} address found."
-        raise KeyProblem(
+        raise InvalidKey(
             "bind_addr", f"{what} Please configure one with 'bind' and/or 'advertise'."
         )
     return found[0]
@@ -259,17 +259,17 @@ def _ip(key: str, text: str) -> str:
     try:
         return str(ipaddress.ip_address(text.strip("[]")))
     except ValueError:
-        raise KeyProblem(key, f"{key}: invalid ip address: {text}") from None
+        raise InvalidKey(key, f"{key}: invalid ip address: {text}") from None
 
 
 def _one_ip(key: str, text: str) -> str:
     words = text.split()
     if not words:
-        raise KeyProblem(key, f"{key} cannot be empty")
+        raise InvalidKey(key, f"{key} cannot be empty")
     if any(word.startswith("unix://") for word in words):
-        raise KeyProblem(key, f"{key} cannot be a unix socket")
+        raise InvalidKey(key, f"{key} cannot be a unix socket")
     if len(words) > 1:
-        raise KeyProblem(key, f"{key} must be one address, not {len(words)}: {text}")
+        raise InvalidKey(key, f"{key} must be one address, not {len(words)}: {text}")
     return _ip(key, words[0])
 
 

@@ -33,9 +33,9 @@ from registry.config.definition_rules import (
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.discovery import discovery_warnings
 from registry.config.encryption import override_warning
-from registry.config.error_collector import ErrorCollector, HostProblem, KeyProblem
+from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost
 from registry.config.files import ConfigSource, Unreadable, read_paths, read_source
-from registry.config.finalize import HostFacts, settle
+from registry.config.finalize import HostFacts, finalize
 from registry.config.findings import Finding, Verdict, of_warning, warning_lines
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
@@ -92,15 +92,15 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Examination(NamedTuple):
-    """What could be loaded in spite of the `mistakes`.
+    """What could be loaded in spite of the `errors`.
 
-    Unless `is_settled`, `loaded.config` is only what the sources say, and may be unusable.
+    Unless `is_finalized`, `loaded.config` is only what the sources say, and may be unusable.
     """
 
     loaded: LoadedConfig
     sources: list[ConfigSource]
-    mistakes: ErrorCollector
-    is_settled: bool
+    errors: ErrorCollector
+    is_finalized: bool
 
 
 def load_config(
@@ -122,7 +122,7 @@ def load_flags(
     Raises `ConfigErrors` with the errors of all files.
     """
     examination = examine_flags(flags, plugins, host=host)
-    examination.mistakes.raise_any()
+    examination.errors.raise_any()
     return examination.loaded
 
 
@@ -130,37 +130,37 @@ def examine_flags(
     flags: AgentFlags, plugins: Plugins | None = None, *, host: HostFacts | None = None
 ) -> Examination:
     """Like `load_flags`, but returns the errors."""
-    mistakes = ErrorCollector()
-    sources = list(_sources(flags, file_formats(plugins), mistakes))
+    errors = ErrorCollector()
+    sources = list(_sources(flags, file_formats(plugins), errors))
     values: dict[str, Any] = {}
     for source in sources:
         values = merged(values, with_new_names(source.decoded.values))
-    config, warnings, is_settled = overlaid(AgentConfig(), values), list[str | Finding](), False
-    if any(isinstance(problem, Unreadable) for problem in mistakes.found):
+    config, warnings, is_finalized = overlaid(AgentConfig(), values), list[str | Finding](), False
+    if any(isinstance(error, Unreadable) for error in errors.found):
         # That file may allow scripts, and have keys that the rules would report as missing.
         config = replace(config, enable_script_checks=True)
     else:
         host = host or HostFacts(socket.gethostname(), HostInterfaces())
         rules = ErrorCollector()
         with rules.collect():
-            config, warnings = settle(values, host=host, dev=flags.dev)
-            is_settled = True
+            config, warnings = finalize(values, host=host, dev=flags.dev)
+            is_finalized = True
             validate_host(config)
-        _add_new(mistakes, [*rules.found, *refused_keys(_ignored(sources))], sources)
+        _add_new(errors, [*rules.found, *refused_keys(_ignored(sources))], sources)
     plugin_settings: dict[str, msgspec.Struct] = {}
     try:
         plugin_settings = plugins.validated_settings(config.plugins.settings) if plugins else {}
-    except ConfigError as problem:
-        is_settled = False
-        mistakes.add(located(sources, KeyProblem(problem.field or "plugins", str(problem))))
+    except ConfigError as error:
+        is_finalized = False
+        errors.add(located(sources, InvalidKey(error.field or "plugins", str(error))))
     if plugins and (service := config.secrets.key_service) != "file":
         known = sorted(each.name for each in plugins.key_services())
         if service not in known:
             text = f"there is no key service {service!r}; known are {', '.join(known)}"
-            mistakes.add(located(sources, KeyProblem("secrets.key_service", text)))
+            errors.add(located(sources, InvalidKey("secrets.key_service", text)))
     if plugins:
         warnings += discovery_warnings(
-            config, plugins, lambda error: mistakes.add(located(sources, error))
+            config, plugins, lambda error: errors.add(located(sources, error))
         )
     loaded = LoadedConfig(
         config=replace(config, plugin_dirs=flags.plugin_dirs),
@@ -170,10 +170,10 @@ def examine_flags(
         plugin_settings=plugin_settings,
         keys_text=_keys_text(sources),
         watched=flags.paths if values.get("auto_reload_config", True) else (),
-        certificates=_certificate_versions(config) if is_settled else {},
+        certificates=_certificate_versions(config) if is_finalized else {},
     )
-    loaded = _Definitions(loaded, plugins).read(sources, mistakes)
-    return Examination(loaded, sources, mistakes, is_settled)
+    loaded = _Definitions(loaded, plugins).read(sources, errors)
+    return Examination(loaded, sources, errors, is_finalized)
 
 
 def reload_definitions(
@@ -184,14 +184,14 @@ def reload_definitions(
     Returns None if a certificate or any other key has changed or is wrong; that needs `load_flags`.
     Raises `ConfigError` for wrong definitions.
     """
-    mistakes = ErrorCollector()
-    sources = list(_sources(flags, file_formats(plugins), mistakes))
-    if mistakes.found or _keys_text(sources) != loaded.keys_text:
+    errors = ErrorCollector()
+    sources = list(_sources(flags, file_formats(plugins), errors))
+    if errors.found or _keys_text(sources) != loaded.keys_text:
         return None
     if _certificate_versions(loaded.config) != loaded.certificates:
         return None
-    loaded = _Definitions(loaded, plugins).read(sources, mistakes)
-    mistakes.raise_any()
+    loaded = _Definitions(loaded, plugins).read(sources, errors)
+    errors.raise_any()
     return loaded
 
 
@@ -203,16 +203,16 @@ def read_service_bodies(
     Raises `ConfigError` that names file, line and key.
     """
     load = file_formats(plugins).get(path.suffix.lower(), load_json)
-    mistakes = ErrorCollector()
-    source = read_source(str(path), text, load(path, text), mistakes)
-    mistakes.raise_any()
+    errors = ErrorCollector()
+    source = read_source(str(path), text, load(path, text), errors)
+    errors.raise_any()
     types = plugins.check_types() if plugins else []
     try:
         return [
             service_body(read_service(given, source="file", where=where, check_types=types), types)
             for where, given in source.decoded.definitions["services"]
         ]
-    except KeyProblem as error:
+    except InvalidKey as error:
         raise source.located(error) from None
 
 
@@ -238,15 +238,15 @@ def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -
 
 
 def _sources(
-    flags: AgentFlags, formats: Mapping[str, Load], mistakes: ErrorCollector
+    flags: AgentFlags, formats: Mapping[str, Load], errors: ErrorCollector
 ) -> Iterator[ConfigSource]:
     if flags.dev:
         yield _dev_source()
-    yield from read_paths(flags.paths, flags.config_format, formats, mistakes)
+    yield from read_paths(flags.paths, flags.config_format, formats, errors)
     for fragment in flags.fragments:
-        with mistakes.collect(Unreadable.from_error):
-            yield read_source(_HCL, fragment, load_hcl(Path(_HCL), fragment), mistakes)
-    yield read_source(COMMAND_LINE, "", flags.values, mistakes)
+        with errors.collect(Unreadable.from_error):
+            yield read_source(_HCL, fragment, load_hcl(Path(_HCL), fragment), errors)
+    yield read_source(COMMAND_LINE, "", flags.values, errors)
 
 
 @cache
@@ -271,13 +271,13 @@ def _ignored(sources: Sequence[ConfigSource]) -> dict[str, Any]:
 
 
 def _add_new(
-    mistakes: ErrorCollector, problems: Sequence[ConfigError], sources: Sequence[ConfigSource]
+    errors: ErrorCollector, candidates: Sequence[ConfigError], sources: Sequence[ConfigSource]
 ) -> None:
-    """Add the problems of keys that are not in `mistakes` yet."""
-    known = {error.field for error in mistakes.found}
-    new = (located(sources, each) for each in problems if each.field not in known)
+    """Add the errors of keys that are not in `errors` yet."""
+    known = {error.field for error in errors.found}
+    new = (located(sources, each) for each in candidates if each.field not in known)
     # Listeners that inherit one wrong value have the same error.
-    mistakes.found += {str(each): each for each in new}.values()
+    errors.found += {str(each): each for each in new}.values()
 
 
 def _key_findings(
@@ -293,7 +293,7 @@ def _key_findings(
                 yield of_warning(warning, path, source.locate(path))
     for finding in map(of_warning, warnings):
         if finding.subject.startswith("tls."):  # the listener may have inherited the key
-            written = located(sources, KeyProblem(finding.subject, "")).field
+            written = located(sources, InvalidKey(finding.subject, "")).field
             yield finding._replace(subject=written or finding.subject)
         else:
             yield finding
@@ -313,7 +313,7 @@ def located(sources: Sequence[ConfigSource], error: ConfigError) -> ConfigError:
             if name == path:
                 return source.located(error)
             reason = re.sub(rf"^{re.escape(path)}\b", name, error.reason)
-            kind = HostProblem if isinstance(error, HostProblem) else KeyProblem
+            kind = MissingOnHost if isinstance(error, MissingOnHost) else InvalidKey
             return source.located(kind(name, reason))
     return error
 
@@ -333,10 +333,10 @@ class _Definitions:
         self._watches: list[WatchDefinition] = []
         self._findings: list[Finding] = []
 
-    def read(self, sources: Sequence[ConfigSource], mistakes: ErrorCollector) -> LoadedConfig:
-        """Return the configuration with the valid definitions. The others are `mistakes`."""
+    def read(self, sources: Sequence[ConfigSource], errors: ErrorCollector) -> LoadedConfig:
+        """Return the configuration with the valid definitions. The others go to `errors`."""
         for source in sources:
-            self._add(source, mistakes)
+            self._add(source, errors)
         return replace(
             self._loaded,
             services=tuple(self._services.values()),
@@ -347,15 +347,15 @@ class _Definitions:
             service_files=self._service_files,
         )
 
-    def _add(self, source: ConfigSource, mistakes: ErrorCollector) -> None:
+    def _add(self, source: ConfigSource, errors: ErrorCollector) -> None:
         add = {"services": self._service, "checks": self._check, "watches": self._watch}
         for kind, entries in source.decoded.definitions.items():
             for where, mapping in entries:
-                with mistakes.collect(source.located):
+                with errors.collect(source.located):
                     try:
                         add[kind](source, where, mapping)
                     except DefinitionRefused as refused:
-                        raise KeyProblem(where, f"{where}: {refused.reason}") from None
+                        raise InvalidKey(where, f"{where}: {refused.reason}") from None
 
     def _service(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         service = read_service(mapping, source="file", where=where, check_types=self._check_types)
@@ -364,7 +364,7 @@ class _Definitions:
             service = transformed_now(self._transforms, service, "file", self._check_types)
         service_id, place = service.id or service.name, source.locate(where)
         subject, name = f"service {service_id}", f"check of service {service.name!r}"
-        checks = tuple(self._settled_check(check, name, place) for check in service.checks)
+        checks = tuple(self._finalize_check(check, name, place) for check in service.checks)
         self._warn(service_warnings(service), subject, place)
         self._note("service", service_id, place)
         self._services[service_id] = replace(service, checks=checks)
@@ -376,7 +376,7 @@ class _Definitions:
         check = replace(check, name=check.name or check.id)
         validate_check(check)
         check_id, place = check.id or check.name, source.locate(where)
-        self._checks[check_id] = self._settled_check(check, f"check {check_id!r}", place)
+        self._checks[check_id] = self._finalize_check(check, f"check {check_id!r}", place)
         self._note("check", check_id, place)
 
     def _watch(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
@@ -386,7 +386,7 @@ class _Definitions:
             Finding(Verdict.WORKS, f"watch {watch.type}", "", source.locate(where))
         )
 
-    def _settled_check(self, check: CheckDefinition, name: str, place: str) -> CheckDefinition:
+    def _finalize_check(self, check: CheckDefinition, name: str, place: str) -> CheckDefinition:
         validate_script_permission(check, "file", self._loaded.config)
         check, warnings = with_minimums(check, self._loaded.config, name)
         self._warn(warnings, name, place)

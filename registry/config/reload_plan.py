@@ -114,7 +114,7 @@ def _keys(old: dict[str, Any], new: dict[str, Any]) -> Iterator[ReloadItem]:
     for item in _differences("key", old, new):
         path = item.name
         outcome: ChangeOutcome = "applied" if _is_under(path, RELOADABLE) else "needs restart"
-        detail = "" if _is_under(path, _SECRET) else f"{_shown(old, path)} -> {_shown(new, path)}"
+        detail = "" if _is_under(path, _SECRET) else f"{_render(old, path)} -> {_render(new, path)}"
         yield ReloadItem("key", _path_in_file(path), item.change, outcome, detail)
 
 
@@ -135,7 +135,7 @@ def _path_in_file(path: str) -> str:
     return ".".join(key_name(name) for name in path.split("."))
 
 
-def _shown(leaves: Mapping[str, Any], path: str) -> str:
+def _render(leaves: Mapping[str, Any], path: str) -> str:
     if path not in leaves:
         return "none"
     value = leaves[path]

@@ -26,7 +26,7 @@ from registry.config.encryption import (
     encryption_warnings,
     tls_errors,
 )
-from registry.config.error_collector import ErrorCollector, HostProblem, KeyProblem
+from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost
 from registry.config.findings import Finding, Verdict
 from registry.config.key_table import KEYS
 from registry.config.log_levels import level_of
@@ -67,22 +67,22 @@ _Rule = Callable[[AgentConfig], _Errors]
 
 
 def validate_config(config: AgentConfig) -> None:
-    """Apply all rules. Raises `KeyProblem`, or `ConfigErrors` for several."""
+    """Apply all rules. Raises `InvalidKey`, or `ConfigErrors` for several."""
     _broken(config, *_RULES).raise_any()
 
 
 def validate_host(config: AgentConfig) -> None:
     """Validate what the configuration refers to on this host: the data directory and TLS files."""
-    mistakes = _broken(config, _foreign_data)
+    errors = _broken(config, _foreign_data)
     if missing := list(_missing_files(config)):
-        raise ErrorCollector([*mistakes.found, *missing]).error
-    mistakes.found += _broken(config, _secrets_file).found
-    with mistakes.collect():
+        raise ErrorCollector([*errors.found, *missing]).error
+    errors.found += _broken(config, _secrets_file).found
+    with errors.collect():
         validate_files(config)
-    mistakes.raise_any()
+    errors.raise_any()
 
 
-def _missing_files(config: AgentConfig) -> Iterator[HostProblem]:
+def _missing_files(config: AgentConfig) -> Iterator[MissingOnHost]:
     """Yield an error for each file with keys or certificates that this user cannot read."""
     of_secrets = ("secrets.key_file",) if config.secrets.key_service == "file" else ()
     for key, name in _values(config, *_KEYS_OF_FILES, *of_secrets):
@@ -91,12 +91,12 @@ def _missing_files(config: AgentConfig) -> Iterator[HostProblem]:
                 os.close(os.open(name, os.O_RDONLY | os.O_NONBLOCK))
         except (OSError, ValueError) as error:
             reason = getattr(error, "strerror", None) or str(error)
-            yield HostProblem(key, f"{key}: cannot read {name}: {reason.lower()}")
+            yield MissingOnHost(key, f"{key}: cannot read {name}: {reason.lower()}")
 
 
 def _broken(config: AgentConfig, *rules: _Rule) -> ErrorCollector:
     return ErrorCollector(
-        [KeyProblem(*error) for rule in rules if (error := next(rule(config), None))]
+        [InvalidKey(*error) for rule in rules if (error := next(rule(config), None))]
     )
 
 

@@ -1,6 +1,6 @@
 """TLS contexts for the HTTPS API and the server port, from the configuration.
 
-Each function reads the current files, and raises `KeyProblem` that names an unusable one. A context
+Each function reads the current files, and raises `InvalidKey` that names an unusable one. A context
 has no certificate if none is configured.
 """
 
@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
-from registry.config.error_collector import KeyProblem
+from registry.config.error_collector import InvalidKey
 from registry.config.values import AgentConfig, ListenerTls, Tls
 
 Listener = Literal["https", "internal_rpc"]
@@ -60,7 +60,7 @@ def tls_warnings(config: AgentConfig) -> Iterator[str]:
 
 
 def validate_files(config: AgentConfig) -> None:
-    """Raise `KeyProblem` if a listener cannot use its files or cipher suites."""
+    """Raise `InvalidKey` if a listener cannot use its files or cipher suites."""
     for name in LISTENERS:
         if getattr(config.tls, name) != getattr(Tls(), name):
             accepting_context(config, name, verifies=False)
@@ -130,8 +130,8 @@ def _context(
     return context
 
 
-def _key_error(key: str, reason: str) -> KeyProblem:
-    return KeyProblem(key, f"{key}: {reason}")
+def _key_error(key: str, reason: str) -> InvalidKey:
+    return InvalidKey(key, f"{key}: {reason}")
 
 
 def _load_configured_authorities(context: ssl.SSLContext, path: str, settings: ListenerTls) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from operator import attrgetter
 from typing import Any
 
-from registry.config.error_collector import KeyProblem
+from registry.config.error_collector import InvalidKey
 from registry.config.key_table import KEYS, OLD_NAMES
 from registry.config.key_verdicts import ROWS
 from registry.config.merging import flattened
@@ -14,11 +14,11 @@ from registry.config.values import AgentConfig
 from registry.values.durations import parse_duration
 
 
-def refused_keys(ignored: Mapping[str, Any]) -> Iterator[KeyProblem]:
+def refused_keys(ignored: Mapping[str, Any]) -> Iterator[InvalidKey]:
     """Yield an error for each key that must not be ignored. `ignored` has values by path."""
     for path, value in sorted(ignored.items()):
         if ROWS[path].is_refused and not _describes_this_program(path, value):
-            yield KeyProblem(path, f"{path}: {ROWS[path].reason}")
+            yield InvalidKey(path, f"{path}: {ROWS[path].reason}")
 
 
 def no_effect_reason(path: str, value: Any, config: AgentConfig) -> str:

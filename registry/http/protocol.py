@@ -39,7 +39,7 @@ from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.http.routing import Match
 from registry.runtime.listener import Accepted
 from registry.runtime.shares import current_caller
-from registry.runtime.throttle import call_in_turn, take_turn
+from registry.runtime.step_queue import call_in_turn, take_turn
 from registry.values import limits
 
 logger = logging.getLogger("registry.http")
@@ -56,7 +56,7 @@ STARTS_PER_TURN = 64
 _BACKLOG_MAX = 256
 
 #: A packet with more lines (headers, chunks or requests) takes over a millisecond to parse, and a
-#: longer URL to decode. They wait for their turn (`registry.runtime.throttle`).
+#: longer URL to decode. They wait for their turn (`registry.runtime.step_queue`).
 _LINES_MAX, _SHORT_URL_BYTES = 1024, 4096
 
 #: An address may have this many connections more than its limit without a request, or waiting for

@@ -187,12 +187,12 @@ def _subject(name: str) -> x509.Name:
 
 def _names(dns_names: Sequence[str], addresses: Sequence[str] = ()) -> list[x509.GeneralName]:
     for name in dns_names:
-        if error := dns_name_error(name):
-            raise Rejected(error)
+        if reason := dns_name_error(name):
+            raise Rejected(reason)
     try:
         parsed = dict.fromkeys(map(ipaddress.ip_address, addresses))
-    except ValueError as problem:
-        raise Rejected(str(problem)) from problem
+    except ValueError as error:
+        raise Rejected(str(error)) from error
     return [*map(x509.DNSName, dict.fromkeys(dns_names)), *map(x509.IPAddress, parsed)]
 
 

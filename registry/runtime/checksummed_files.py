@@ -1,9 +1,9 @@
 """Small files whose damage must stop the start: the node id, keyrings and tokens.
 
 Other programs read these files, so their formats have no room for a checksum.
-It is in a second file, `NAME.guard`. The guard has the CRC-32 of each acceptable content, and then
-its own. A file without a valid guard is accepted as it is, and gets a new guard. A guard without
-its file shows that the file was deleted.
+It is in a second file, `NAME.crc`, which has the CRC-32 of each acceptable content, and then its
+own. A file without a valid checksum file is accepted as it is, and gets a new one. A checksum file
+without its file shows that the file was deleted.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 def crc_path(path: Path) -> Path:
-    return path.with_name(path.name + ".guard")
+    return path.with_name(path.name + ".crc")
 
 
 def checksum(content: bytes) -> bytes:
@@ -33,12 +33,12 @@ def checksum(content: bytes) -> bytes:
 
 def checksum_error(path: Path, remedy: str) -> Corrupt:
     """Return the error for a damaged or missing file. `remedy` replaces the lost content."""
-    guard = crc_path(path)
+    crc = crc_path(path)
     if not path.exists():
-        return Corrupt(f"{path} is missing. Put it back, or delete {guard}, {remedy}")
+        return Corrupt(f"{path} is missing. Put it back, or delete {crc}, {remedy}")
     return Corrupt(
-        f"{path} is damaged. Put an intact copy back, or delete {path} and {guard}, {remedy}. "
-        f"If you changed the file, delete only {guard.name}"
+        f"{path} is damaged. Put an intact copy back, or delete {path} and {crc}, {remedy}. "
+        f"If you changed the file, delete only {crc.name}"
     )
 
 
@@ -69,7 +69,7 @@ def read_checksummed(
 
 
 def write_checksummed(path: Path, content: bytes) -> None:
-    """Replace the file durably. After a crash, the guard accepts the file. Raises `OSError`."""
+    """Replace the file durably. After a crash, its checksum still matches. Raises `OSError`."""
     before = _content(path)
     if before is not None:
         _accept(path, before, content)

@@ -9,8 +9,8 @@ loop of this form uses `task_group`:
         try:
             async with task_group() as group:
                 group.create_task(work())
-        except Unavailable as problem:
-            logger.warning("beginning again: error=%s", problem)
+        except Unavailable as error:
+            logger.warning("beginning again: error=%s", error)
 """
 
 from __future__ import annotations

@@ -63,7 +63,7 @@ def agent_thread(
     block ends.
     """
     started: Future[_Started] = Future()
-    problems: list[BaseException] = []
+    errors: list[BaseException] = []
 
     async def serve() -> None:
         running = agent_in_process(plugins, config=config, arguments=arguments, data_dir=data_dir)
@@ -77,7 +77,7 @@ def agent_thread(
             uvloop.run(serve())
         except BaseException as error:
             if started.done():
-                problems.append(error)
+                errors.append(error)
             else:
                 started.set_exception(error)
 
@@ -92,5 +92,5 @@ def agent_thread(
                 loop.call_soon_threadsafe(end.set)
     finally:
         thread.join()
-    if problems:
-        raise problems[0]
+    if errors:
+        raise errors[0]

@@ -135,4 +135,4 @@ class TokenUsage(msgspec.Struct):
 
     since_ms: int
     needs: set[tuple[str, str, str]] = msgspec.field(default_factory=set)
-    is_complete: bool = True  # False if a need did not fit
+    is_complete: bool = True  # False if a permission did not fit

@@ -17,7 +17,7 @@ _ACRONYMS = {
 }
 
 
-def spelled(name: str) -> str:
+def api_name(name: str) -> str:
     """Return the API's spelling of a field name: "ServiceID" for "service_id"."""
     words = name.removesuffix("_ns").split("_")  # the API names no units
     return "".join(_ACRONYMS.get(word, word.capitalize()) for word in words)

@@ -49,7 +49,7 @@ def parse_discovery(text: str) -> tuple[str, dict[str, str]]:
     return provider, {key: value for key, value in arguments.items() if value}
 
 
-def shown_join(address: str) -> str:
+def redact_join(address: str) -> str:
     """Return a join address without its credentials."""
     if not is_discovery(address):
         return address

@@ -99,7 +99,7 @@ class HclReader:
         while self._ahead.kind != closing:
             first = self._ahead
             if first.kind not in ("word", "string"):
-                self._fail(f"expected a key, found {_shown(first)}", first)
+                self._fail(f"expected a key, found {_render(first)}", first)
             key, *labels = self._keys()
             blocks = body.get(key)
             member = f"{path}.{key}" if path else key
@@ -154,7 +154,7 @@ class HclReader:
             return _number(token.text)
         if token.kind == "word" and token.text in _WORDS:
             return _WORDS[token.text]
-        self._fail(f"expected a value, found {_shown(token)}", token)
+        self._fail(f"expected a value, found {_render(token)}", token)
 
     def _list(self, path: str, depth: int) -> list[Any]:
         items: list[Any] = []
@@ -165,7 +165,7 @@ class HclReader:
             if self._ahead.kind == ",":
                 self._next()
             elif self._ahead.kind != "]":
-                self._fail(f"expected , or ] in a list, found {_shown(self._ahead)}")
+                self._fail(f"expected , or ] in a list, found {_render(self._ahead)}")
         self._expect("]")
         return items
 
@@ -184,7 +184,7 @@ class HclReader:
     def _expect(self, kind: str) -> None:
         token = self._next()
         if token.kind != kind:
-            self._fail(f"expected {kind}, found {_shown(token)}", token)
+            self._fail(f"expected {kind}, found {_render(token)}", token)
 
     def _next(self) -> _Token:
         token, self._ahead = self._ahead, next(self._tokens, self._ahead)  # "end" repeats
@@ -258,6 +258,6 @@ def _number(text: str) -> int | float:
     return int(text, 8) if octal and len(digits) <= 40 else parse_integer(text)
 
 
-def _shown(token: _Token) -> str:
+def _render(token: _Token) -> str:
     """Describe a token for an error. A value is not shown, because it may be a secret."""
     return _DESCRIPTIONS.get(token.kind) or repr(token.text)

@@ -73,8 +73,8 @@ def _upstream_errors(upstreams: Iterable[Settings]) -> Iterable[str]:
         host = f"[{host}]" if ":" in host else host
         address = f"{host}:{upstream['LocalBindPort']}"
         if key in keys:
-            shown = "type={}, name={}, namespace={}, datacenter={}".format(*map(quote, key))
-            yield f"upstreams cannot contain duplicates of [{shown}]"
+            rendered = "type={}, name={}, namespace={}, datacenter={}".format(*map(quote, key))
+            yield f"upstreams cannot contain duplicates of [{rendered}]"
         elif address in addresses:
             yield (
                 "upstreams cannot contain duplicates by local bind address and port; "

@@ -50,6 +50,6 @@ def _bytes(text: str) -> bytes:
 def _hex_error(digits: bytes) -> str | None:
     for byte in digits:
         if byte not in _HEX_DIGITS:
-            shown = f" '{chr(byte)}'" if chr(byte).isprintable() else ""
-            return f"encoding/hex: invalid byte: U+{byte:04X}{shown}"
+            rendered = f" '{chr(byte)}'" if chr(byte).isprintable() else ""
+            return f"encoding/hex: invalid byte: U+{byte:04X}{rendered}"
     return None

@@ -111,8 +111,8 @@ def view(kind: str, answer: Any) -> Any:
 
 
 def _key(entry: Mapping[str, Any]) -> dict[str, Any]:
-    shown = {name: entry.get(name, "") for name in _KEY_ORDER}
-    return {**shown, "Secret": True} if entry.get("Secret") else shown
+    rendered = {name: entry.get(name, "") for name in _KEY_ORDER}
+    return {**rendered, "Secret": True} if entry.get("Secret") else rendered
 
 
 def _instance(entry: Mapping[str, Any]) -> dict[str, Any]:

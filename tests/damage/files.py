@@ -45,7 +45,7 @@ DISPENSABLE = (
     "serf/*.snapshot",
     "auto_encrypt/agent.pem",
     "auto_encrypt/ca.pem",
-    "*.guard",
+    "*.crc",
     LAYOUT_FILE,  # unless it is deleted: see `tests/upgrades`
     CHECK_STATE,
 )
@@ -87,4 +87,4 @@ def validate_message(message: str, path: Path) -> None:
     # RocksDB does not always say which table it was reading.
     is_some_table = path.suffix == ".sst" and str(path.with_name("*.sst")) in message
     assert str(name) in message or is_some_table, message
-    assert "Move the directory" in message or f"{path}.guard, " in message, message
+    assert "Move the directory" in message or f"{path}.crc, " in message, message

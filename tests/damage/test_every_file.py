@@ -72,7 +72,7 @@ class Victim:
             await to_thread(self.operator.fill_agent)
             await until((self.data_dir / "serf" / "local.snapshot").exists)
             if "server" not in self.keys:
-                await until((self.data_dir / "cluster-id.guard").exists)
+                await until((self.data_dir / "cluster-id.crc").exists)
             self.expected = await to_thread(self.operator.everything)
             self.images["killed"] = image_of(self.data_dir)
         self.images["stopped"] = image_of(self.data_dir)

@@ -89,8 +89,9 @@ def test_the_directory_of_a_consul_client_is_accepted(tmp_path: Path) -> None:
     prepare_data_directory(tmp_path)
 
 
-def test_a_lost_layout_file_is_named(tmp_path: Path) -> None:
-    (tmp_path / "registrations").touch()
+@pytest.mark.parametrize("name", ["registrations", "node-id.crc", "node-id.guard"])
+def test_a_lost_layout_file_is_named(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).touch()
     with pytest.raises(OlderFormat, match=f"{LAYOUT_FILE} was lost, create it as an empty file"):
         prepare_data_directory(tmp_path)
     (tmp_path / LAYOUT_FILE).touch()

@@ -1,4 +1,4 @@
-"""The second gate: access control for what an agent holds itself.
+"""Access control for what an agent holds itself.
 
 Servers decide about the replicated state (`registry.server.access`). Local services and checks,
 members, events and logs never reach a server, so the agent decides. `tokens` has the agent's own

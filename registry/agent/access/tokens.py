@@ -113,7 +113,7 @@ def _read(path: Path) -> dict[str, str]:
     try:
         stored = read_checksummed(path, msgspec.json.Decoder(dict[str, str]).decode, _REMEDY) or {}
     except (OSError, ValueError, msgspec.MsgspecError) as error:
-        remedy = f"repair it, or delete it and its guard, {_REMEDY}"
+        remedy = f"repair it, or delete it and its .crc file, {_REMEDY}"
         raise StorageError(f"cannot read {path}: {error}; {remedy}") from error
     return {OLD_KINDS.get(kind, kind): token for kind, token in stored.items()}
 

@@ -53,7 +53,9 @@ class UsedPermissions:
         with self._lock:
             waiting, self._waiting = self._waiting, set()
         if len(waiting) >= WAITING_MAX:
-            logger.warning("too many uses of rights to report: suggested policies may lack rules")
+            logger.warning(
+                "too many uses of permissions to report: suggested policies may lack rules"
+            )
         by_token: dict[str, list[Permission]] = {}
         for token, need in waiting:
             by_token.setdefault(token, []).append(need)

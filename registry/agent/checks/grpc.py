@@ -156,12 +156,12 @@ def _presented_certificate(target: str) -> tuple[bytes, str]:
         socket.create_connection((host, port), timeout=10) as raw,
         context.wrap_socket(raw) as connection,
     ):
-        shown: Any = connection.getpeercert() or {}
+        cert: Any = connection.getpeercert() or {}
     names = [
-        value for kind, value in shown.get("subjectAltName", ()) if kind in ("DNS", "IP Address")
+        value for kind, value in cert.get("subjectAltName", ()) if kind in ("DNS", "IP Address")
     ]
     common = [
-        value for part in shown.get("subject", ()) for key, value in part if key == "commonName"
+        value for part in cert.get("subject", ()) for key, value in part if key == "commonName"
     ]
     return pem.encode(), next(iter(names + common), host)
 

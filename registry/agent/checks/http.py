@@ -31,7 +31,7 @@ class HttpRunner(BoundRunner):
         return self.definition.method or "GET"
 
     @property
-    def _shown(self) -> str:
+    def _redacted_url(self) -> str:
         return redact_url(self.definition.http)
 
     async def run(self) -> CheckResult:
@@ -41,8 +41,8 @@ class HttpRunner(BoundRunner):
         tail = OutputTail(self.context.output_bytes_max)
         if not _METHOD.fullmatch(self._method):
             return CheckResult(CRITICAL, f"net/http: invalid method {quote(self._method)}")
-        if error := url_error(self.definition.http):
-            return CheckResult(CRITICAL, f"parse {quote(self._shown)}: {error}")
+        if reason := url_error(self.definition.http):
+            return CheckResult(CRITICAL, f"parse {quote(self._redacted_url)}: {reason}")
         if (scheme := scheme_of(self.definition.http)) not in ("http", "https"):
             reason = f"unsupported protocol scheme {quote(scheme)}"
             return CheckResult(CRITICAL, self._error_text(reason))
@@ -57,8 +57,8 @@ class HttpRunner(BoundRunner):
             request.method = self._method  # httpx converts the method to upper case
             follow = not self.definition.disable_redirects
             response = await send(client, request, tail, follow=follow)
-        except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as problem:
-            return CheckResult(CRITICAL, self._error_text(reason_of(problem)))
+        except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
+            return CheckResult(CRITICAL, self._error_text(reason_of(error)))
         text = tail.text()
         for name, value in request.headers.multi_items():  # some targets repeat the request
             if value and sounds_secret(name):
@@ -66,7 +66,7 @@ class HttpRunner(BoundRunner):
         status = f"{response.status_code} {response.reason_phrase}"
         return CheckResult(
             state_of(response.status_code),
-            f"HTTP {self._method} {self._shown}: {status} Output: {text}",
+            f"HTTP {self._method} {self._redacted_url}: {status} Output: {text}",
         )
 
     def timed_out(self, timeout_ns: int) -> CheckResult:
@@ -90,7 +90,7 @@ class HttpRunner(BoundRunner):
         return given + [(name, value) for name, value in defaults if name.lower() not in names]
 
     def _error_text(self, reason: str) -> str:
-        return f"{self._method.capitalize()} {quote(self._shown)}: {reason}"
+        return f"{self._method.capitalize()} {quote(self._redacted_url)}: {reason}"
 
 
 def scheme_of(url: str) -> str:

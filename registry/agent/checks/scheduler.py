@@ -159,12 +159,8 @@ def _without_credentials(result: CheckResult, definition: CheckDefinition) -> Ch
     """Replace the output if the check's address has a user: errors quote any part of an address."""
     settings = definition.plugin_settings
     for address in (definition.tcp, definition.grpc, settings.get("udp"), settings.get("h2ping")):
-        if (
-            isinstance(address, str)
-            and "@" in address
-            and (shown := redact_url(address)) != address
-        ):
-            return CheckResult(result.status, f"address {shown}: expected host:port without a user")
+        if isinstance(address, str) and "@" in address and (safe := redact_url(address)) != address:
+            return CheckResult(result.status, f"address {safe}: expected host:port without a user")
     return result
 
 

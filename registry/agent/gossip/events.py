@@ -36,7 +36,7 @@ NEW_LEADER = "consul:new-leader"
 #: Sent by the leader, with the name of a node whose agent should run a full sync soon.
 SYNC = "registry:sync"
 
-#: Longest wait for an agent's own event. It arrives in the next turns of the event loop, unless the
+#: Longest wait for an agent's own event. It arrives in the next iterations of the loop, unless the
 #: pool is stopping.
 RETURN_S = 1.0
 

@@ -178,8 +178,8 @@ async def _join_all(
         for address in found:
             try:
                 count += await membership.join(address, wan=wan)
-            except RegistryError as problem:
-                reasons.append(str(problem))
+            except RegistryError as error:
+                reasons.append(str(error))
     if count and of_providers:  # the caller reports only attempts that fail
         logger.warning("Cannot discover servers: error=%s", "; ".join(of_providers))
     return count, of_providers + reasons

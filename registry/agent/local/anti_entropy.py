@@ -474,14 +474,14 @@ class AntiEntropy:
     async def _write_all(self, writes: Sequence[CatalogWrite]) -> None:
         """Run all writes, some of them concurrently. Raises the first error after all have run."""
         remaining = iter(writes)
-        problems: list[RegistryError] = []
+        errors: list[RegistryError] = []
 
         async def work() -> None:
             for write in remaining:
                 try:
                     await write()
                 except RegistryError as error:
-                    problems.append(error)
+                    errors.append(error)
 
         if len(writes) <= 1:  # the usual case needs no task
             await work()
@@ -489,8 +489,8 @@ class AntiEntropy:
             async with asyncio.TaskGroup() as group:
                 for _ in writes[:WRITES_AT_ONCE]:
                     group.create_task(work())
-        if problems:
-            raise problems[0]
+        if errors:
+            raise errors[0]
 
 
 # The records as the catalog has them

@@ -20,7 +20,7 @@ from registry.agent.local.record_file import EncodedRecords
 from registry.agent.local.records import LocalCheck
 from registry.values.catalog import fold
 
-#: Changes in one group. They are planned in one turn of the event loop, and installed in another.
+#: Changes in one group. They are planned in one iteration of the loop, and installed in another.
 GROUP_MAX = 32
 
 

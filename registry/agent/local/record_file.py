@@ -10,8 +10,8 @@ Zeros follow the last line. Only removals may use them up, so that they succeed 
 least one zero remains, so a file without one was truncated.
 
 The last record of a line has its checksum: `["crc", "CHECKSUM", null]`, or `"crc+"` if the line was
-written together with the line before it. The empty file `NAME.guard` says that the file must exist
-and be intact. Without the guard, damaged lines are skipped.
+written together with the line before it. The empty file `NAME.crc` says that the file must exist
+and be intact. Without it, damaged lines are skipped.
 """
 
 from __future__ import annotations
@@ -77,19 +77,19 @@ class RecordFile:
 
     def read(self) -> None:
         """Read the file, if it was ever written. Raises `Corrupt` if it is damaged or lost."""
-        is_guarded = crc_path(self.path).exists()
+        is_strict = crc_path(self.path).exists()
         try:
             content = self.path.read_bytes()
         except FileNotFoundError:
             content = b""
         *lines, rest = content.split(b"\n")
-        if is_guarded and (not rest.endswith(b"\0") or _has_damaged_line_feed(rest)):
+        if is_strict and (not rest.endswith(b"\0") or _has_damaged_line_feed(rest)):
             raise checksum_error(self.path, _REMEDY)
         for number, line in enumerate(lines, 1):
             try:
                 self.update(_read_line(line))
             except ValueError as error:
-                if is_guarded and not line.startswith(_SKIPPED):
+                if is_strict and not line.startswith(_SKIPPED):
                     if _is_torn(content[self._size_bytes :]):
                         break
                     raise checksum_error(self.path, _REMEDY) from error

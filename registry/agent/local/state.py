@@ -91,7 +91,7 @@ class LocalState:
     Args:
         backend: lets alias checks read other nodes; None: they cannot.
         data_dir: where registrations are stored; None: they are lost at a restart.
-        clock, chance: time and randomness; tests pass their own.
+        clock, rng: time and randomness; tests pass their own.
         tokens: the agent's tokens, of which one registers the definitions from files.
 
     Use: `await start(services, checks)` once, then `await run()` in a task, which runs the checks.
@@ -348,14 +348,14 @@ class LocalState:
         """Return the definitions with each id spelled as in its record, or as at its first use."""
         first: dict[tuple[Spellings, str], str] = {}
 
-        def spelled(ids: Spellings, given: str) -> str:
+        def canonical(ids: Spellings, given: str) -> str:
             return first.setdefault((ids, fold(given)), ids.of(given))
 
-        return [replace(each, id=spelled(self.service_ids, each.id)) for each in services], [
+        return [replace(each, id=canonical(self.service_ids, each.id)) for each in services], [
             replace(
                 each,
-                id=spelled(self.check_ids, each.id or each.name),
-                service_id=spelled(self.service_ids, each.service_id),
+                id=canonical(self.check_ids, each.id or each.name),
+                service_id=canonical(self.service_ids, each.service_id),
             )
             for each in checks
         ]
@@ -495,9 +495,9 @@ class LocalState:
         if listing is not None:
             # The check is not stored, because it follows from the listing.
             check_id, name = listing_check_id(definition.id), f"Status from {listing.source}"
-            shown = CheckDefinition(id=check_id, name=name, service_id=definition.id)
-            self._put_check(LocalCheck(shown, "source", FROM_PLUGIN))
-            output = _capped(listing.service.output, self._output_bytes_max(shown))
+            check = CheckDefinition(id=check_id, name=name, service_id=definition.id)
+            self._put_check(LocalCheck(check, "source", FROM_PLUGIN))
+            output = _capped(listing.service.output, self._output_bytes_max(check))
             self._set_state(self.checks[check_id], listing.service.status, output)
 
     def _put_service(self, service: LocalService) -> None:
@@ -698,8 +698,8 @@ def _log_maintenance(change: str, service_id: str) -> None:
 def _capped(output: str, limit: int) -> str:
     """Return the output, cut at `limit` bytes with a note if it is longer. URLs lose secrets."""
     size = len(output.encode("utf-8", "replace"))
-    shown = redact_urls(output[: limit + _URL_CHARACTERS])  # a URL may span the cut
+    redacted = redact_urls(output[: limit + _URL_CHARACTERS])  # a URL may span the cut
     if size <= limit:
-        return shown
-    beginning = shown.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore")
+        return redacted
+    beginning = redacted.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore")
     return f"{beginning} ... (captured {limit} of {size} bytes)"

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from registry.agent.process.logs import log_path, syslog_handler
-from registry.config.error_collector import ErrorCollector, HostProblem
+from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.values import AgentConfig, UnixSockets
 
 #: Longest path of a Unix socket in bytes, without the null byte at its end.
@@ -26,27 +26,29 @@ SOCKET_PATH_MAX = 107
 
 def host_errors(config: AgentConfig) -> ErrorCollector:
     """Return every reason why an agent with this configuration cannot start on this host."""
-    mistakes = ErrorCollector()
-    for problems in (_addresses, _unix_sockets, _files, _ui):
-        for problem in problems(config):
-            mistakes.add(problem)
-    with mistakes.collect(lambda error: HostProblem("enable_syslog", str(error))):
+    errors = ErrorCollector()
+    for find in (_addresses, _unix_sockets, _files, _ui):
+        for error in find(config):
+            errors.add(error)
+    with errors.collect(lambda error: MissingOnHost("enable_syslog", str(error))):
         if config.enable_syslog:
             syslog_handler(config).close()
-    return mistakes
+    return errors
 
 
 def socket_owner(unix: UnixSockets) -> tuple[int, int]:
-    """Return the ids of user and group for `os.chown`; -1 if not set. Raises `HostProblem`."""
+    """Return the ids of user and group for `os.chown`; -1 if not set. Raises `MissingOnHost`."""
     user, group = unix.user, unix.group
     try:
         user_id = int(user) if user.isdigit() else pwd.getpwnam(user).pw_uid if user else -1
     except KeyError:
-        raise HostProblem("unix_sockets.user", f"unix_sockets.user: no user {user!r}") from None
+        raise MissingOnHost("unix_sockets.user", f"unix_sockets.user: no user {user!r}") from None
     try:
         group_id = int(group) if group.isdigit() else grp.getgrnam(group).gr_gid if group else -1
     except KeyError:
-        raise HostProblem("unix_sockets.group", f"unix_sockets.group: no group {group!r}") from None
+        raise MissingOnHost(
+            "unix_sockets.group", f"unix_sockets.group: no group {group!r}"
+        ) from None
     return user_id, group_id
 
 
@@ -63,7 +65,7 @@ def _listeners(config: AgentConfig) -> Iterator[tuple[str, str]]:
             yield key, address
 
 
-def _addresses(config: AgentConfig) -> Iterator[HostProblem]:
+def _addresses(config: AgentConfig) -> Iterator[MissingOnHost]:
     asked = set()
     for key, address in _listeners(config):
         if address in asked or address.startswith("unix://"):
@@ -79,19 +81,19 @@ def _addresses(config: AgentConfig) -> Iterator[HostProblem]:
             reason = error.strerror
             if error.errno == errno.EADDRNOTAVAIL:
                 reason = "no interface of this host has that address"
-            yield HostProblem(key, f"{key}: cannot listen on {address}: {reason}")
+            yield MissingOnHost(key, f"{key}: cannot listen on {address}: {reason}")
 
 
-def _unix_sockets(config: AgentConfig) -> Iterator[HostProblem]:
+def _unix_sockets(config: AgentConfig) -> Iterator[MissingOnHost]:
     found = {key: address for key, address in _listeners(config) if address.startswith("unix://")}
     for key, address in found.items():
         path = Path(address.removeprefix("unix://"))
         if reason := _socket_error(path):
-            yield HostProblem(key, f"{key}: cannot listen on {address}: {reason}")
+            yield MissingOnHost(key, f"{key}: cannot listen on {address}: {reason}")
     if found:
         try:
             socket_owner(config.unix_sockets)
-        except HostProblem as error:
+        except MissingOnHost as error:
             yield error
 
 
@@ -105,10 +107,10 @@ def _socket_error(path: Path) -> str | None:
     return None
 
 
-def _files(config: AgentConfig) -> Iterator[HostProblem]:
+def _files(config: AgentConfig) -> Iterator[MissingOnHost]:
     if config.data_dir and (reason := _path_error(config.data_dir)):
         reason = f"cannot make the data directory {config.data_dir}: {reason}"
-        yield HostProblem("data_dir", reason)
+        yield MissingOnHost("data_dir", reason)
     log, pid = config.log_file and str(log_path(config.log_file)), config.pid_file
     for key, path in (("log_file", log), ("pid_file", pid)):
         reason = _path_error(path) if path else None
@@ -117,12 +119,12 @@ def _files(config: AgentConfig) -> Iterator[HostProblem]:
         elif path and key == "pid_file" and not os.path.isdir(Path(path).parent):
             reason = f"there is no directory {Path(path).parent}"
         if reason:
-            yield HostProblem(key, f"{key}: cannot write {path}: {reason}")
+            yield MissingOnHost(key, f"{key}: cannot write {path}: {reason}")
 
 
-def _ui(config: AgentConfig) -> Iterator[HostProblem]:
+def _ui(config: AgentConfig) -> Iterator[MissingOnHost]:
     if (directory := config.ui_config.dir) and not os.path.isdir(directory):
-        yield HostProblem("ui_config.dir", f"ui_config.dir: there is no directory {directory}")
+        yield MissingOnHost("ui_config.dir", f"ui_config.dir: there is no directory {directory}")
 
 
 def _path_error(path: str) -> str | None:

@@ -53,15 +53,15 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
     logs.write_line(sys.stdout, start_banner(loaded.config, node.node_id))
     for warning in loaded.warnings:
         logger.warning("%s", warning)
-    ending = ShutdownWatchdog(loaded.config.pid_file)
-    node.failed.subscribe(ending.failed)
-    node.closing.subscribe(lambda _: ending.exit_after(CLOSING_S, _HANGS))
+    watchdog = ShutdownWatchdog(loaded.config.pid_file)
+    node.failed.subscribe(watchdog.failed)
+    node.closing.subscribe(lambda _: watchdog.exit_after(CLOSING_S, _HANGS))
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     start_collector()
     with _pid_file(loaded.config.pid_file):
         try:
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-                runner.run(_serve(node, ending, signals))
+                runner.run(_serve(node, watchdog, signals))
         except Exception:
             if node.failure is None:
                 raise
@@ -72,8 +72,8 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
     return 0
 
 
-async def _serve(node: AgentNode, ending: ShutdownWatchdog, signals: EarlySignals) -> None:
-    handle_signals(_signals(node, ending, asyncio.get_running_loop()), signals.pending)
+async def _serve(node: AgentNode, watchdog: ShutdownWatchdog, signals: EarlySignals) -> None:
+    handle_signals(_signals(node, watchdog, asyncio.get_running_loop()), signals.pending)
     async with task_group() as group:
         announcing = group.create_task(_announce(node))
         try:
@@ -88,7 +88,7 @@ async def _announce(node: AgentNode) -> None:
 
 
 def _signals(
-    node: AgentNode, ending: ShutdownWatchdog, loop: asyncio.AbstractEventLoop
+    node: AgentNode, watchdog: ShutdownWatchdog, loop: asyncio.AbstractEventLoop
 ) -> dict[int, Callable[[], object]]:
     """Return a handler for each signal; it runs in the thread that receives signals."""
     config = node.config
@@ -99,14 +99,14 @@ def _signals(
         if caught:
             # A second signal means that the user does not want to wait. All acknowledged writes are
             # on disk.
-            ending.exit_now(f"Caught second signal, exiting at once: reason={reason}")
+            watchdog.exit_now(f"Caught second signal, exiting at once: reason={reason}")
         caught = True
 
         def stop() -> None:
-            ending.exit_after(LEAVING_S if leave else STOPPING_S, _HANGS)
+            watchdog.exit_after(LEAVING_S if leave else STOPPING_S, _HANGS)
             node.stop(reason, leave=leave)
 
-        ending.exit_after(REACTION_S, "its event loop hangs, perhaps because of the disk")
+        watchdog.exit_after(REACTION_S, "its event loop hangs, perhaps because of the disk")
         loop.call_soon_threadsafe(stop)
 
     return {

@@ -72,17 +72,17 @@ def start_errors(loaded: LoadedConfig, plugins: Plugins) -> ErrorCollector:
     """Apply the plugins' settings, and return the errors that need the plugins or this host."""
     plugins.narrow(loaded.config.plugins)
     plugins.configure(loaded.plugin_settings)
-    mistakes = host_errors(loaded.config)
-    with mistakes.collect():
+    errors = host_errors(loaded.config)
+    with errors.collect():
         plugins.storage_engine(loaded.config.engine_name)
     if engine := loaded.config.first_engine:
         try:
             log_opener(plugins, engine)
         except ConfigError as missing:
-            mistakes.add(ConfigError(str(missing), field="log_engine"))
+            errors.add(ConfigError(str(missing), field="log_engine"))
     for error in _definition_errors(loaded, plugins):
-        mistakes.add(error)
-    return mistakes
+        errors.add(error)
+    return errors
 
 
 def _definition_errors(loaded: LoadedConfig, plugins: Plugins) -> Iterator[ConfigError]:

@@ -74,7 +74,7 @@ class ShutdownWatchdog:
             if number == self._limits:
                 self.exit_now(f"the agent did not end within {seconds:g} s and is killed: {reason}")
 
-        threading.Thread(target=leave, name="ending", daemon=True).start()
+        threading.Thread(target=leave, name="shutdown-watchdog", daemon=True).start()
         # A watchdog in C. Its traceback is discarded, because it would hide the last lines of the
         # log.
         faulthandler.dump_traceback_later(

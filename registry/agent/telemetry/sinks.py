@@ -24,7 +24,7 @@ async def feed(metrics: Metrics, sink: MetricsSink) -> None:
 async def deliver(metrics: Metrics, sink: MetricsSink) -> None:
     try:
         await sink.deliver(to_metrics(metrics.summary()))
-    except RegistryError as error:  # the guard of the plugin has recorded it
+    except RegistryError as error:  # the isolation of the plugin has recorded it
         logger.debug("metrics sink failed: sink=%s error=%s", sink.name, error)
 
 

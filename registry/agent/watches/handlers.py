@@ -100,8 +100,9 @@ def make_handler(definition: WatchDefinition, plugins: Plugins) -> Any:
     Raises `ConfigError` if the agent cannot run the watch or its handler.
     """
     values = {name: getattr(definition, WATCH_FIELDS[name].name) for name in PARAMETERS}
-    if error := watch_error(definition.type, {name: each for name, each in values.items() if each}):
-        raise ConfigError(error, field="watches")
+    present = {name: each for name, each in values.items() if each}
+    if reason := watch_error(definition.type, present):
+        raise ConfigError(reason, field="watches")
     if not WATCH_TYPES[definition.type].path:
         return None
     key = handler_key(definition)
@@ -112,8 +113,8 @@ def make_handler(definition: WatchDefinition, plugins: Plugins) -> Any:
         raise ConfigError(f'there is no watch handler "{key}"', field="watches")
     try:
         return kind.create(definition)
-    except ValueError as problem:
-        raise ConfigError(str(problem), field="watches") from problem
+    except ValueError as error:
+        raise ConfigError(str(error), field="watches") from error
 
 
 def handler_key(definition: WatchDefinition) -> str:

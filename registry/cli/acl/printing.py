@@ -26,12 +26,12 @@ FORMAT = Flag("format", "Output format: pretty or json. Default: pretty", _forma
 OUTPUT_FLAGS = (FORMAT, switch("meta", "Also show hashes and Raft indexes."))
 
 
-def show(call: Invocation, shown: Fields | Sequence[Fields], describe: Describe) -> None:
+def show(call: Invocation, rendered: Fields | Sequence[Fields], describe: Describe) -> None:
     """Print one object or a list of objects, as -format and -meta ask."""
     if call["format"] == "json":
-        print(json.dumps(shown, indent=4, ensure_ascii=False))
+        print(json.dumps(rendered, indent=4, ensure_ascii=False))
         return
-    for each in [shown] if isinstance(shown, dict) else shown:
+    for each in [rendered] if isinstance(rendered, dict) else rendered:
         print("\n".join(describe(each, _meta(each) if call.flags.values.get("meta") else {})))
 
 

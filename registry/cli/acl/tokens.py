@@ -119,15 +119,15 @@ def clone(call: Invocation) -> None:
 def list_tokens(call: Invocation) -> None:
     """Lists the tokens, the newest first. Only acl write shows their secrets."""
     tokens = sorted(TOKEN.read_all(call), key=lambda one: (-one["CreateIndex"], one["AccessorID"]))
-    shown = [_indexes_first(token) | {"Legacy": token.get("Legacy", False)} for token in tokens]
-    show(call, shown, lambda token, meta: [*_lines(token, meta), ""])
+    rendered = [_indexes_first(token) | {"Legacy": token.get("Legacy", False)} for token in tokens]
+    show(call, rendered, lambda token, meta: [*_lines(token, meta), ""])
 
 
 @command(
     "acl token read [options] -accessor-id TOKENID",
     *_ID_FLAGS,
     switch("expanded", "Also show all policies and roles of the token, with their rules."),
-    switch("self", "Show the token of this request, which needs no rights."),
+    switch("self", "Show the token of this request, which needs no permissions."),
     *OUTPUT_FLAGS,
 )
 def read(call: Invocation) -> None:

@@ -47,19 +47,19 @@ def members(call: Invocation) -> int:
     }
     with fails_as("Error retrieving members"):
         found = call.client.get("/v1/agent/members", parameters).json() or []
-    shown = [each for each in found if re.search(call["status"], STATUS_NAMES[each["Status"]])]
-    if not shown:
+    matching = [each for each in found if re.search(call["status"], STATUS_NAMES[each["Status"]])]
+    if not matching:
         return 2
-    for member in shown:
-        member["Tags"]["segment"] = _shown_segment(member["Tags"], segment)
+    for member in matching:
+        member["Tags"]["segment"] = _segment_label(member["Tags"], segment)
     # With all segments, this puts the servers first ("<all>").
-    shown.sort(key=lambda member: (member["Tags"]["segment"], member["Name"]))
-    rows = [_columns(member, detailed=call["detailed"]) for member in shown]
+    matching.sort(key=lambda member: (member["Tags"]["segment"], member["Name"]))
+    rows = [_columns(member, detailed=call["detailed"]) for member in matching]
     print(table([list(rows[0]), *(list(row.values()) for row in rows)]))
     return 0
 
 
-def _shown_segment(tags: dict[str, str], asked: str) -> str:
+def _segment_label(tags: dict[str, str], asked: str) -> str:
     """The segment to show: servers are in all segments, and are shown so if all are listed."""
     if asked == ALL_SEGMENTS and tags.get("role") == "consul":
         return "<all>"

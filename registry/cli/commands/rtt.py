@@ -80,7 +80,7 @@ def distance_s(first: dict[str, Any], second: dict[str, Any]) -> float:
     from registry.values.coordinates import Coordinate  # late: only this command needs msgspec
 
     one, other = (
-        Coordinate(tuple(shown["Vec"]), adjustment=shown["Adjustment"], height=shown["Height"])
-        for shown in (first, second)
+        Coordinate(tuple(each["Vec"]), adjustment=each["Adjustment"], height=each["Height"])
+        for each in (first, second)
     )
     return one.distance(other)

@@ -66,7 +66,7 @@ def decode(call: Invocation) -> None:
     with fails_as(_UNREADABLE):
         for row in _rows(path):
             if row.type != INTERNAL:
-                _print_record(row.type, row.shown())
+                _print_record(row.type, row.render())
 
 
 def _print_record(kind: str, data: Any) -> None:

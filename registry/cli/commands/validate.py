@@ -34,20 +34,18 @@ def validate(call: Invocation) -> int:
     if call["format"] not in ("pretty", "json"):
         raise CommandError(f"Unknown format: {call['format']}")
     try:
-        findings, mistakes = validate_paths(
-            call.arguments, call["config-format"], call["plugin-dir"]
-        )
+        findings, errors = validate_paths(call.arguments, call["config-format"], call["plugin-dir"])
     except ConfigError as error:
         raise CommandError("-config-format must be either 'hcl' or 'json") from error
     if call["format"] == "json":
-        print_json(findings, mistakes.found)
-        return 1 if mistakes.found else 0
+        print_json(findings, errors.found)
+        return 1 if errors.found else 0
     if not call["quiet"]:
         print_report(findings)
-    if mistakes.found:
-        # Both outputs on one screen would show each mistake twice.
+    if errors.found:
+        # Both outputs on one screen would show each error twice.
         is_shown = sys.stdout.isatty() and sys.stderr.isatty() and not call["quiet"]
-        details = 'see "Will fail" above' if is_shown else mistakes.error.text()
+        details = 'see "Will fail" above' if is_shown else errors.error.text()
         sys.stdout.flush()
         raise CommandError(f"Config validation failed: {details}")
     if not call["quiet"]:

@@ -69,14 +69,14 @@ def _parse(text: str, functions: dict[str, Function]) -> Tree[Token]:
                 raise unknown("the function", token, functions)
         tree: Tree[Token] = parser.feed_eof()  # type: ignore[no-untyped-call]
     except UnexpectedCharacters as error:
-        problem = "a quote is not closed" if error.char in '"`' else f"unexpected {error.char}"
-        raise ValueError(f"{problem} at character {(error.pos_in_stream or 0) + 1}") from None
+        reason = "a quote is not closed" if error.char in '"`' else f"unexpected {error.char}"
+        raise ValueError(f"{reason} at character {(error.pos_in_stream or 0) + 1}") from None
     except UnexpectedToken as error:
         if error.token.type == "$END":
             raise ValueError("it ends too early: }} or {{ end }} is missing") from None
         at = error.token.start_pos
-        problem = "a quote is not closed" if text[at] in '"`' else f"unexpected {error.token[:20]}"
-        raise ValueError(f"{' '.join(problem.split())} at character {at + 1}") from None
+        reason = "a quote is not closed" if text[at] in '"`' else f"unexpected {error.token[:20]}"
+        raise ValueError(f"{' '.join(reason.split())} at character {at + 1}") from None
     return tree
 
 

@@ -10,7 +10,7 @@ import msgspec
 
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.state.regexp import compile_pattern
-from registry.values.api_names import spelled
+from registry.values.api_names import api_name
 
 _VARIABLE = re.compile(r"\$\$\{|\$\{([^}]*)\}?")
 _MATCH_CALL = re.compile(r"match\(\s*(-?[0-9]{1,6})\s*\)")
@@ -82,7 +82,7 @@ def _map_texts(value: Any, change: Callable[[str, str], str], place: str) -> Any
     if isinstance(value, msgspec.Struct):
         names = value.__struct_fields__
         changed = {
-            name: _map_texts(getattr(value, name), change, f"{place}.{spelled(name)}")
+            name: _map_texts(getattr(value, name), change, f"{place}.{api_name(name)}")
             for name in names
         }
         return msgspec.structs.replace(value, **changed)

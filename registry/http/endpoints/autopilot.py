@@ -27,7 +27,7 @@ from registry.state.operator import (
     SetAutopilot,
     settings_in_force,
 )
-from registry.values.api_names import spelled
+from registry.values.api_names import api_name
 from registry.values.durations import MILLISECOND, format_duration, parse_duration
 
 routes = Routes()
@@ -44,7 +44,7 @@ _CAS = uint_parameter(
 _BAD_BODY = ErrorResponse(400, "Bad request: Error parsing autopilot config: …")
 
 #: The API's name of a setting -> its field. The API shows a field in nanoseconds as a duration.
-_SETTINGS = {spelled(field.name): field for field in msgspec.structs.fields(AutopilotSettings)}
+_SETTINGS = {api_name(field.name): field for field in msgspec.structs.fields(AutopilotSettings)}
 _INDEXES = ("CreateIndex", "ModifyIndex")
 
 AutopilotObject: Any = TypedDict(  # type: ignore[misc]  # the fields are computed

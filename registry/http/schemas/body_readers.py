@@ -21,7 +21,7 @@ from registry.http.bodies import UNDECODABLE, read_json
 from registry.http.operations import ErrorResponse
 from registry.state.base import Command
 from registry.values.absent_features import absence_reason, is_absent
-from registry.values.api_names import spelled
+from registry.values.api_names import api_name
 from registry.values.bounds import Unsigned
 from registry.values.durations import DURATION, parse_duration
 
@@ -59,7 +59,7 @@ Fields = Mapping[str, Field]
 
 def fields(**readers: JsonReader) -> dict[str, Field]:
     """Return a table of fields by lower-case API name. The keywords are our names."""
-    table = (Field(name, read, spelled(name)) for name, read in readers.items())
+    table = (Field(name, read, api_name(name)) for name, read in readers.items())
     return {field.shown.lower(): field for field in table}
 
 

@@ -17,7 +17,7 @@ from registry.http.schemas.mesh_settings import ConnectSettings, ProxySettings, 
 from registry.http.schemas.views import View
 from registry.redaction import MASK, redact_url, redact_urls, sounds_secret
 from registry.state.catalog.queries import ServiceInstance
-from registry.values.api_names import spelled
+from registry.values.api_names import api_name
 from registry.values.catalog import (
     Check,
     CheckSpec,
@@ -260,7 +260,7 @@ def instance_view(found: InstanceHealth) -> InstanceView:
 
 
 #: Fields of `CheckSpec` with their names in the API.
-_NAMES = {name: spelled(name) for name in CheckSpec.__struct_fields__} | {"h2ping": "H2PING"}
+_NAMES = {name: api_name(name) for name in CheckSpec.__struct_fields__} | {"h2ping": "H2PING"}
 #: Shown as text with a unit. The TTL is shown as a number, as in Consul.
 _TIMES = {name for name in _NAMES if name.endswith("_ns")} - {"ttl_ns"}
 

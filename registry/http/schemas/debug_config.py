@@ -18,7 +18,7 @@ from registry import REVISION
 from registry.config.key_table import KEYS, Key
 from registry.config.values import AgentConfig, Tokens
 from registry.redaction import redact_urls
-from registry.values.discovery import shown_join
+from registry.values.discovery import redact_join
 from registry.values.durations import format_duration
 
 _SECRET = re.compile(r"encrypt$|(^|_)(token|secret|password)s?$")
@@ -152,7 +152,7 @@ def _shown(name: str, value: Any) -> Any:
     if isinstance(value, dict) and any(isinstance(each, msgspec.Struct) for each in value.values()):
         return {subject: shown_config(section) for subject, section in value.items()}
     if isinstance(value, str):
-        return redact_urls(shown_join(value))
+        return redact_urls(redact_join(value))
     if isinstance(value, dict):
         return {subject: _shown("", item) for subject, item in value.items()}
     if isinstance(value, tuple):

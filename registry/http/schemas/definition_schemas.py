@@ -42,6 +42,6 @@ def _schema(kind: ValueKind) -> dict[str, Any]:
         case MapKind():
             return {"type": "object", "additionalProperties": _schema(kind.item)}
         case ObjectKind():
-            members = {each.shown: _schema(each.kind) for each in kind.members if each.target}
+            members = {each.api_name: _schema(each.kind) for each in kind.members if each.target}
             return {"type": "object", "properties": members, "additionalProperties": False}
     return dict(_KINDS[kind])

@@ -7,10 +7,10 @@ from typing import Any, Self, TypeVar, get_type_hints
 
 import msgspec
 
-from registry.values.api_names import spelled
+from registry.values.api_names import api_name
 
 
-class View(msgspec.Struct, frozen=True, gc=False, rename=spelled):
+class View(msgspec.Struct, frozen=True, gc=False, rename=api_name):
     """An object in a response. Its fields are encoded in the order of their definition."""
 
     @classmethod

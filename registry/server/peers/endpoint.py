@@ -12,8 +12,8 @@ import msgspec
 
 from registry.errors import Corrupt, NotFound, Overloaded, RemoteProtocolError
 from registry.rpc.server import Caller, RpcHandler, RpcServer
+from registry.runtime.step_queue import take_turn
 from registry.runtime.tasks import shielded
-from registry.runtime.throttle import take_turn
 from registry.server.peers import calls
 from registry.server.peers.connection_rules import validate_caller
 from registry.server.peers.result_cursors import ResultCursors, new_handle

@@ -134,7 +134,7 @@ def _places(agent: Agent, path: str, inode: Inode) -> list[int]:
     """The offsets of the bytes that have a meaning."""
     if path != _REGISTRATIONS:
         return list(range(len(inode.content)))
-    if f"{path}.guard" not in agent.files.inodes:
+    if f"{path}.crc" not in agent.files.inodes:
         return []  # its write has failed; without it, the agent logs and skips a damaged line
     lines = re.finditer(rb'(.*),\["crc.*\n', inode.content.partition(b"\0")[0])
     return [at for line in lines for at in range(*line.span(1))]

@@ -125,7 +125,7 @@ async def test_the_leader_counts_what_a_follower_forwards() -> None:
         close(leader)
         with pytest.raises(LeaderRateLimited):
             await follower.server.write(WRITE)
-        assert await leader.server.proposer.propose(WRITE)  # as its own duties do
+        assert await leader.server.proposer.propose(WRITE)  # as its own tasks do
 
 
 async def test_a_client_agent_repeats_a_refused_write() -> None:

@@ -182,7 +182,7 @@ def test_no_merge_clears_fields(acl: Acl) -> None:
         ("translate-rules -token-secret root", "not a legacy token"),
     ],
 )
-def test_mistakes(acl: Acl, cli: RunCommand, line: str, message: str) -> None:
+def test_errors(acl: Acl, cli: RunCommand, line: str, message: str) -> None:
     before = acl("token list")
     done = cli("acl", *shlex.split(line))
     assert (done.status, done.out) == (1, "")

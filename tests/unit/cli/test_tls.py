@@ -61,7 +61,7 @@ def test_an_authority_with_its_own_name_and_a_cluster_id() -> None:
         ("cert create -server -key=consul-agent-ca.pem", "not a private key"),
     ],
 )
-def test_a_mistake_gets_one_line(line: str, error: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_error_gets_one_line(line: str, error: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(f"tls {line}") == 1
     (printed,) = capsys.readouterr().err.splitlines()
     assert error in printed

@@ -59,7 +59,7 @@ def test_each_key_and_definition_has_a_verdict_and_a_place(cli: RunCommand) -> N
     assert cli("validate", "-quiet", "d") == (0, "", "")
 
 
-def test_mistakes_of_all_steps_hide_neither_each_other_nor_the_rest(
+def test_errors_of_all_steps_hide_neither_each_other_nor_the_rest(
     cli: RunCommand, directory: Path
 ) -> None:
     (directory / "c.hcl").write_text(

@@ -6,16 +6,16 @@ import msgspec
 import pytest
 
 from registry.config import decoding
-from registry.config.error_collector import ErrorCollector, KeyProblem
+from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.key_table import KEYS
 from registry.config.merging import flattened, key_name, named_section
 from registry.config.values import DEV, AgentConfig
 
 
 def decode(mapping: dict[str, Any]) -> decoding.Decoded:
-    mistakes = ErrorCollector()
-    decoded = decoding.decode(mapping, mistakes)
-    mistakes.raise_any()
+    errors = ErrorCollector()
+    decoded = decoding.decode(mapping, errors)
+    errors.raise_any()
     return decoded
 
 
@@ -192,8 +192,8 @@ def test_values(mapping: dict[str, Any], values: dict[str, Any]) -> None:
         ),
     ],
 )
-def test_problems(mapping: dict[str, Any], reason: str) -> None:
-    with pytest.raises(KeyProblem) as caught:
+def test_errors(mapping: dict[str, Any], reason: str) -> None:
+    with pytest.raises(InvalidKey) as caught:
         decode(mapping)
     assert str(caught.value) == reason
 

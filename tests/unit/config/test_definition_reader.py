@@ -11,7 +11,7 @@ from registry.config.check_types import BUILTIN
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import read_check, read_service, read_watch
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
-from registry.config.error_collector import KeyProblem
+from registry.config.error_collector import InvalidKey
 from registry.errors import ConfigError
 from registry.hooks import CheckField, CheckType
 from registry.values.catalog import ServiceAddress, ServicePort, Weights
@@ -259,8 +259,8 @@ def test_checks_over_http(mapping: dict[str, Any], check: CheckDefinition) -> No
         ),
     ],
 )
-def test_problems_in_files(mapping: dict[str, Any], reason: str) -> None:
-    with pytest.raises(KeyProblem) as caught:
+def test_errors_in_files(mapping: dict[str, Any], reason: str) -> None:
+    with pytest.raises(InvalidKey) as caught:
         read_service(mapping, source="file", where="s")
     assert caught.value.reason == reason
 
@@ -315,15 +315,15 @@ def test_problems_in_files(mapping: dict[str, Any], reason: str) -> None:
         ),
     ],
 )
-def test_problems_over_http(mapping: Any, reason: str) -> None:
-    with pytest.raises(KeyProblem) as caught:
+def test_errors_over_http(mapping: Any, reason: str) -> None:
+    with pytest.raises(InvalidKey) as caught:
         read_service(mapping, source="http")
     assert caught.value.reason == reason
 
 
 def test_the_id_of_a_check_outside_a_service() -> None:
     assert read_check({"ID": "x"}, source="http").id == "x"
-    with pytest.raises(KeyProblem, match="CheckID"):
+    with pytest.raises(InvalidKey, match="CheckID"):
         read_check({"CheckID": "x"}, source="http")
 
 
@@ -368,7 +368,7 @@ def test_a_check_type_of_a_plugin_has_settings() -> None:
         {"name": "x", "DNS": "a", "interval": "1s"}, source="file", check_types=[kind("dns")]
     )
     assert (check.plugin_type, check.plugin_settings) == ("dns", {"dns": "a"})
-    with pytest.raises(KeyProblem):
+    with pytest.raises(InvalidKey):
         read_check({"name": "x", "dns": "a"}, source="file")
 
 
@@ -403,7 +403,7 @@ def test_declared_fields_are_settings(mapping: Any, settings: dict[str, Any]) ->
     ],
 )
 def test_declared_fields_are_checked(member: Any, source: Any) -> None:
-    with pytest.raises(KeyProblem):
+    with pytest.raises(InvalidKey):
         read_check(member, source=source, check_types=[*BUILTIN, REDIS])
 
 
@@ -522,7 +522,7 @@ def test_watches(mapping: dict[str, Any], watch: WatchDefinition) -> None:
         ),
     ],
 )
-def test_watch_problems(mapping: dict[str, Any], reason: str) -> None:
+def test_watch_errors(mapping: dict[str, Any], reason: str) -> None:
     with pytest.raises(ConfigError) as caught:
         read_watch(mapping, where="w")
     assert caught.value.reason.startswith(reason)

@@ -130,7 +130,7 @@ SHOWN_BY = {
     "security/test_secret_values.py::test_registry_key_services_and_a_plain_write_at_the_same_"
     "time": "secrets.key_service",
     "security/test_secret_values.py::test_rotation_and_a_missing_key": "secrets.key_file",
-    "unit/agent/access/test_resolver.py::test_rights_are_kept_for_the_shortest_ttl": (
+    "unit/agent/access/test_resolver.py::test_permissions_are_kept_for_the_shortest_ttl": (
         "acl.token_ttl acl.policy_ttl acl.role_ttl acl_ttl"
     ),
     "unit/agent/access/test_resolver.py::test_the_down_policy_decides_without_servers": (
@@ -174,7 +174,7 @@ SHOWN_BY = {
         "acl.tokens.config_file_service_registration"
     ),
     "security/test_plugin_authority.py::"
-    "test_a_client_agent_has_the_declared_rights_that_its_token_has": "acl.tokens.plugins",
+    "test_a_client_agent_has_the_declared_permissions_that_its_token_has": "acl.tokens.plugins",
     "unit/agent/access/test_tokens.py::test_the_initial_management_token": (
         "acl.tokens.initial_management"
     ),

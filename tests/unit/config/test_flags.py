@@ -35,9 +35,9 @@ def test_a_flag_sets_a_known_key_of_its_type(entry: Any) -> None:
     value = example_of(entry.flag.convert)
     flags = parse_agent_flags([f"-{entry.flag.name}={value}"])
     assert bool(flags.values) == bool(entry.key)
-    mistakes = ErrorCollector()
-    decoded = decode(flags.values, mistakes)
-    assert not mistakes.found
+    errors = ErrorCollector()
+    decoded = decode(flags.values, errors)
+    assert not errors.found
     assert bool(decoded.values or decoded.ignored) == bool(entry.key)
 
 

@@ -1038,9 +1038,9 @@ def test_validate_and_the_agent_agree(tmp_path: Path, content: Any, reason: str)
 
 
 def test_the_examples_of_the_repository_are_valid() -> None:
-    findings, mistakes = validate_paths([Path(__file__).parents[3] / "config.d"])
+    findings, errors = validate_paths([Path(__file__).parents[3] / "config.d"])
     assert len([each for each in findings if each.subject.startswith("service ")]) == 2
-    assert mistakes.found == []
+    assert errors.found == []
 
 
 def test_all_errors_in_all_files_are_reported_at_once(tmp_path: Path) -> None:
@@ -1173,7 +1173,7 @@ def load_bytes(directory: Path, name: str, content: bytes) -> None:
     flags = AgentFlags(values={}, dev=True, paths=(str(directory / name),))
     with contextlib.suppress(ConfigError):
         load_flags(flags, host=HOST)
-    assert all("\n" not in str(each) for each in validate_paths([directory / name]).mistakes.found)
+    assert all("\n" not in str(each) for each in validate_paths([directory / name]).errors.found)
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)

@@ -67,7 +67,7 @@ def fail(definition: dict[str, Any], source: str) -> None:
     [
         (fail, "LookupError: no such key"),
         (lambda found, source: None, "gave NoneType, expected a mapping"),
-        (lambda found, source: {**found, "Port": "x"}, "KeyProblem: "),
+        (lambda found, source: {**found, "Port": "x"}, "InvalidKey: "),
         (lambda found, source: {**found, "Name": ""}, "DefinitionRefused: "),
     ],
     ids=["raises", "no mapping", "wrong type", "invalid"],

@@ -13,7 +13,7 @@ import pytest
 import uvloop
 
 from registry.agent.process.listening import ListenAddress
-from registry.config.error_collector import KeyProblem
+from registry.config.error_collector import InvalidKey
 from registry.config.tls import server_context
 from registry.http.server import HttpServer
 from registry.testing.serving import make_facade
@@ -59,7 +59,7 @@ def test_all_files_of_a_directory_are_trusted(files: dict[str, str], tmp_path: P
     (tmp_path / "any-name").write_text(Path(files["cert_file"]).read_text())
     assert len(context(files, ca_path=str(tmp_path)).get_ca_certs()) == 1
     (tmp_path / "no-certificate").write_text("x")
-    with pytest.raises(KeyProblem, match="ca_path: no certificates in PEM form"):
+    with pytest.raises(InvalidKey, match="ca_path: no certificates in PEM form"):
         context(files, ca_path=str(tmp_path))
 
 

@@ -1,4 +1,4 @@
-"""A file and its guard after crashes, upgrades and changes by hand."""
+"""A file and its checksum after crashes, upgrades and changes by hand."""
 
 from __future__ import annotations
 
@@ -32,21 +32,21 @@ def test_a_crash_between_the_two_files_is_no_damage(
     assert [*seen, read_checksummed(path, bytes, "")] == [old or b"new", b"new"]
 
 
-def test_a_file_without_a_guard_is_accepted_and_guarded(tmp_path: Path) -> None:
+def test_a_file_without_a_checksum_is_accepted_and_gets_one(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text("1")
     assert read_checksummed(path, int, "") == 1
     path.write_text("2")
-    with pytest.raises(Corrupt, match=r"changed the file, delete only file\.guard"):
+    with pytest.raises(Corrupt, match=r"changed the file, delete only file\.crc"):
         read_checksummed(path, int, "")
     crc_path(path).unlink()
     assert read_checksummed(path, int, "") == 2
 
 
-def test_a_deleted_file_is_refused_until_its_guard_is_deleted(tmp_path: Path) -> None:
+def test_a_deleted_file_is_refused_until_its_checksum_is_deleted(tmp_path: Path) -> None:
     write_checksummed(path := tmp_path / "file", b"1")
     path.unlink()
-    with pytest.raises(Corrupt, match=r"file is missing\. .* delete \S+/file\.guard, count again"):
+    with pytest.raises(Corrupt, match=r"file is missing\. .* delete \S+/file\.crc, count again"):
         read_checksummed(path, int, "count again")
     crc_path(path).unlink()
     assert read_checksummed(path, int, "") is None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from registry.values.discovery import parse_discovery, shown_join
+from registry.values.discovery import parse_discovery, redact_join
 
 
 @pytest.mark.parametrize(
@@ -36,13 +36,13 @@ def test_arguments(text: str, arguments: dict[str, str]) -> None:
         ("provider= a=hunter2", "has no name"),
     ],
 )
-def test_mistakes_are_reported_without_values(text: str, reason: str) -> None:
+def test_errors_are_reported_without_values(text: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason) as caught:
         parse_discovery(text)
-    assert "hunter2" not in f"{caught.value}{shown_join(text)}"
+    assert "hunter2" not in f"{caught.value}{redact_join(text)}"
 
 
 def test_only_credentials_are_hidden() -> None:
     text = 'provider=x tag_key=k s="a=\\"" access_key_id={0} secret_access_key={0} api_token={0}'
-    assert shown_join(text.format('"a \\" b"')) == text.format("hidden")
-    assert shown_join("10.0.0.1:8301") == "10.0.0.1:8301"
+    assert redact_join(text.format('"a \\" b"')) == text.format("hidden")
+    assert redact_join("10.0.0.1:8301") == "10.0.0.1:8301"

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from registry.agent.encryption import applicant, issuer
+from registry.agent.encryption import auto_encrypt, issuer
 from registry.config.tls import server_context
 from registry.errors import PermissionDenied, Rejected, Unreachable
 from registry.rpc.security import RpcSecurity, TlsPurpose
@@ -39,7 +39,7 @@ def application(node: str, *names: str) -> CertificateCall:
 async def test_a_client_agent_gets_uses_and_renews_its_certificate(
     authority: FileAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(applicant, "RENEW_AFTER", (0.001, 0.001))
+    monkeypatch.setattr(auto_encrypt, "RENEW_AFTER", (0.001, 0.001))
     monkeypatch.setattr(issuer, "LIFETIME", timedelta(seconds=100))
     ports = dict(zip((*PORT_NAMES, "https"), free_ports(6), strict=True))
     auto = {"tls": True, "dns_san": ["web.example"], "ip_san": ["10.1.2.3"]}
@@ -102,7 +102,7 @@ async def test_https_keeps_its_own_certificate_and_checks_show_the_issued_one(
         assert callers[0] == ((("commonName", "agent web"),),)
 
 
-async def test_an_applicant_needs_node_write_and_can_do_nothing_else(
+async def test_a_client_without_certificate_needs_node_write_and_can_do_nothing_else(
     authority: FileAuthority,
 ) -> None:
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": "root"}}
@@ -155,7 +155,7 @@ async def test_the_authority_is_served_without_a_token(
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": "root", "agent": "root"}}
     keys = {"ca_file": str(authority.file), "auto_encrypt": {"tls": True}, "acl": acl}
     async with agent_in_process(config=authority.issue() | ISSUING | {"acl": acl}) as server:
-        first = (await server.http.get(paths[0])).raise_for_status()  # before any applicant
+        first = (await server.http.get(paths[0])).raise_for_status()  # before any client
         (root,) = first.json()["Roots"]
         assert (root["ID"], root["Active"]) == (first.json()["ActiveRootID"], True)
         assert "PRIVATE KEY" not in first.text

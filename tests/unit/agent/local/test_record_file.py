@@ -95,7 +95,7 @@ def test_removals_succeed_on_a_full_disk(path: Path, monkeypatch: pytest.MonkeyP
     assert set(path.parent.iterdir()) == {path, crc_path(path)}
 
 
-def test_without_the_guard_damage_costs_only_its_changes(path: Path) -> None:
+def test_without_the_crc_file_damage_costs_only_its_changes(path: Path) -> None:
     opened(path).append([change(a=1), change(a=None, b=2), change(c=3)])
     path.write_bytes(path.read_bytes().replace(b'"b",2', b'"b",3'))
     crc_path(path).unlink()

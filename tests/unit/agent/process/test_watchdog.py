@@ -39,19 +39,19 @@ def run(code: str) -> tuple[int, list[str]]:
 
 @pytest.mark.parametrize("what", HANGING)
 def test_a_process_exits_in_time_if_something_hangs(what: str) -> None:
-    status, output = run(f"Ending('').exit_after(0.3, 'the disk hangs')\n{HANGING[what]}")
+    status, output = run(f"ShutdownWatchdog('').exit_after(0.3, 'the disk hangs')\n{HANGING[what]}")
     assert status == (0 if what == "nothing" else 1)
     if "lock" not in what and status:
         assert "the disk hangs" in output[-1]
 
 
 def test_a_later_limit_replaces_an_earlier_one_except_after_a_failure() -> None:
-    ending = "ending = Ending('')\nending.exit_after(0.1, 'early')\nending.exit_after({}, 'late')\n"
-    assert run(ending.format(60) + "time.sleep(0.5)") == (0, [])
+    code = "watchdog = ShutdownWatchdog('')\n"
+    code += "watchdog.exit_after(0.1, 'early')\nwatchdog.exit_after({}, 'late')\n"
+    assert run(code.format(60) + "time.sleep(0.5)") == (0, [])
     failing = "import registry.agent.process.watchdog as module\nmodule.FAILED_S = 0.2\n"
-    failing += (
-        "ending = Ending('')\nending.failed(OSError('gone'))\nending.exit_after(60, 'late')\n"
-    )
+    failing += "watchdog = ShutdownWatchdog('')\n"
+    failing += "watchdog.failed(OSError('gone'))\nwatchdog.exit_after(60, 'late')\n"
     status, output = run(failing + "time.sleep(60)")
     assert status == 1
     assert "gone: check the disk" in output[-1]

@@ -49,7 +49,7 @@ def test_a_keyring_is_saved_and_only_its_owner_can_read_it(tmp_path: Path) -> No
     assert load_keyring(path) == (B, A)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert json.loads(path.read_text())[0] == b64encode(B).decode()
-    assert {entry.name for entry in path.parent.iterdir()} == {path.name, "local.keyring.guard"}
+    assert {entry.name for entry in path.parent.iterdir()} == {path.name, "local.keyring.crc"}
 
 
 def test_a_keyring_that_others_can_read_is_protected_at_startup(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The second gate: requests for what the agent holds itself."""
+"""Access control of requests for what the agent holds itself."""
 
 from __future__ import annotations
 
