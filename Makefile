@@ -10,7 +10,7 @@ JOBS ?= 4
 PYTEST_ARGS ?= -n $(JOBS) --dist loadfile --no-loadscope-reorder
 SCALE ?= 1
 
-# What each dependency is there for, in files that take seconds: HTTP, storage, formats, checks.
+# Quick tests of what each dependency provides: HTTP, storage, formats, checks.
 LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.py agent/local/test_persistence.py \
 	config/test_reload_plan.py cli/test_container.py http/endpoints/test_agent_local.py \
 	http/test_connections.py \
@@ -72,7 +72,7 @@ test-all: test $(VENV)/.test-all  ## also browsers, other languages' clients, en
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "slow and not alone"
 	$(BIN)/python -m pytest -m alone
 
-campaign: $(VENV)/.test  ## a long run with other random values: NAME=crash SCALE=0.1; without NAME, the list
+campaign: $(VENV)/.test  ## a long randomized test, with new seeds: NAME=crash SCALE=0.1; without NAME, the list
 	@PYTHONPATH=tests $(BIN)/python -m support.campaigns '$(NAME)' '$(SCALE)' $(ARGS)
 
 test-lowest: $(VENV)/lowest/.test  ## a short part of the tests with the lowest versions that are allowed
@@ -110,13 +110,13 @@ ui: $(UI_READY)  ## build the web UI, after a change in registry/ui; its files i
 
 ui-types:
 	@if $(HAS_NODE); then $(MAKE) --silent $(UI_READY) && cd registry/ui && npm run --silent check; \
-	else echo "left out: the types of the web UI, since $(NO_NODE)"; fi
+	else echo "skipped: the types of the web UI, since $(NO_NODE)"; fi
 
 ui-fresh:  ## check that registry/ui/built is what the sources give
 	@if $(HAS_NODE); then $(MAKE) --silent $(UI_READY) && cd registry/ui \
 		&& npm run --silent build -- --outDir node_modules/.built --logLevel warn \
 		&& { diff -qr node_modules/.built built || { echo "run make ui, and commit registry/ui/built"; exit 1; }; }; \
-	else echo "left out: whether registry/ui/built is up to date, since $(NO_NODE)"; fi
+	else echo "skipped: whether registry/ui/built is up to date, since $(NO_NODE)"; fi
 
 format: $(VENV)/.test  ## rewrite the sources in the house style
 	$(BIN)/ruff check --fix .
