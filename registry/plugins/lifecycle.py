@@ -20,7 +20,7 @@ from registry.plugins.calls import decode_message, encode_message
 from registry.plugins.collection import Plugins
 from registry.plugins.front_ends import GuardedFrontEnd
 from registry.plugins.metrics import BufferedMetrics
-from registry.plugins.record import PluginRecord
+from registry.plugins.record import BUILTIN, PluginRecord
 from registry.plugins.service_sources import ServiceLists, SourceRunner
 from registry.plugins.supervisor import Supervisor
 from registry.runtime.private_files import make_private_directory, remove_tree
@@ -35,15 +35,9 @@ STOP_LIMIT_S = 5.0
 
 START, STOP, CHANGED = "registry_start", "registry_stop", "registry_settings_changed"
 #: A plugin that has one of these hooks gets a context.
-_WITH_CONTEXT = (
-    START,
-    STOP,
-    CHANGED,
-    "registry_service_sources",
-    "registry_leader_tasks",
-    "registry_front_ends",
-    "registry_calls",
-)
+_WITH_CONTEXT = (START, STOP, CHANGED, "registry_service_sources")
+#: The same, except for built-in features, which receive the core's objects there.
+_WITH_CONTEXT_UNLESS_BUILTIN = ("registry_leader_tasks", "registry_front_ends", "registry_calls")
 
 
 SendCall = Callable[[str, CallHandler, bytes, str | None], Coroutine[Any, Any, bytes]]
@@ -120,6 +114,8 @@ class Lifecycle:
     async def start(self) -> None:
         """Start all configured plugins. Raises nothing; failures are recorded."""
         records = [each for hook in _WITH_CONTEXT for each in self._plugins.records(hook)]
+        for hook in _WITH_CONTEXT_UNLESS_BUILTIN:
+            records += (each for each in self._plugins.records(hook) if each.source != BUILTIN)
         async with asyncio.TaskGroup() as group:
             for record in dict.fromkeys(records):
                 if record not in self._started and self._plugins.is_configured(record):
