@@ -17,7 +17,7 @@ class RegistryError(Exception):
 
 
 class Rejected(RegistryError):
-    """The request is invalid or not allowed: repeating it gives the same answer."""
+    """The request is invalid or not allowed: repeating it gives the same result."""
 
 
 class NotFound(Rejected):
@@ -25,7 +25,7 @@ class NotFound(Rejected):
 
 
 class Permission(NamedTuple):
-    """One right that a request needs. `name` is "" for a resource without names."""
+    """One permission that a request needs. `name` is "" for a resource without names."""
 
     resource: str
     name: str
@@ -35,7 +35,7 @@ class Permission(NamedTuple):
 class Decision(NamedTuple):
     """Whether a token has a permission, and why."""
 
-    need: Permission
+    permission: Permission
     allowed: bool
     accessor: str
     rule: str  # the text of the rule that decided; "" if no rule matched
@@ -49,15 +49,19 @@ class PermissionDenied(Rejected):
 
     def __init__(self, text: str = "Permission denied", decision: Decision | None = None) -> None:
         if decision is not None:
-            self.resource, self.name, self.access = decision.need
+            self.resource, self.name, self.access = decision.permission
             self.accessor, self.rule, self.policy = decision[2:]
         super().__init__(text)
 
     @property
     def decision(self) -> Decision | None:
         """The decision behind the error, or None if it is not about one permission."""
-        need = Permission(self.resource, self.name, self.access)
-        return Decision(need, False, self.accessor, self.rule, self.policy) if self.access else None
+        permission = Permission(self.resource, self.name, self.access)
+        return (
+            Decision(permission, False, self.accessor, self.rule, self.policy)
+            if self.access
+            else None
+        )
 
 
 class TokenNotFound(PermissionDenied):
@@ -202,7 +206,7 @@ class PrimaryChanged(Unavailable):
 
 
 class TimedOut(Unavailable):
-    """No answer arrived in time. Whether the request took effect is unknown."""
+    """No response arrived in time. Whether the request took effect is unknown."""
 
 
 class OutcomeUnknown(Unavailable):
@@ -299,7 +303,7 @@ class NewerFormat(StorageError):
     """The data directory was written by a newer version of this program."""
 
 
-#: A mistake may quote a request, and escaping takes a microsecond for each character.
+#: An error may quote a request, and escaping takes a microsecond for each character.
 _LINE_CHARACTERS_MAX = 8192
 
 
@@ -342,27 +346,27 @@ class ConfigError(RegistryError):
         super().__init__(_one_line(f"{where}: {reason}" if where else reason))
 
     @property
-    def problems(self) -> Sequence[ConfigError]:
-        """The mistakes, one error each."""
+    def errors(self) -> Sequence[ConfigError]:
+        """The single errors that this one consists of."""
         return (self,)
 
     def text(self) -> str:
-        """The message for users, with one line per mistake if there are several."""
-        if len(self.problems) == 1:
+        """The message for users, with one line per error if there are several."""
+        if len(self.errors) == 1:
             return str(self)
-        return "\n  ".join([f"{len(self.problems)} mistakes", *map(str, self.problems)])
+        return "\n  ".join([f"{len(self.errors)} mistakes", *map(str, self.errors)])
 
 
 class ConfigErrors(ConfigError):
-    """Several mistakes in one configuration, reported together."""
+    """Several errors in one configuration, reported together."""
 
-    def __init__(self, problems: Sequence[ConfigError]) -> None:
-        self._problems = tuple(problems)
-        super().__init__("; ".join(map(str, problems)))
+    def __init__(self, errors: Sequence[ConfigError]) -> None:
+        self._errors = tuple(errors)
+        super().__init__("; ".join(map(str, errors)))
 
     @property
-    def problems(self) -> Sequence[ConfigError]:
-        return self._problems
+    def errors(self) -> Sequence[ConfigError]:
+        return self._errors
 
 
 class PluginError(RegistryError):

@@ -284,6 +284,10 @@ class ServiceSource(msgspec.Struct, frozen=True, kw_only=True):
     A service is removed when a list lacks it, and when the plugin is removed, disabled or loses its
     settings. A service that is invalid, or whose id has another owner, is reported and skipped. A
     file or an HTTP client can take an id from the source.
+
+    With access control on, the agent registers the services with its token
+    `config_file_service_registration`, else `default`, else `agent`. Only that token limits
+    what a source can register: `registry_permissions` does not.
     """
 
     name: str
@@ -469,7 +473,7 @@ class KeyService(msgspec.Struct, frozen=True, kw_only=True):
 class HttpRoute(msgspec.Struct, frozen=True):
     """A Starlette `Route`, or a `Mount` with any ASGI application, as a part of the API.
 
-    The rules of the API apply to it. With access control on, the client must have the right
+    The rules of the API apply to it. With access control on, the client must have the permission
     `needs`. A path of the core cannot be taken. The request has, also in a mounted application:
 
     | attribute | value |
@@ -541,7 +545,7 @@ class HttpCall(msgspec.Struct, frozen=True, kw_only=True):
     identity: Identity | None = None
 
 
-class HttpAnswer(msgspec.Struct, frozen=True, kw_only=True):
+class HttpResponse(msgspec.Struct, frozen=True, kw_only=True):
     """A response of the HTTP API, for middleware. `headers` does not include `Content-Type`."""
 
     status: Annotated[int, msgspec.Meta(ge=200, le=599)] = 200
@@ -562,7 +566,7 @@ class HttpMiddleware(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     prefix: str = "/v1/"
     before: Callable[[HttpCall], Any] | None = None
-    after: Callable[[HttpCall, HttpAnswer], Any] | None = None
+    after: Callable[[HttpCall, HttpResponse], Any] | None = None
 
 
 class AuthMethod(msgspec.Struct, frozen=True, kw_only=True):
@@ -657,7 +661,7 @@ class UiPanel(msgspec.Struct, frozen=True, kw_only=True):
     do no harm, however: a panel is shown in a frame without scripts, forms, links out of the frame
     and external resources; images and styles must be part of the page. `height_px` is the height of
     the frame, which scrolls if its content is longer. With access control on, the client must have
-    the right `needs`.
+    the permission `needs`.
     """
 
     slug: str
@@ -806,8 +810,8 @@ class CallHandler(msgspec.Struct, frozen=True, kw_only=True):
     response within 10 seconds, or raises `registry.errors.Rejected` with a text for the caller.
 
     Anyone who reaches the RPC port can send a call. With access control on, its token must have the
-    right `needs`, in which "{node}" is the calling node. Only such a right proves the node's name:
-    `("node", "{node}", "write")` admits the tokens of agents.
+    permission `needs`, in which "{node}" is the calling node. Only such a permission proves the
+    node's name: `("node", "{node}", "write")` admits the tokens of agents.
 
     A built-in feature's `request` is a subclass of `Call`, which declares all the rest. Its
     `answer` receives the server's `ReplicatedState` and the call, after the token was checked.

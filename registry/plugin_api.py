@@ -8,10 +8,11 @@
 It works on servers and client agents, from any event loop, and opens no connection to the agent.
 Cancelling a call ends it; a cancelled write may still take effect.
 
-**Rights.** `context.api` allows what the plugin has declared in `registry_permissions`, also while
-access control is off. On a server that is enough. On a client agent, and in other datacenters, the
-servers also require the permissions of the agent's token for plugins. `request.state.api` has the
-permissions of the route's client instead. Lists leave out what may not be read.
+**Permissions.** `context.api` allows what the plugin has declared in `registry_permissions`, also
+while access control is off. On a server that is enough. On a client agent, and in other
+datacenters, the servers also require the permissions of the agent's token for plugins.
+`request.state.api` has the permissions of the route's client instead. Lists leave out what may not
+be read.
 
 **Errors** are those of `registry.errors`: `PermissionDenied`, `Rejected` for invalid arguments and
 refused writes, and `Unavailable` if a retry may succeed. After `OutcomeUnknown`, a write may have
@@ -306,7 +307,7 @@ class LocalServices(Protocol):
 
 
 class Sessions(Protocol):
-    """Sessions, which hold locks. They need the right "session" for the name of their node."""
+    """Sessions, which hold locks. They need the permission "session" for the name of their node."""
 
     async def create(
         self,

@@ -27,11 +27,11 @@ def configurations(client: Client, prefix: str) -> Iterator[dict[str, str]]:
     If the agent is unreachable, this waits and retries.
     """
     last = None
-    answers = client.follow(
+    responses = client.follow(
         key_path("/v1/kv", prefix), {"recurse": True}, accept=(200, 404), on_failure=report_failure
     )
-    for answer in answers:
-        entries = answer.json() if answer.status == 200 else []
+    for response in responses:
+        entries = response.json() if response.status == 200 else []
         configuration = {
             entry["Key"].removeprefix(prefix): base64.b64decode(entry["Value"] or "").decode()
             for entry in entries

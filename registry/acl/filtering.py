@@ -1,4 +1,4 @@
-"""Notices whether a token's rules have removed anything from an answer."""
+"""Notices whether a token's rules have removed anything from a response."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from registry.values.acl import ANONYMOUS_SECRET
 
 
 class Filtered(enum.IntEnum):
-    """What a caller is told about the completeness of an answer."""
+    """What a caller is told about the completeness of a response."""
 
     NO = 0
     #: For anonymous callers: their rules do not cover all that they asked for. As in Consul, they

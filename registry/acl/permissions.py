@@ -114,7 +114,7 @@ class Permissions:
         return self
 
     def record(self, used: Iterable[Permission]) -> None:
-        """Record what another gate has allowed, if these permissions record
+        """Record what another authorizer has allowed, if these permissions record
         (`registry.acl.usage`)."""
 
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
@@ -151,12 +151,12 @@ class Permissions:
             text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
             raise PermissionDenied(decision=self.explain(Permission(resource, text, access)))
 
-    def explain(self, need: Permission) -> Decision:
-        """The decision about `need`, with the rule that made it."""
-        allowed, rule = self._decide(*need)
+    def explain(self, permission: Permission) -> Decision:
+        """The decision about `permission`, with the rule that made it."""
+        allowed, rule = self._decide(*permission)
         if rule is None:
-            return Decision(need, allowed, self.accessor, "", "")
-        return Decision(need, allowed, self.accessor, rule.text, rule.policy)
+            return Decision(permission, allowed, self.accessor, "", "")
+        return Decision(permission, allowed, self.accessor, rule.text, rule.policy)
 
     def _decide(self, resource: str, name: str | bytes, access: str) -> tuple[bool, AclRule | None]:
         if isinstance(name, bytes):
@@ -218,8 +218,8 @@ class CommonPermissions(Permissions):
         """False if the parts show different names, and none in common."""
         return any(part.hides_all(resource, prefix) for part in self._parts)
 
-    def explain(self, need: Permission) -> Decision:
-        first, second = (part.explain(need) for part in self._parts)
+    def explain(self, permission: Permission) -> Decision:
+        first, second = (part.explain(permission) for part in self._parts)
         return second if first.allowed else first
 
     @property
@@ -248,6 +248,6 @@ def _implied_intentions(rules: tuple[AclRule, ...]) -> list[AclRule]:
     ]
 
 
-#: The permissions of a server's own duties, and of each request while access control is off.
+#: The permissions of a server's own tasks, and of each request while access control is off.
 ALL_PERMISSIONS: Final[Permissions] = _AllPermissions(default_policy="allow")
 NO_PERMISSIONS: Final = Permissions()

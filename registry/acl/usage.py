@@ -1,7 +1,7 @@
 """Records which permissions each token uses, and lets observe mode pass what rules would deny.
 
-A gate wraps its `Permissions` in `RecordingPermissions` only if the agent records. Otherwise this
-module is not on the path of any request.
+An authorizer wraps its `Permissions` in `RecordingPermissions` only if the agent records. Otherwise
+this module is not on the path of any request.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from registry.values.acl import TokenUsage
 from registry.values.bounded_dict import BoundedDict
 
 #: Different needs of one token. One policy cannot hold many more rules.
-TOKEN_NEEDS_MAX: Final = 2000
+TOKEN_PERMISSIONS_MAX: Final = 2000
 #: Needs of all tokens. Beyond this, the token that was unused for the longest time is forgotten.
-NEEDS_MAX: Final = 50_000
+PERMISSIONS_MAX: Final = 50_000
 NAME_BYTES_MAX: Final = 512
 
 #: The access that stands for `Permissions.reads_all` in a record.
@@ -26,7 +26,7 @@ READ_ALL: Final = "read-all"
 
 
 def is_always_enforced(resource: str, name: str, access: str) -> bool:
-    """Whether observe mode keeps a right closed, because it reveals secrets or runs programs."""
+    """Whether observe mode still enforces a permission: it reveals secrets or runs programs."""
     if resource in ("event", "key") and access == "write":
         return name.partition("/")[0] == "_rexec"  # `registry exec`
     return resource in ("acl", "keyring") or access == "read-secret"
@@ -38,16 +38,16 @@ class UsageLog:
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self._lock = threading.Lock()
-        self._tokens = BoundedDict[str, TokenUsage](NEEDS_MAX)
+        self._tokens = BoundedDict[str, TokenUsage](PERMISSIONS_MAX)
         self._since_ms = now_ms()  # nothing was forgotten after this time
 
-    def add(self, accessor: str, need: Permission) -> None:
+    def add(self, accessor: str, permission: Permission) -> None:
         with self._lock:
             usage = self._tokens.use(accessor) or TokenUsage(self._since_ms)
-            if need in usage.needs:
+            if permission in usage.needs:
                 return
-            if len(usage.needs) < TOKEN_NEEDS_MAX and fits_in_a_rule(need.name):
-                usage.needs.add(need)
+            if len(usage.needs) < TOKEN_PERMISSIONS_MAX and fits_in_a_rule(permission.name):
+                usage.needs.add(permission)
             else:
                 usage.is_complete = False
             if self._tokens.put(accessor, usage, 1 + len(usage.needs)):
@@ -68,7 +68,7 @@ def fits_in_a_rule(name: str) -> bool:
 
 
 class RecordingPermissions(Permissions):
-    """Rights that pass each need which they allow to `on_use`.
+    """Permissions that report each access which they allow to `on_use`.
 
     With `on_denial` they observe: they report a denial there, and allow the access.
     """
@@ -94,23 +94,23 @@ class RecordingPermissions(Permissions):
         return RecordingPermissions(self._plain, self._on_use)
 
     def record(self, used: Iterable[Permission]) -> None:
-        # The other gate has already reported its denials.
+        # The other authorizer has already reported its denials.
         ignore = (lambda denial: None) if self.observes else None
         quiet = RecordingPermissions(self._plain, self._on_use, ignore)
-        for need in used:
-            if need.access in ACCESSES.get(need.resource, ()):
-                quiet.allows(*need)
-            elif need.access == READ_ALL and need.resource in NAMED:
-                quiet.reads_all(need.resource)
+        for permission in used:
+            if permission.access in ACCESSES.get(permission.resource, ()):
+                quiet.allows(*permission)
+            elif permission.access == READ_ALL and permission.resource in NAMED:
+                quiet.reads_all(permission.resource)
 
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
         text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
-        need = Permission(resource, "" if resource in UNNAMED else text, access)
-        if not self._plain.allows(*need):
-            if self._on_denial is None or is_always_enforced(*need):
+        permission = Permission(resource, "" if resource in UNNAMED else text, access)
+        if not self._plain.allows(*permission):
+            if self._on_denial is None or is_always_enforced(*permission):
                 return False
-            self._on_denial(self.explain(need))
-        self._on_use(need)
+            self._on_denial(self.explain(permission))
+        self._on_use(permission)
         return True
 
     def allows_all(self, resource: str, access: str) -> bool:
@@ -118,13 +118,13 @@ class RecordingPermissions(Permissions):
         return resource in UNNAMED and self.allows(resource, "", access)
 
     def reads_all(self, resource: str) -> bool:
-        need = Permission(resource, "", READ_ALL)
+        permission = Permission(resource, "", READ_ALL)
         if not self._plain.reads_all(resource):
             if self._on_denial is None:
                 return False
-            self._on_denial(Decision(need, False, self.accessor, "", ""))
-        self._on_use(need)
+            self._on_denial(Decision(permission, False, self.accessor, "", ""))
+        self._on_use(permission)
         return True
 
-    def explain(self, need: Permission) -> Decision:
-        return self._plain.explain(need)
+    def explain(self, permission: Permission) -> Decision:
+        return self._plain.explain(permission)

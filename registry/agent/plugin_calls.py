@@ -84,7 +84,7 @@ async def _answer(
     plugins: Plugins, where: str, state: ReplicatedState, call: PluginCall | PluginLeaderCall
 ) -> bytes:
     message = call.message
-    handler = plugins.guarded_call_handler(message.plugin, message.handler)
+    handler = plugins.isolated_call_handler(message.plugin, message.handler)
     if handler is None or (tuple(handler.needs), handler.where) != (message.needs, where):
         raise NotFound(
             "the server has no such call of a plugin; install and configure the same version of "

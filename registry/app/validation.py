@@ -58,7 +58,7 @@ def validate_paths(
     except ConfigError as error:  # mostly of a plugin that cannot be loaded
         if error.field == "config-format":
             raise
-        return Validation(list(map(_failure, error.problems)), ErrorCollector(list(error.problems)))
+        return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
     loaded, sources, errors, _ = examination
     findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources)]
     findings += _invalid_filters(loaded)

@@ -35,10 +35,10 @@ class ErrorCollector:
         try:
             yield
         except ConfigError as error:
-            self.found += map(located, error.problems) if located else error.problems
+            self.found += map(located, error.errors) if located else error.errors
 
     def add(self, error: ConfigError) -> None:
-        self.found += error.problems
+        self.found += error.errors
 
     @property
     def error(self) -> ConfigError:

@@ -124,7 +124,7 @@ def _with_other_errors(
     try:
         finalize(others, host=host, dev=dev)
     except ConfigError as more:
-        errors.found += [each for each in more.problems if each.field != error.field]
+        errors.found += [each for each in more.errors if each.field != error.field]
     return errors.error
 
 

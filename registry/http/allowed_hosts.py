@@ -89,10 +89,10 @@ class AllowedHosts:
         writes = method not in READING
         if host not in self.known and not await self._is_ours(host):
             if writes or _is_browser(headers):
-                raise _refusal("Host", host, _name(host))
+                raise _unknown_host_error("Host", host, _name(host))
             return
         if writes and (origin := headers.get("origin")) and not self._may_write(origin, host):
-            raise _refusal("Origin", origin, _name(origin.partition("://")[2]))
+            raise _unknown_host_error("Origin", origin, _name(origin.partition("://")[2]))
 
     def validate_post(self, headers: Mapping[str, str]) -> None:
         """Raise `HttpError` 403 for a form, and for the same request by another site's script.
@@ -187,7 +187,7 @@ def _names_in_hosts_file() -> frozenset[str]:
     return frozenset(name.lower().rstrip(".") for line in lines for name in line[1:])
 
 
-def _refusal(header: str, value: str, name: str) -> HttpError:
+def _unknown_host_error(header: str, value: str, name: str) -> HttpError:
     trusted = f"the name {name[:_SHOWN_MAX]!r}" if name else "the name"
     return HttpError(
         403,

@@ -33,12 +33,12 @@ from registry.hooks import Identity
 from registry.http.operations import (
     FILTERED_HEADER,
     MAYBE_FILTERED_HEADER,
-    Answer,
     Body,
     ErrorResponse,
     Operation,
     Parameter,
     Requires,
+    SuccessResponse,
     indexed,
 )
 from registry.http.operations import HttpError as HttpError
@@ -104,7 +104,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
     #: Identity of the client, if an auth method has found one.
     identity: Identity | None = None
     responder: Responder = read_and_render
-    #: The bytes of the request, if the same bytes may later get its answer without parsing.
+    #: The bytes of the request, if the same bytes may later get its response without parsing.
     packet: bytes = b""
     #: Writes a finished response at once. The handler must still return that response.
     send_early: Callable[[ApiResponse], None] | None = None
@@ -129,18 +129,18 @@ class ApiRequest(msgspec.Struct, frozen=True):
         """The token that the client sent, else the agent's default token, else ""."""
         return self.agent.token
 
-    async def authorize(self, guard: Requires) -> Permissions:
-        """Return the permissions of the token. Raises `PermissionDenied` or the guard's refusal."""
+    async def authorize(self, requires: Requires) -> Permissions:
+        """Return the permissions of the token. Raises `PermissionDenied` or `requires.denial`."""
         permissions = await self.agent.permissions()
-        guard.validate(permissions, node=self.agent.node_name, argument=self.argument)
+        requires.validate(permissions, node=self.agent.node_name, argument=self.argument)
         return permissions
 
-    def answer(
+    def respond(
         self, query: Query, render: Render, *, takes_pages: bool = False
     ) -> Awaitable[ApiResponse]:
         """Run a query with the read options, and return the response that `render` makes of it.
 
-        The response may be kept and sent to other clients, so return it unchanged. It must depend
+        The response may be cached and sent to other clients, so return it unchanged. It must depend
         only on the result, the path, the query string and the agent's configuration.
         """
         options = self.options
@@ -172,7 +172,7 @@ class ApiResponse:
     #: Whether `body` is JSON that `?pretty` may re-indent. Set by `json_response`.
     is_json: bool = False
     #: Replaces `body` if that is long. A handler sets JSON arrays, which together form one array
-    #: (`registry.http.long_answers`). After `pipeline`, these are the parts of the body.
+    #: (`registry.http.long_responses`). After `pipeline`, these are the parts of the body.
     pieces: deque[bytes] | None = None
     #: Replaces `body`: chunks to send as they arrive (monitor, snapshot).
     stream: AsyncIterator[bytes] | None = None
@@ -236,7 +236,7 @@ def filter_headers(
 Handler = Callable[[ApiRequest], Awaitable[ApiResponse]]
 #: A handler, or a function that returns the value of a JSON response (None: no body).
 Function = TypeVar("Function", bound=Callable[[ApiRequest], Awaitable[Any]])
-Part = Operation | Parameter | str | Body | Answer | ErrorResponse | Requires
+Part = Operation | Parameter | str | Body | SuccessResponse | ErrorResponse | Requires
 Parts = tuple[Part, ...]
 
 #: No server sees the requests to these paths, so each of their operations must have a `Requires`.
@@ -270,7 +270,7 @@ class Routes:
         """Return a decorator that registers a function, or adds another form of its path.
 
         `parts` are whole operations, or the parts of one; a text is a fixed part of the path. The
-        function's docstring is the description, and its return type is the answer unless `parts`
+        function's docstring is the description, and its return type is the response unless `parts`
         have one. `more` sets other fields of the `Operation`.
         """
 
@@ -284,10 +284,10 @@ class Routes:
             methods = self.table.setdefault(pattern, {})
             others = methods[method].operations if method in methods else ()
             handler = _handler(function, returned)
-            if operations and (guard := operations[0].guard):
-                handler = guarded(handler, guard, _only(Parameter, operations[0].path))
+            if operations and (requires := operations[0].requires):
+                handler = authorized(handler, requires, _only(Parameter, operations[0].path))
             elif pattern.startswith(AGENT_PATHS):
-                raise TypeError(f"{method} {pattern} must declare its right with a Guard")
+                raise TypeError(f"{method} {pattern} must declare its permission with Requires")
             methods[method] = Route(handler, operations + others)
             return function
 
@@ -316,22 +316,22 @@ def _operation(doc: str, returned: Any, parts: Parts, more: dict[str, Any]) -> O
     operation = Operation(
         summary=summary.removesuffix("."),
         about=" ".join(about.split()),
-        path=tuple(part for part in named if isinstance(part, str) or part.place == "path"),
-        parameters=tuple(part for part in _only(Parameter, parts) if part.place != "path"),
+        path=tuple(part for part in named if isinstance(part, str) or part.location == "path"),
+        parameters=tuple(part for part in _only(Parameter, parts) if part.location != "path"),
         body=next(iter(_only(Body, parts)), None),
-        answers=_only(Answer, parts) or _answers(returned),
-        refusals=_only(ErrorResponse, parts),
-        guard=next(iter(_only(Requires, parts)), None),
+        responses=_only(SuccessResponse, parts) or _success_responses(returned),
+        errors=_only(ErrorResponse, parts),
+        requires=next(iter(_only(Requires, parts)), None),
     )
     return msgspec.structs.replace(operation, **more)
 
 
-def _answers(returned: Any) -> tuple[Answer, ...]:
+def _success_responses(returned: Any) -> tuple[SuccessResponse, ...]:
     if returned is ApiResponse:
         return ()
     if get_origin(returned) is ReadResponse:
         return (indexed(get_args(returned)[0]),)
-    return (Answer(about="Done") if returned is type(None) else Answer(returned),)
+    return (SuccessResponse(about="Done") if returned is type(None) else SuccessResponse(returned),)
 
 
 def _handler(function: Callable[[ApiRequest], Awaitable[Any]], returned: Any) -> Handler:
@@ -346,8 +346,8 @@ def _handler(function: Callable[[ApiRequest], Awaitable[Any]], returned: Any) ->
     return handle
 
 
-def guarded(handler: Handler, guard: Requires, path: tuple[Parameter, ...] = ()) -> Handler:
-    """Return a handler that enforces the guard. A missing argument in `path` is reported first."""
+def authorized(handler: Handler, requires: Requires, path: tuple[Parameter, ...] = ()) -> Handler:
+    """Return a handler that enforces `requires`. A missing argument in `path` is reported first."""
 
     @wraps(handler)
     async def handle(request: ApiRequest) -> ApiResponse:
@@ -355,7 +355,7 @@ def guarded(handler: Handler, guard: Requires, path: tuple[Parameter, ...] = ())
             return await handler(request)
         for parameter in path:
             parameter.of(request)
-        permissions = await request.authorize(guard)
+        permissions = await request.authorize(requires)
         response = await handler(request)
         if response.stream is not None:
             is_feed = response.is_feed or response.is_endless

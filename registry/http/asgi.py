@@ -164,7 +164,7 @@ async def respond(
         match,
         _client_of(scope),
     )
-    response = await pipeline.answer(incoming)
+    response = await pipeline.respond(incoming)
     if FINISHED_RESPONSE in scope.get("extensions", ()):
         await send({"type": FINISHED_RESPONSE, "response": response})
         return

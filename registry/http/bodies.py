@@ -29,9 +29,7 @@ _SURROGATES = re.compile("[\ud800-\udfff]")
 
 def json_body(shape: Any, *, required: bool = True) -> Body:
     """Describe a JSON body."""
-    return Body(
-        shape, required=required, refusals=(UNDECODABLE, ErrorResponse(413, "… too large…"))
-    )
+    return Body(shape, required=required, errors=(UNDECODABLE, ErrorResponse(413, "… too large…")))
 
 
 async def read_json(request: ApiRequest, invalid: ErrorResponse = UNDECODABLE) -> Any:

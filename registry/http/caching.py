@@ -79,7 +79,7 @@ def _seconds(text: str) -> int:
     return int(text)
 
 
-class AnswerCache:
+class CacheHeaders:
     """Remembers which queries clients have made with `?cached`."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -96,27 +96,27 @@ class AnswerCache:
         response.headers += backend.headers or self.record(request, request.path, waited=False)
         return response
 
-    def record(self, request: ApiRequest, question: object, waited: bool) -> list[tuple[str, str]]:
-        """Remember that a `question` was answered now, and return the headers of the response.
+    def record(self, request: ApiRequest, key: object, waited: bool) -> list[tuple[str, str]]:
+        """Remember that the query `key` was made now, and return the headers of the response.
 
         `waited`: the read had to wait for a change, so no cache entry could have answered it.
         """
         now = self._clock()
         # A digest has the same size for any query. A HIT must not show what other tokens asked.
-        question = hashlib.blake2b(repr((request.token, question)).encode()).digest()
-        fetched_s, asked_s = self._times.get(question, (now, now - ENTRY_TTL_S))
+        key = hashlib.blake2b(repr((request.token, key)).encode()).digest()
+        fetched_s, asked_s = self._times.get(key, (now, now - ENTRY_TTL_S))
         hit, age_s = now - asked_s < ENTRY_TTL_S and not waited, 0.0
         if not request.pattern.startswith(REFRESHED):
             age_s = now - fetched_s
             hit = hit and CacheControl.read(CACHE_CONTROL.of(request)).allows(age_s)
-        self._times[question] = (fetched_s if hit else now, now)
+        self._times[key] = (fetched_s if hit else now, now)
         return [("X-Cache", "HIT"), ("Age", f"{age_s:.0f}")] if hit else [("X-Cache", "MISS")]
 
 
 class _CachedBackend:
     """The backend of one request with `?cached`. `headers` describe its last read."""
 
-    def __init__(self, cache: AnswerCache, request: ApiRequest) -> None:
+    def __init__(self, cache: CacheHeaders, request: ApiRequest) -> None:
         self._cache, self._request, self._backend = cache, request, request.agent.backend
         self.headers: list[tuple[str, str]] = []
 
@@ -127,8 +127,8 @@ class _CachedBackend:
         if waits:
             result = await self._backend.read(query, options)
         expression = FILTER.of(request) if request.pattern.startswith(FILTERED) else ""
-        question = request.agent.datacenter, repr(query), expression
-        self.headers = self._cache.record(request, question, waited=waits)
+        key = request.agent.datacenter, repr(query), expression
+        self.headers = self._cache.record(request, key, waited=waits)
         return result
 
     async def write(self, command: Command) -> Any:

@@ -16,7 +16,7 @@ class Deadlines:
     head_s: float = 10.0  # from the first byte of a request to the end of its headers
     body_s: float = 30.0  # between two parts of a body, and for falling behind `body_bytes_per_s`
     body_bytes_per_s: float = 1024.0  # the average rate that a long body needs
-    answer_s: float = 60.0  # without reading any of a response that is ready to be sent
+    response_s: float = 60.0  # without reading any of a response that is ready to be sent
     sweep_s: float = 1.0  # how often connections are checked
     idle_s: float = 120.0  # between requests; longer than connection pools of clients
 

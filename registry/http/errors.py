@@ -66,7 +66,7 @@ def to_response(error: Exception) -> ApiResponse:
 
 
 def denial_headers(error: BaseException | None) -> list[tuple[str, str]]:
-    """Return the header that explains an error, if a missing right has caused it."""
+    """Return the header that explains an error, if a missing permission has caused it."""
     if not isinstance(error, errors.PermissionDenied) or error.decision is None:
         return []
     fields = {
@@ -74,13 +74,13 @@ def denial_headers(error: BaseException | None) -> list[tuple[str, str]]:
         "Name": _shortened(error.name),
         "Access": error.access,
         "AccessorID": error.accessor,
-        "Rule": _shortened(_shown_rule(error)),
+        "Rule": _shortened(_rule_text(error)),
         "Policy": error.policy,
     }
     return [(DENIED_HEADER, json.dumps(fields, separators=(",", ":")))]
 
 
-def _shown_rule(denial: errors.PermissionDenied) -> str:
+def _rule_text(denial: errors.PermissionDenied) -> str:
     """A rule inside a tree may name keys that the caller has neither sent nor may read."""
     word, _, rest = denial.rule.partition(" ")
     name, denies, _ = rest.rpartition('" { policy = "deny" }')

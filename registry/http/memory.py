@@ -1,7 +1,7 @@
-"""Limits the memory that all connections hold together: large requests, and slowly read answers.
+"""Limits the memory that all connections hold together: large requests, and slowly read responses.
 
 Each connection has limits of its own, but a client can open many. Beyond the totals, the address
-that holds the most loses its largest request or answer (`registry.runtime.shares.Budget`).
+that holds the most loses its largest request or response (`registry.runtime.shares.Budget`).
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from registry.runtime.shares import Budget, CallerPath, Claim
 #: Requests, from their first byte until they are answered.
 REQUEST_BYTES_MAX: Final = 128 << 20
 
-#: Answers that are still being sent at a second sweep. Fast readers never count.
-ANSWER_BYTES_MAX: Final = 128 << 20
+#: Responses that are still being sent at a second sweep. Fast readers never count.
+RESPONSE_BYTES_MAX: Final = 128 << 20
 
 #: Usual requests are smaller than this, and do not count.
 FREE_BYTES: Final = 4096
@@ -29,7 +29,7 @@ class ClientMemory:
     """The budgets of one server."""
 
     requests: Budget = field(default_factory=lambda: Budget(REQUEST_BYTES_MAX, "large requests"))
-    answers: Budget = field(default_factory=lambda: Budget(ANSWER_BYTES_MAX, "unread answers"))
+    responses: Budget = field(default_factory=lambda: Budget(RESPONSE_BYTES_MAX, "unread answers"))
     #: The slow readers of each body, by its `id`. Thousands of watchers may share one body.
     readers: Counter[int] = field(default_factory=Counter)
 
@@ -40,8 +40,8 @@ class ConnectionMemory:
     def __init__(self, shared: ClientMemory, caller: CallerPath) -> None:
         self._shared, self._caller = shared, caller
         self._requests: Claim | None = None
-        self._answer: Claim | None = None
-        #: The `id` and the size of the last body, and the `id` under which `_answer` is counted.
+        self._response: Claim | None = None
+        #: The `id` and the size of the last body, and the `id` under which `_response` is counted.
         self._body_id = self._body_bytes = self._counted_id = 0
 
     def hold_requests(self, size: int, drop: Callable[[], None]) -> None:
@@ -56,29 +56,29 @@ class ConnectionMemory:
             self._requests.release()
             self._requests = None
 
-    def begin_answer(self, response: ApiResponse) -> None:
+    def begin_response(self, response: ApiResponse) -> None:
         """Note the response that is sent next."""
         self._body_id, self._body_bytes = id(response.body), len(response.body)
         if pieces := response.pieces:
             self._body_id = id(pieces[0])
             self._body_bytes += sum(map(len, pieces))
 
-    def hold_answer(self, unsent_bytes: int, drop: Callable[[], None]) -> None:
-        """Count the answer. Call it at each sweep that finds the send buffer full."""
-        readers, budget = self._shared.readers, self._shared.answers
-        if self._answer is None:
-            self._answer, self._counted_id = Claim(budget, self._caller, drop), self._body_id
+    def hold_response(self, unsent_bytes: int, drop: Callable[[], None]) -> None:
+        """Count the response. Call it at each sweep that finds the send buffer full."""
+        readers, budget = self._shared.readers, self._shared.responses
+        if self._response is None:
+            self._response, self._counted_id = Claim(budget, self._caller, drop), self._body_id
             readers[self._counted_id] += 1
             return
-        # More than the body is unsent for a stream, or if an earlier answer is still in the buffer.
+        # More than the body is unsent for a stream, or if an earlier response is still buffered.
         size = self._body_bytes // readers[self._counted_id]
         size += max(0, unsent_bytes - self._body_bytes)
-        self._answer.resize(min(size, budget.total // 4))  # a few of any size must fit
+        self._response.resize(min(size, budget.total // 4))  # a few of any size must fit
 
-    def release_answer(self) -> None:
-        if self._answer is not None:
-            self._answer.release()
-            self._answer = None
+    def release_response(self) -> None:
+        if self._response is not None:
+            self._response.release()
+            self._response = None
             self._shared.readers[self._counted_id] -= 1
             if not self._shared.readers[self._counted_id]:
                 del self._shared.readers[self._counted_id]

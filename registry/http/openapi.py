@@ -27,10 +27,10 @@ from registry.http.operations import (
     MAYBE_FILTERED_HEADER,
     NOTHING,
     TEXT_MEDIA,
-    Answer,
     ErrorResponse,
     Operation,
     Parameter,
+    SuccessResponse,
     argument,
 )
 from registry.http.params import ABSENT, DATACENTER, PRETTY
@@ -58,7 +58,7 @@ _HEADERS: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
         "Milliseconds since the last contact with the leader.",
         {"type": "integer"},
     ),
-    FILTERED_HEADER: ("Only if the token's rules hide a part of the answer.", {"enum": ["true"]}),
+    FILTERED_HEADER: ("Only if the token's rules hide a part of the response.", {"enum": ["true"]}),
     MAYBE_FILTERED_HEADER: (
         "Only without a token: the anonymous rules do not cover all that the request asks for.",
         {"enum": ["true"]},
@@ -100,7 +100,7 @@ def routes_of(router: Router) -> Routes:
     routes = Routes()
     made: list[bytes] = []
 
-    @routes.get(PATH, Answer({"type": "object"}, "An OpenAPI 3.1 document"))
+    @routes.get(PATH, SuccessResponse({"type": "object"}, "An OpenAPI 3.1 document"))
     async def openapi(request: ApiRequest) -> ApiResponse:
         """Describe this API."""
         if not made:
@@ -151,7 +151,7 @@ class _Components:
     """Types, parameters and error responses, each defined once and then referenced."""
 
     def __init__(self, forms: list[Operation]) -> None:
-        shapes = (part.shape for form in forms for part in (*form.answers, form.body) if part)
+        shapes = (part.shape for form in forms for part in (*form.responses, form.body) if part)
         self._types = [shape for shape in shapes if not isinstance(shape, Mapping | None)]
         self._schemas, named = msgspec.json.schema_components(
             self._types, ref_template="#/components/schemas/{name}"
@@ -192,18 +192,18 @@ def default_operation(path: str, endpoint: object) -> Operation:
         summary=about.partition("\n")[0],
         path=tuple(part for part in rest if part != ""),
         parameters=(DATACENTER,),
-        answers=(Answer({}, media=("*/*",)),),
+        responses=(SuccessResponse({}, media=("*/*",)),),
     )
 
 
 def _completed(form: Operation) -> Operation:
-    parameters, refusals = [*form.parameters, PRETTY], list(_BY_PIPELINE)
+    parameters, errors = [*form.parameters, PRETTY], list(_BY_PIPELINE)
     if form.is_namespaced:
         parameters.extend(ABSENT)
     if form.path:
-        refusals.extend(_BY_ROUTER)
+        errors.extend(_BY_ROUTER)
     return msgspec.structs.replace(
-        form, parameters=tuple(parameters), refusals=(*form.refusals, *refusals)
+        form, parameters=tuple(parameters), errors=(*form.errors, *errors)
     )
 
 
@@ -214,7 +214,7 @@ def _tag(path: str) -> str:
 
 def _operation(path: str, method: str, form: Operation, shared: _Components) -> dict[str, Any]:
     words = [part.strip("{}") for part in path.split("/")]
-    shown: dict[str, Any] = {
+    rendered: dict[str, Any] = {
         "operationId": "_".join([method.lower(), *(word for word in words if word)]),
         "summary": form.summary,
         "tags": [_tag(path)],
@@ -222,68 +222,68 @@ def _operation(path: str, method: str, form: Operation, shared: _Components) -> 
         "responses": _responses(form, shared),
     }
     if form.about:
-        shown["description"] = form.about
+        rendered["description"] = form.about
     if form.body is not None:
-        shown["requestBody"] = {
+        rendered["requestBody"] = {
             "description": form.body.about,
             "required": form.body.required,
             "content": {form.body.media: {"schema": shared.schema(form.body.shape)}},
         }
-    return shown
+    return rendered
 
 
 def _parameter(parameter: Parameter, shared: _Components) -> dict[str, Any]:
     schema = dict(parameter.schema)
-    shown = {
+    rendered = {
         "name": parameter.name,
-        "in": parameter.place,
+        "in": parameter.location,
         "description": parameter.about,
         "required": parameter.required or parameter.missing is not None,
         "schema": {"type": "array", "items": schema} if parameter.repeated else schema,
     }
-    if parameter.place == "query" and "" in schema.get("enum", ()):
-        shown["allowEmptyValue"] = True
-    return shared.refer("parameters", parameter.name, shown)
+    if parameter.location == "query" and "" in schema.get("enum", ()):
+        rendered["allowEmptyValue"] = True
+    return shared.refer("parameters", parameter.name, rendered)
 
 
 def _responses(form: Operation, shared: _Components) -> dict[str, Any]:
     found: dict[str, dict[str, Any]] = {}
-    for answer in form.answers:
-        shown = found.setdefault(str(answer.status), {"description": answer.about})
-        if answer.headers:
-            shown["headers"] = {
-                name: {"$ref": f"#/components/headers/{name}"} for name in answer.headers
+    for response in form.responses:
+        rendered = found.setdefault(str(response.status), {"description": response.about})
+        if response.headers:
+            rendered["headers"] = {
+                name: {"$ref": f"#/components/headers/{name}"} for name in response.headers
             }
-        if answer.shape is not NOTHING:
-            content = shown.setdefault("content", {})
-            for media in answer.media:
-                schema = shared.schema(answer.shape)
+        if response.shape is not NOTHING:
+            content = rendered.setdefault("content", {})
+            for media in response.media:
+                schema = shared.schema(response.shape)
                 known = content.get(media)
                 content[media] = {
                     "schema": {"anyOf": [known["schema"], schema]} if known else schema
                 }
     status_of = attrgetter("status")
-    for status, refusals in groupby(sorted(form.all_refusals(), key=status_of), status_of):
+    for status, errors in groupby(sorted(form.all_errors(), key=status_of), status_of):
         name = str(status)
-        shown = found.get(name, {})
-        _add_refusals(shown, status, list(refusals))
+        rendered = found.get(name, {})
+        _add_errors(rendered, status, list(errors))
         if name not in found:
-            found[name] = shared.refer("responses", name, shown)
+            found[name] = shared.refer("responses", name, rendered)
     return dict(sorted(found.items()))
 
 
-def _add_refusals(shown: dict[str, Any], status: int, refusals: list[ErrorResponse]) -> None:
+def _add_errors(rendered: dict[str, Any], status: int, errors: list[ErrorResponse]) -> None:
     """Add the error texts, from status 500 up also as schema: there the list is complete."""
-    texts = [refusal.text for refusal in refusals if refusal.text not in ("", "…")]
+    texts = [each.text for each in errors if each.text not in ("", "…")]
     listed = "".join(f"\n- `{text}`" for text in texts)
-    shown.setdefault("description", _STATUS_NAMES.get(status, "Rejected"))
-    shown["description"] += listed and f":\n{listed}"
-    if any(refusal.text for refusal in refusals):
+    rendered.setdefault("description", _STATUS_NAMES.get(status, "Rejected"))
+    rendered["description"] += listed and f":\n{listed}"
+    if any(each.text for each in errors):
         schema: dict[str, Any] = {"type": "string"}
         if status >= 500:
-            patterns = "|".join(dict.fromkeys(refusal.pattern() for refusal in refusals))
+            patterns = "|".join(dict.fromkeys(each.pattern() for each in errors))
             schema["pattern"] = f"^({patterns})$"
-        shown.setdefault("content", {}).setdefault(TEXT_MEDIA, {"schema": schema})
+        rendered.setdefault("content", {}).setdefault(TEXT_MEDIA, {"schema": schema})
 
 
 def _structs(info: Any) -> set[type[msgspec.Struct]]:
@@ -306,6 +306,6 @@ def _structs(info: Any) -> set[type[msgspec.Struct]]:
 def _release_unset(schema: dict[str, Any], struct: type[msgspec.Struct]) -> None:
     """Mark fields that may be UNSET as optional, although they have no default."""
     hints = get_type_hints(struct)
-    spelt = zip(struct.__struct_fields__, struct.__struct_encode_fields__, strict=True)
-    free = {shown for name, shown in spelt if UnsetType in get_args(hints[name])}
+    names = zip(struct.__struct_fields__, struct.__struct_encode_fields__, strict=True)
+    free = {api_name for name, api_name in names if UnsetType in get_args(hints[name])}
     schema["required"] = [name for name in schema.get("required", ()) if name not in free]

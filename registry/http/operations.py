@@ -4,8 +4,8 @@ Each route has an `Operation` for each form of its path. A handler reads a param
 error through the same object that describes it in `/v1/openapi.json`: `FLAGS.of(request)`,
 `raise UNKNOWN.error(name)`. `registry.http.params` has the parameters that operations share.
 
-In the text of a `ErrorResponse`, "…" matches any text: `unknown service ID: …`. From status 500 up,
-the listed texts are complete: no other text occurs. Consul's servers return 500 for many client
+In the text of an `ErrorResponse`, "…" matches any text: `unknown service ID: …`. From status 500
+up, the listed texts are complete: no other text occurs. Consul's servers return 500 for many client
 errors, and clients look for these texts, so they are kept. All other errors of clients have a
 status below 500.
 """
@@ -101,7 +101,7 @@ def rejections(*texts: str) -> tuple[ErrorResponse, ...]:
 
 
 class RequestValues(Protocol):
-    """The places of a request in which a parameter can be."""
+    """The parts of a request in which a parameter can be."""
 
     @property
     def argument(self) -> str: ...
@@ -117,10 +117,10 @@ class Parameter(msgspec.Struct, frozen=True, eq=False):
     name: str
     about: str
     schema: Schema = msgspec.field(default_factory=lambda: TEXT)
-    place: str = "query"
+    location: str = "query"
     repeated: bool = False
     required: bool = False
-    refusals: tuple[ErrorResponse, ...] = ()
+    errors: tuple[ErrorResponse, ...] = ()
     #: The error if the request has no value. It makes the parameter required.
     missing: ErrorResponse | None = None
 
@@ -136,20 +136,20 @@ class Parameter(msgspec.Struct, frozen=True, eq=False):
         return self.name in request.query.names
 
     def text_of(self, request: RequestValues) -> str:
-        if self.place == "query":
+        if self.location == "query":
             return request.query.get(self.name)
-        if self.place == "header":
+        if self.location == "header":
             return request.headers.get(self.name.lower(), "")
         return valid_text(request.argument)
 
     def bytes_of(self, request: RequestValues) -> bytes:
         """Return the value as the client sent it, which may be invalid UTF-8."""
-        if self.place == "path":
+        if self.location == "path":
             return request.argument.encode("utf-8", "surrogateescape")
         return request.query.get_bytes(self.name)
 
-    def all_refusals(self) -> tuple[ErrorResponse, ...]:
-        return (self.missing, *self.refusals) if self.missing else self.refusals
+    def all_errors(self) -> tuple[ErrorResponse, ...]:
+        return (self.missing, *self.errors) if self.missing else self.errors
 
 
 def parse_bool(text: str) -> bool:
@@ -179,8 +179,8 @@ class QueryFlag(Parameter, frozen=True):
             return True
         return value
 
-    def all_refusals(self) -> tuple[ErrorResponse, ...]:
-        return (*self.refusals, _UNCLEAR_FLAG) if self.is_strict else self.refusals
+    def all_errors(self) -> tuple[ErrorResponse, ...]:
+        return (*self.errors, _UNCLEAR_FLAG) if self.is_strict else self.errors
 
 
 class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
@@ -205,14 +205,14 @@ class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
             raise self.missing.error()
         return None
 
-    def all_refusals(self) -> tuple[ErrorResponse, ...]:
-        return (*super().all_refusals(), self.invalid)
+    def all_errors(self) -> tuple[ErrorResponse, ...]:
+        return (*super().all_errors(), self.invalid)
 
 
 def argument(name: str, about: str, missing: str = "", schema: Schema = TEXT) -> Parameter:
     """Return a parameter in the path. `missing` is the error text if it is empty."""
-    refusal = ErrorResponse(400, missing) if missing else None
-    return Parameter(name, about, schema, "path", required=True, missing=refusal)
+    error = ErrorResponse(400, missing) if missing else None
+    return Parameter(name, about, schema, "path", required=True, missing=error)
 
 
 def valid_text(text: str) -> str:
@@ -229,10 +229,10 @@ class Body(msgspec.Struct, frozen=True):
     about: str = ""
     media: str = JSON_MEDIA
     required: bool = True
-    refusals: tuple[ErrorResponse, ...] = ()
+    errors: tuple[ErrorResponse, ...] = ()
 
 
-class Answer(msgspec.Struct, frozen=True):
+class SuccessResponse(msgspec.Struct, frozen=True):
     """A successful response. `shape` is a type or a JSON schema, the same for each media type."""
 
     shape: Any = NOTHING
@@ -242,12 +242,12 @@ class Answer(msgspec.Struct, frozen=True):
     headers: tuple[str, ...] = ()
 
 
-PLAIN_TEXT: Final = Answer(TEXT, media=(TEXT_MEDIA,))
+PLAIN_TEXT: Final = SuccessResponse(TEXT, media=(TEXT_MEDIA,))
 
 
-def indexed(shape: Any, about: str = "OK", media: str = JSON_MEDIA) -> Answer:
+def indexed(shape: Any, about: str = "OK", media: str = JSON_MEDIA) -> SuccessResponse:
     """Describe a response with the index headers of a read."""
-    return Answer(shape, about, media=(media,), headers=INDEX_HEADERS)
+    return SuccessResponse(shape, about, media=(media,), headers=INDEX_HEADERS)
 
 
 #: Names in a `Requires`: the agent's node; the argument in the path; each object that the request
@@ -265,18 +265,18 @@ class Requires(msgspec.Struct, frozen=True):
     name: str
     access: str
     #: The error in place of "Permission denied".
-    refusal: ErrorResponse | None = None
+    denial: ErrorResponse | None = None
 
     def validate(self, permissions: Permissions, *, node: str, argument: str) -> None:
-        """Raise `PermissionDenied` or the refusal, unless the permissions include this one."""
+        """Raise `PermissionDenied` or the `denial`, unless the permissions include this one."""
         if self.name != EACH:
             names = {OWN_NODE: node, ARGUMENT: argument}
             try:
                 permissions.validate(self.resource, names.get(self.name, self.name), self.access)
             except PermissionDenied as denied:
-                if self.refusal is None:
+                if self.denial is None:
                     raise
-                raise self.refusal.error() from denied
+                raise self.denial.error() from denied
 
 
 #: For an operation that needs no permission.
@@ -293,12 +293,12 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     path: tuple[Parameter | str, ...] = ()
     parameters: tuple[Parameter, ...] = ()
     body: Body | None = None
-    answers: tuple[Answer, ...] = (Answer(about="Done"),)
-    refusals: tuple[ErrorResponse, ...] = ()
+    responses: tuple[SuccessResponse, ...] = (SuccessResponse(about="Done"),)
+    errors: tuple[ErrorResponse, ...] = ()
     about: str = ""
     #: Parameters that only some bodies use. The pipeline leaves them to the handler.
     conditional: tuple[Parameter, ...] = ()
-    guard: Requires | None = None
+    requires: Requires | None = None
     #: Whether its data has namespaces, partitions or peers in Consul. Such a scope is rejected.
     is_namespaced: bool = False
     #: Whether an id in the path may be a credential, which logs must not show in full.
@@ -312,20 +312,18 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
         in_path = [part for part in self.path if isinstance(part, Parameter)]
         return [*in_path, *self.parameters, *self.conditional]
 
-    def all_refusals(self) -> list[ErrorResponse]:
+    def all_errors(self) -> list[ErrorResponse]:
         """Return the distinct errors of the operation, its parameters and its body."""
-        found = list(self.refusals)
+        found = list(self.errors)
         for parameter in self.all_parameters():
-            found.extend(parameter.all_refusals())
+            found.extend(parameter.all_errors())
         if self.body is not None:
-            found.extend(self.body.refusals)
-        if self.guard is not None and self.guard.refusal is not None:
-            found.append(self.guard.refusal)
+            found.extend(self.body.errors)
+        if self.requires is not None and self.requires.denial is not None:
+            found.append(self.requires.denial)
         return list(dict.fromkeys(found))
 
 
-def matches(refusals: Iterable[ErrorResponse], status: int, text: str) -> bool:
+def matches(errors: Iterable[ErrorResponse], status: int, text: str) -> bool:
     """Whether a response has the status and text of one of the errors."""
-    return any(
-        refusal.status == status and re.fullmatch(refusal.pattern(), text) for refusal in refusals
-    )
+    return any(each.status == status and re.fullmatch(each.pattern(), text) for each in errors)

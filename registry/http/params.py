@@ -14,11 +14,11 @@ from registry.http.filter import TOO_LARGE
 from registry.http.operations import (
     BOOLEAN,
     UINT64,
-    Answer,
     ErrorResponse,
     Parameter,
     Parsed,
     QueryFlag,
+    SuccessResponse,
     one_of,
     parse_bool,
 )
@@ -56,9 +56,9 @@ def uint_parameter(name: str, about: str, invalid: ErrorResponse | None = None) 
 
 
 def _absent(name: str, reason: str, *accepted: str) -> Parameter:
-    refusal = ErrorResponse(400, f'Bad request: Invalid query parameter: "{name}" - {reason}')
+    invalid = ErrorResponse(400, f'Bad request: Invalid query parameter: "{name}" - {reason}')
     about = "Not supported: other values are rejected."
-    return Parameter(name, about, one_of("", *accepted), refusals=(refusal,))
+    return Parameter(name, about, one_of("", *accepted), errors=(invalid,))
 
 
 # Everywhere
@@ -89,7 +89,7 @@ DATACENTER: Final = Parameter(
     "dc",
     "The datacenter to query, by default the agent's own. Its other name is `datacenter`.",
     {"type": "string", "examples": ["dc1"]},
-    refusals=(NO_PATH, ErrorResponse(500, NO_LEADER)),
+    errors=(NO_PATH, ErrorResponse(500, NO_LEADER)),
 )
 #: The same, but an unknown datacenter means the agent's own. Consul forwards writes of
 #: configuration entries to the primary datacenter, so they succeed there.
@@ -113,7 +113,7 @@ STALE: Final = QueryFlag("stale", "Any server may respond, maybe with old data."
 CONSISTENT: Final = QueryFlag(
     "consistent",
     "The leader verifies its leadership before it responds.",
-    refusals=(CONFLICTING_MODES,),
+    errors=(CONFLICTING_MODES,),
 )
 LEADER: Final = QueryFlag("leader", "The leader responds, whatever the agent's default is.")
 MAX_STALE: Final = Parsed(
@@ -128,8 +128,8 @@ CACHE_CONTROL: Final = Parameter(
     "Cache-Control",
     "Limits for a cached response: `max-age`, `must-revalidate`, `stale-if-error`.",
     one_of("max-age=60", "must-revalidate", "max-age=1, stale-if-error=9"),
-    place="header",
-    refusals=(INVALID_CACHE_CONTROL,),
+    location="header",
+    errors=(INVALID_CACHE_CONTROL,),
 )
 
 BLOCKING: Final = (INDEX, WAIT)
@@ -142,7 +142,7 @@ READ: Final = (DATACENTER, *BLOCKING, *CONSISTENCY)
 FILTER: Final = Parameter(
     "filter",
     'Return only the items that match this expression: `ServicePort == 80 and "v1" in Tags`.',
-    refusals=(
+    errors=(
         ErrorResponse(400, f"{TOO_LARGE}: …"),
         ErrorResponse(500, "Failed to create boolean expression evaluator: …"),
     ),
@@ -160,7 +160,7 @@ TAG: Final = Parameter("tag", "Return only services with this tag.", repeated=Tr
 CAS: Final = uint_parameter(
     "cas", "Write only if this is the index of the last change; 0: only if nothing exists yet."
 )
-WRITTEN: Final = Answer(bool, "Whether it was written")
+WRITTEN: Final = SuccessResponse(bool, "Whether it was written")
 ENABLE: Final = Parsed(
     "enable",
     "True switches maintenance mode on, false switches it off.",
@@ -173,7 +173,7 @@ ENABLE: Final = Parsed(
 DRY_RUN: Final = QueryFlag(
     "dry-run", "Write nothing. Answer 204 if the write would succeed, else with its error."
 )
-WOULD_WRITE: Final = Answer(about="With `dry-run`: the write would succeed", status=204)
+WOULD_WRITE: Final = SuccessResponse(about="With `dry-run`: the write would succeed", status=204)
 REASON: Final = Parsed(
     "reason",
     "The reason for the change, passed to plugins that follow changes.",

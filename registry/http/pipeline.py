@@ -35,7 +35,7 @@ from registry.http.api import (
     text_response,
 )
 from registry.http.cache.responses import Repetition, ResponseCache
-from registry.http.caching import AnswerCache
+from registry.http.caching import CacheHeaders
 from registry.http.errors import to_response
 from registry.http.formatting import encode_head, format_body
 from registry.http.params import PRETTY
@@ -132,7 +132,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
         raise HttpError(413, text)
 
 
-Answer = Callable[[IncomingRequest], Awaitable[ApiResponse]]
+CallNext = Callable[[IncomingRequest], Awaitable[ApiResponse]]
 
 
 class Interceptor(Protocol):
@@ -148,7 +148,7 @@ class Interceptor(Protocol):
         ...
 
     async def intercept(
-        self, incoming: IncomingRequest, router: Router, call_next: Answer
+        self, incoming: IncomingRequest, router: Router, call_next: CallNext
     ) -> ApiResponse:
         """Return the response of `call_next` unchanged, or another one without calling it."""
         ...
@@ -166,8 +166,8 @@ class RequestPipeline:
     ) -> None:
         self.agent = agent
         self._interceptors = interceptors
-        self._kept: ResponseCache | None = None
-        self.cache = AnswerCache()
+        self._response_cache: ResponseCache | None = None
+        self.cache_headers = CacheHeaders()
         self._shared = SingleFlight()
         self._log_limiter = LogLimiter(ERROR_LINES_MAX, report=_log_left_out)
         #: Tasks that send endless responses.
@@ -175,7 +175,7 @@ class RequestPipeline:
         self._timer = RequestMetrics(agent).timer
         self.install(router, middleware)
         self.configure(agent)
-        agent.tokens.listeners.append(self._renew_kept)
+        agent.tokens.listeners.append(self._renew_cache)
         agent.metrics.collectors.append(self._set_gauges)
 
     def install(self, router: Router, middleware: PluginMiddleware | None = None) -> None:
@@ -184,7 +184,7 @@ class RequestPipeline:
         self._middleware = middleware
         #: Version of the plugins' contributions in use.
         self.plugin_generation = self.agent.plugins.generation
-        self._renew_kept()
+        self._renew_cache()
 
     def configure(self, agent: AgentFacade) -> None:
         """Apply the agent's configuration. Called again after a reload."""
@@ -204,23 +204,22 @@ class RequestPipeline:
         self._default_policy = ("X-Consul-Default-ACL-Policy", config.acl.default_policy)
         if config.translate_wan_addrs:
             self._extra_headers.append(("X-Consul-Translate-Addresses", "true"))
-        self._renew_kept()
+        self._renew_cache()
 
-    def _renew_kept(self) -> None:
-        """Drop the cached responses: they depend on the settings, the plugins and the default
-        token."""
-        if self._kept is not None:
-            self._kept.close()
-        config, self._kept = self.agent.config, None
+    def _renew_cache(self) -> None:
+        """Drop the cached responses: they depend on settings, plugins and the default token."""
+        if self._response_cache is not None:
+            self._response_cache.close()
+        config, self._response_cache = self.agent.config, None
         # A rate limit counts each read at the backend.
         limits_reads = config.server and config.limits.request_limits.limits_reads
         if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
             finish = self._finish if self._middleware is None else None
-            self._kept = ResponseCache(self.agent, finish, self._timer)
+            self._response_cache = ResponseCache(self.agent, finish, self._timer)
 
     def _set_gauges(self, metrics: Metrics) -> None:
-        if self._kept is not None:
-            self._kept.set_gauges(metrics)
+        if self._response_cache is not None:
+            self._response_cache.set_gauges(metrics)
 
     async def open(self) -> None:
         """Call this before the first request. Raises `ConfigError`."""
@@ -233,20 +232,20 @@ class RequestPipeline:
             await interceptor.close()
 
     def repeat(self, packet: bytes, round_began_s: float = 0.0) -> Repetition:
-        """Like `ResponseCache.repeat`. None means that the request needs `answer`."""
-        if self._kept is None or logger.isEnabledFor(logging.DEBUG):
+        """Like `ResponseCache.repeat`. None means that the request needs `respond`."""
+        if self._response_cache is None or logger.isEnabledFor(logging.DEBUG):
             return None
-        return self._kept.repeat(packet, round_began_s)
+        return self._response_cache.repeat(packet, round_began_s)
 
-    async def answer(self, incoming: IncomingRequest) -> ApiResponse:
+    async def respond(self, incoming: IncomingRequest) -> ApiResponse:
         """Return the finished response. Errors of handlers become responses, too."""
-        call_next: Answer = self._apply_rules
+        call_next: CallNext = self._apply_rules
         for interceptor in reversed(self._interceptors):
             call_next = partial(self._intercept, interceptor, call_next)
         return await call_next(incoming)
 
     async def _intercept(
-        self, interceptor: Interceptor, call_next: Answer, incoming: IncomingRequest
+        self, interceptor: Interceptor, call_next: CallNext, incoming: IncomingRequest
     ) -> ApiResponse:
         response = await interceptor.intercept(incoming, self.router, call_next)
         return response if response.head else self._with_head(response)
@@ -318,10 +317,10 @@ class RequestPipeline:
             query = parse_query(incoming.query)
         except TooLarge as error:
             return self._with_head(text_response(str(error), 414))
-        except ValueError as problem:
+        except ValueError as error:
             if self._log_limiter.admits():
                 client = format_address(incoming.client)
-                logger.error("Failed to decode query: from=%s error=%s", client, problem)
+                logger.error("Failed to decode query: from=%s error=%s", client, error)
             return self._with_head(ApiResponse(500, headers=[("Vary", "Accept-Encoding")]))
         agent = self.agent
         if self._has_acl:
@@ -330,6 +329,7 @@ class RequestPipeline:
         is_foreign = hosts.is_on and (headers.get("host") not in hosts.known or "origin" in headers)
         is_seen = is_foreign or self._middleware is not None or bool(self._interceptors)
         has_subjects = self._blocked or incoming.declared is not None
+        cache = self._response_cache
         request = ApiRequest(
             agent=agent,
             method=incoming.method,
@@ -344,7 +344,7 @@ class RequestPipeline:
             client=incoming.client,
             pattern=match.endpoint.pattern,
             shared=self._shared,
-            responder=read_and_render if self._kept is None else self._kept.answer,
+            responder=read_and_render if cache is None else cache.respond,
             packet=incoming.packet if incoming.method == "GET" and not is_seen else b"",
             send_early=None if is_seen else incoming.send_early,
         )
@@ -356,13 +356,13 @@ class RequestPipeline:
             if self._middleware is None:
                 response = await self._handle(request, match.endpoint)
             else:
-                response = await self._middleware.answer(
+                response = await self._middleware.respond(
                     request,
                     incoming.query,
                     lambda request: self._handle_safely(request, incoming, match.endpoint),
                 )
-        except Exception as problem:  # every error gets a response
-            response = self._error_response(request, incoming.raw_path, incoming.query, problem)
+        except Exception as error:  # every error gets a response
+            response = self._error_response(request, incoming.raw_path, incoming.query, error)
         took_ns = time.perf_counter_ns() - started
         self._timer(request.method, request.pattern, response.status)(took_ns / 1_000_000)
         if logger.isEnabledFor(logging.DEBUG):
@@ -393,7 +393,7 @@ class RequestPipeline:
             self._validate_writer(request.client[0])
         request = resolve(request, endpoint.operations[method])
         if request.is_cached:
-            return await self.cache.respond(request, handler)
+            return await self.cache_headers.respond(request, handler)
         return await handler(request)
 
     def _validate_writer(self, address: str) -> None:
@@ -448,10 +448,10 @@ def _described(request: ApiRequest, path: bytes, query: bytes) -> str:
     if query:
         url += "?" + query.decode("latin-1").replace(";", "&")
     most = limits.QUOTED.maximum
-    shown = redact_url(url[:most], "<hidden>", ("text",))  # `text` is a searched value
+    redacted = redact_url(url[:most], "<hidden>", ("text",))  # `text` is a searched value
     if len(url) > most:
-        shown += f"…({len(url)} characters)"
-    return f"method={request.method} url={shown} from={format_address(request.client)}"
+        redacted += f"…({len(url)} characters)"
+    return f"method={request.method} url={redacted} from={format_address(request.client)}"
 
 
 def _quoted(text: str) -> str:

@@ -11,25 +11,27 @@ from msgspec.structs import replace
 from registry.hooks import (
     AccessDenied,
     AuthMethod,
-    HttpAnswer,
     HttpCall,
     HttpMiddleware,
+    HttpResponse,
     Identity,
 )
 from registry.http.api import ApiRequest, ApiResponse, HttpError
 from registry.http.formatting import join_pieces
 
-AnswerRequest = Callable[[ApiRequest], Awaitable[ApiResponse]]
+HandleRequest = Callable[[ApiRequest], Awaitable[ApiResponse]]
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class PluginMiddleware:
-    """The auth methods and middleware of one agent. Their guards have made all functions async."""
+    """The auth methods and middleware of one agent. Isolation has made all functions async."""
 
     methods: Sequence[AuthMethod]
     middleware: Sequence[HttpMiddleware]
 
-    async def answer(self, request: ApiRequest, query: bytes, handle: AnswerRequest) -> ApiResponse:
+    async def respond(
+        self, request: ApiRequest, query: bytes, handle: HandleRequest
+    ) -> ApiResponse:
         """Return the handler's response, or the one that a plugin gives instead.
 
         `handle` must turn its errors into responses. Raise `HttpError` if a plugin denies access.
@@ -46,8 +48,8 @@ class PluginMiddleware:
             call = replace(call, identity=identity)
             request = replace(request, identity=identity)
             around = [each for each in self.middleware if call.path.startswith(each.prefix)]
-            answer, passed = await _before(around, call)
-            response = _response(answer) if answer is not None else await handle(request)
+            given, passed = await _before(around, call)
+            response = _response(given) if given is not None else await handle(request)
             return await _after(passed, call, response)
         except AccessDenied as denied:
             raise HttpError(denied.status, denied.text) from denied
@@ -62,13 +64,13 @@ class PluginMiddleware:
 
 async def _before(
     around: Sequence[HttpMiddleware], call: HttpCall
-) -> tuple[HttpAnswer | None, list[HttpMiddleware]]:
+) -> tuple[HttpResponse | None, list[HttpMiddleware]]:
     """Run middleware until one gives a response. Return it or None, and those that ran."""
     passed = []
     for each in around:
         passed.append(each)
-        if each.before is not None and (answer := await each.before(call)) is not None:
-            return answer, passed
+        if each.before is not None and (given := await each.before(call)) is not None:
+            return given, passed
     return None, passed
 
 
@@ -78,7 +80,7 @@ async def _after(
     for each in reversed(passed):
         if each.after is None or response.stream is not None:
             continue
-        shown = HttpAnswer(
+        shown = HttpResponse(
             status=response.status,
             body=response.body if response.pieces is None else join_pieces(response.pieces),
             content_type=response.content_type,
@@ -90,11 +92,11 @@ async def _after(
     return response
 
 
-def _response(answer: HttpAnswer, *, is_json: bool = False) -> ApiResponse:
+def _response(given: HttpResponse, *, is_json: bool = False) -> ApiResponse:
     return ApiResponse(
-        status=answer.status,
-        body=answer.body,
-        content_type=answer.content_type,
-        headers=list(answer.headers),
-        is_json=is_json and answer.content_type.startswith("application/json"),
+        status=given.status,
+        body=given.body,
+        content_type=given.content_type,
+        headers=list(given.headers),
+        is_json=is_json and given.content_type.startswith("application/json"),
     )

@@ -29,7 +29,7 @@ from registry.http.api import (
     ApiResponse,
     Handler,
     HttpError,
-    guarded,
+    authorized,
     read_and_render,
 )
 from registry.http.asgi import encode_headers
@@ -56,10 +56,10 @@ _AMBIGUOUS_CHARACTER = re.compile(r"[\\\x00-\x1f]")
 
 def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
     """Return the route under the rules of the API. A mount is not part of the API document."""
-    route, guard = given.route, Requires(*given.needs)
+    route, requires = given.route, Requires(*given.needs)
 
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
-        return await guarded(partial(_handle, given, guard, call), guard)(request)
+        return await authorized(partial(_handle, given, requires, call), requires)(request)
 
     if isinstance(route, Mount):
         return ApiRoute(pipeline, route, serve, basic_auth=given.basic_auth)
@@ -70,11 +70,11 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
 
 
 async def _handle(
-    given: IsolatedRoute, guard: Requires, call: AsgiCall, request: ApiRequest
+    given: IsolatedRoute, requires: Requires, call: AsgiCall, request: ApiRequest
 ) -> ApiResponse:
     if not takes_names(given.route):
-        await _validate_path(guard, request)
-    request.declare(subjects.of_right(guard, request.argument))
+        await _validate_path(requires, request)
+    request.declare(subjects.of_permission(requires, request.argument))
     validate_datacenter(request)
     state = {} if given.lifespan is None else given.lifespan.state
     if state is None:
@@ -97,17 +97,17 @@ async def _handle(
         # `?pretty` is a parameter of all operations in the API document.
         response.is_json = given.lifespan is None and response.content_type == JSON_TYPE
         if request.method in ("GET", "HEAD"):
-            await request.authorize(guard)  # again, because the route may have waited
+            await request.authorize(requires)  # again, because the route may have waited
     return response
 
 
-async def _validate_path(guard: Requires, request: ApiRequest) -> None:
+async def _validate_path(requires: Requires, request: ApiRequest) -> None:
     """Raise unless the permissions and `block_endpoints` see the path that an application will
     use."""
     if clean_path(request.path) != request.path or _AMBIGUOUS_CHARACTER.search(request.path):
         raise HttpError(400, AMBIGUOUS_PATH)
     if request.argument.endswith("/"):  # `StaticFiles` answers `a/` with the file `a`
-        await replace(request, argument=request.argument[:-1]).authorize(guard)
+        await replace(request, argument=request.argument[:-1]).authorize(requires)
 
 
 def _public_location(request: ApiRequest, url: str) -> str:

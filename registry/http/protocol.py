@@ -49,10 +49,10 @@ logger = logging.getLogger("registry.http")
 PIPELINED_MAX = 64
 UNREAD_BYTES_MAX = 512 * 1024
 
-#: Requests that start, or are cancelled, in one turn of the event loop. That takes about 4 ms.
-STARTS_PER_TURN = 64
+#: Requests that start, or are cancelled, in one iteration of the event loop. That takes about 4 ms.
+STARTS_PER_ITERATION = 64
 
-#: While more steps than this wait for their turn, new packets wait too.
+#: While more steps than this are queued, new packets wait too.
 _BACKLOG_MAX = 256
 
 #: A packet with more lines (headers, chunks or requests) takes over a millisecond to parse, and a
@@ -80,7 +80,7 @@ _TLS_SLICE_BYTES = 64 * 1024
 _EXCHANGE_BYTES = 512
 
 #: A longer body is not kept in memory: only a snapshot may have one, and that goes to a file.
-_KEPT_BODY_BYTES_MAX = 8 << 20
+_BUFFERED_BODY_BYTES_MAX = 8 << 20
 
 _RETRY_AFTER = "Retry-After: 1\r\n"
 
@@ -111,21 +111,21 @@ class ConnectionLimit:
         return self.maximum + REFUSED_AT_ONCE_MAX if self.maximum > 0 else 0
 
 
-class TurnQueue:
-    """Spreads a burst over turns of the event loop, such as 10,000 watchers that come or go."""
+class BurstQueue:
+    """Spreads a burst over loop iterations, such as 10,000 watchers that come or go."""
 
     def __init__(self) -> None:
-        self._count = 0  # of this turn
+        self._count = 0  # of this iteration
         self.waiting: deque[Callable[[], object]] = deque()
         self._since_collection = 0
         self._has_ended = False
 
     def run(self, step: Callable[[], object]) -> None:
-        """Call `step` now, or in a later turn if this one is full. The order is kept."""
+        """Call `step` now, or in a later iteration if this one is full. The order is kept."""
         if not self._count:
-            asyncio.get_running_loop().call_soon(self._next_turn)
+            asyncio.get_running_loop().call_soon(self._next_iteration)
         self._count += 1
-        if self._count > STARTS_PER_TURN and not self._has_ended:
+        if self._count > STARTS_PER_ITERATION and not self._has_ended:
             self.waiting.append(step)
         else:
             step()
@@ -136,18 +136,18 @@ class TurnQueue:
         while self.waiting:
             self.waiting.popleft()()
 
-    def _next_turn(self) -> None:
-        self._since_collection += min(self._count, STARTS_PER_TURN)
+    def _next_iteration(self) -> None:
+        self._since_collection += min(self._count, STARTS_PER_ITERATION)
         if self._since_collection >= REQUESTS_PER_COLLECTION:
             self._since_collection = 0
             collect_after_requests()
         # During a burst, work little: the loop reads all that arrives meanwhile in a single step.
-        is_burst = self._count > 2 * STARTS_PER_TURN and len(self.waiting) > _BACKLOG_MAX
+        is_burst = self._count > 2 * STARTS_PER_ITERATION and len(self.waiting) > _BACKLOG_MAX
         self._count = 0
-        while self.waiting and self._count < STARTS_PER_TURN:
+        while self.waiting and self._count < STARTS_PER_ITERATION:
             self.run(self.waiting.popleft())
             if is_burst:
-                self._count = STARTS_PER_TURN
+                self._count = STARTS_PER_ITERATION
 
 
 class _Exchange(msgspec.Struct):
@@ -183,14 +183,14 @@ class ApiProtocol(asyncio.Protocol):
         limit: ConnectionLimit,
         deadlines: Deadlines,
         head_limit: limits.Limit,
-        turns: TurnQueue,
+        bursts: BurstQueue,
         memory: ClientMemory,
         admit: Callable[[asyncio.Transport], Accepted],
         config: uvicorn.Config,
         server_state: Any,
         **_: Any,
     ) -> None:
-        self._limit, self._deadlines, self._turns = limit, deadlines, turns
+        self._limit, self._deadlines, self._bursts = limit, deadlines, bursts
         self._head_limit = head_limit
         self._pipeline = pipeline
         self._app: ASGIApp = config.loaded_app
@@ -204,7 +204,7 @@ class ApiProtocol(asyncio.Protocol):
         self._url = b""
         self._headers: list[tuple[str, str]] = []
         self._is_parsing = False
-        self._held = b""  # a packet that waits for its turn, or for `_round`
+        self._held = b""  # a packet that waits in `_bursts`, or for `_round`
         self._round: asyncio.Future[None] | None = None
         self._postponed = b""  # packets with many lines; reading pauses until they are parsed
         self._head_bytes = 0  # received since the end of a head, or the last part of a body
@@ -249,26 +249,26 @@ class ApiProtocol(asyncio.Protocol):
         self.is_open = False
         self._server.connections.discard(self)
         self._accepted.release()
-        self._memory.release_answer()
+        self._memory.release_response()
         if self._is_counted:
             self._limit.leave(self._client[0])
         self._abandon_requests()
         del self._parser  # it refers back to this object
 
-    def data_received(self, data: bytes, has_turn: bool = False) -> None:
+    def data_received(self, data: bytes, was_delayed: bool = False) -> None:
         if not self._is_counted and b"\r\n\r\n" in data:
             self._count_connection()
         if self._held:
             self._release_held()
-        elif len(self._turns.waiting) > _BACKLOG_MAX and not (has_turn or self._is_parsing):
+        elif len(self._bursts.waiting) > _BACKLOG_MAX and not (was_delayed or self._is_parsing):
             self._held = data
-            self._turns.run(self._after_turn)
+            self._bursts.run(self._after_delay)
             self._count_requests(len(data))
             return
         is_alone = self._is_alone(data)
         found = self._pipeline.repeat(data) if is_alone else None
         if isinstance(found, ApiResponse):
-            self._write_kept(found, data)
+            self._write_cached(found, data)
         elif found is not None:
             self._held, self._round = data, found
             found.add_done_callback(partial(self._after_round, time.perf_counter()))
@@ -292,19 +292,19 @@ class ApiProtocol(asyncio.Protocol):
             and len(data) <= _PACKET_BYTES_MAX
         )
 
-    def _write_kept(self, response: ApiResponse, packet: bytes) -> None:
+    def _write_cached(self, response: ApiResponse, packet: bytes) -> None:
         if self._needs_slices(response.body):
             self._take_packet(packet, is_alone=True)
             return
-        self._memory.begin_answer(response)
+        self._memory.begin_response(response)
         self._write(response.head, response.body)
         self.deadline_s = self._loop.time() + self._deadlines.idle_s
         self._url = b"/"  # the next head is not the first
 
-    def _after_turn(self) -> None:
+    def _after_delay(self) -> None:
         if self._held and self._round is None and not self.transport.is_closing():
             data, self._held = self._held, b""
-            self.data_received(data, has_turn=True)
+            self.data_received(data, was_delayed=True)
 
     def _after_round(self, began_s: float, quorum: asyncio.Future[None]) -> None:
         """Answer the consistent read that waited for this round, or else parse it."""
@@ -314,7 +314,7 @@ class ApiProtocol(asyncio.Protocol):
         found = self._pipeline.repeat(self._held, began_s) if is_confirmed else None
         if isinstance(found, ApiResponse):
             packet, self._held = self._held, b""
-            self._write_kept(found, packet)
+            self._write_cached(found, packet)
         self._release_held()
 
     def _release_held(self) -> None:
@@ -374,8 +374,8 @@ class ApiProtocol(asyncio.Protocol):
             self.transport.abort()
 
     def eof_received(self) -> bool:
-        """Close in turns: thousands of clients may disconnect at once. TLS closes by itself."""
-        self._turns.run(self.transport.close)
+        """Queue the close: thousands of clients may disconnect at once. TLS closes by itself."""
+        self._bursts.run(self.transport.close)
         return self.transport.can_write_eof()
 
     def pause_writing(self) -> None:
@@ -475,7 +475,7 @@ class ApiProtocol(asyncio.Protocol):
         self._head_bytes = 0
         self.deadline_s = self._loop.time() + self._deadlines.body_s
         if len(self._queue) == 1:
-            self._turns.run(self._start)
+            self._bursts.run(self._start)
 
     def on_body(self, part: bytes) -> None:
         self._head_bytes = 0
@@ -486,7 +486,7 @@ class ApiProtocol(asyncio.Protocol):
         self._unread_bytes += len(part)
         self._progress.set()
         exchange.body_bytes += len(part)
-        if exchange.body_bytes <= _KEPT_BODY_BYTES_MAX:
+        if exchange.body_bytes <= _BUFFERED_BODY_BYTES_MAX:
             exchange.held_bytes += len(part)
             self._queued_bytes += len(part)
 
@@ -509,17 +509,17 @@ class ApiProtocol(asyncio.Protocol):
             else:
                 self.transport.resume_reading()
 
-    # Answering
+    # Responding
 
     def _start(self) -> None:
         """Start the first request of the queue. The server cancels its task when it stops."""
         if self._queue:
-            self._task = self._loop.create_task(self._answer(self._queue[0]))
+            self._task = self._loop.create_task(self._serve(self._queue[0]))
             self._server.tasks.add(self._task)
 
-    def _answer_next(self) -> None:
+    def _serve_next(self) -> None:
         if self._queue:
-            self._turns.run(self._start)
+            self._bursts.run(self._start)
         elif self._farewell is not None:
             self._close_gently(self._farewell)
         else:
@@ -562,7 +562,7 @@ class ApiProtocol(asyncio.Protocol):
             "headers": encode_headers(exchange.headers.items()),
         }
 
-    async def _answer(self, exchange: _Exchange) -> None:
+    async def _serve(self, exchange: _Exchange) -> None:
         if not self._queue:
             return  # abandoned, perhaps for a broken body; the cancellation may come later
         current_caller.set(self._accepted.caller)
@@ -572,7 +572,7 @@ class ApiProtocol(asyncio.Protocol):
                 await take_turn(len(exchange.target))
             if (match := self._pipeline.router.route(exchange.method, path)) is not None:
                 incoming = self._incoming(exchange, path, query, match)
-                await self._respond(exchange, await self._pipeline.answer(incoming))
+                await self._respond(exchange, await self._pipeline.respond(incoming))
             else:
                 await self._app(
                     self._scope(exchange, path, query),
@@ -593,7 +593,7 @@ class ApiProtocol(asyncio.Protocol):
 
     async def _send_message(self, exchange: _Exchange, message: Message) -> None:
         """Each route sends a finished response. Any other message is Starlette's own 500, after
-        which it raises the error for `_answer`."""
+        which it raises the error for `_serve`."""
         if message["type"] == FINISHED_RESPONSE:
             await self._respond(exchange, message["response"])
 
@@ -604,7 +604,7 @@ class ApiProtocol(asyncio.Protocol):
             except PermissionsChanged:
                 return  # the connection closes without the last chunk
         elif not exchange.has_started:
-            self._memory.begin_answer(response)
+            self._memory.begin_response(response)
             await self._send(exchange, response.body, response.head)
             for piece in response.pieces or ():
                 await self._send(exchange, piece)
@@ -618,7 +618,7 @@ class ApiProtocol(asyncio.Protocol):
         if exchange.unread:
             self._take_body(exchange)
         if exchange.is_answered and exchange.keep_alive:
-            self._answer_next()
+            self._serve_next()
             self._progress.set()
             if self._reading_paused:
                 self._regulate_reading()
@@ -679,7 +679,7 @@ class ApiProtocol(asyncio.Protocol):
         is_long = response.pieces or self._needs_slices(response.body)
         if self._queue and self._queue[0].keep_alive and not (is_blocked or is_long):
             self._queue[0].has_started = True
-            self._memory.begin_answer(response)
+            self._memory.begin_response(response)
             self._write(response.head, response.body)
 
     def _write(self, head: bytes, body: bytes) -> None:
@@ -731,10 +731,10 @@ class ApiProtocol(asyncio.Protocol):
             unsent_bytes = self.transport.get_write_buffer_size()
             if not self._send_deadline_s or unsent_bytes < self._send_buffer_bytes:
                 self._send_buffer_bytes = unsent_bytes
-                self._send_deadline_s = now_s + self._deadlines.answer_s
-            self._memory.hold_answer(unsent_bytes, self.transport.abort)
+                self._send_deadline_s = now_s + self._deadlines.response_s
+            self._memory.hold_response(unsent_bytes, self.transport.abort)
         else:
-            self._memory.release_answer()
+            self._memory.release_response()
         if 0 < self._send_deadline_s < now_s:
             self.transport.abort()
         elif self.deadline_s and self._reading_paused and len(self._queue) > 1:
@@ -784,5 +784,5 @@ class ApiProtocol(asyncio.Protocol):
         self._progress.set()
         if self._task is not None:
             self._task.add_done_callback(self._server.tasks.discard)
-            self._turns.run(self._task.cancel)
+            self._bursts.run(self._task.cancel)
             self._task = None

@@ -19,7 +19,7 @@ from registry.http.api import (
 )
 from registry.http.errors import to_error
 from registry.http.filter import filter_errors
-from registry.http.long_answers import set_list
+from registry.http.long_responses import set_list
 from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META
 from registry.server.reading.filters import Predicate, compile_soon
 from registry.state.base import Query, ReadResult, Refused
@@ -72,7 +72,7 @@ def read_response(query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:
     return ReadResponse(200, encode_json(value), JSON_TYPE, headers, is_json=True)
 
 
-async def answer(
+async def respond(
     request: ApiRequest, query: Query, show: Callable[[Any], T], kind: type | None = None
 ) -> ReadResponse[list[T]]:
     """Return the items that `query` finds, converted by `show` and filtered by `?filter=`.
@@ -81,19 +81,21 @@ async def answer(
     """
     fits = await _valid_filter(request, kind)
     render = partial(_listed, query, show, fits)
-    return await shared_answer(request, query, render, takes_pages=True)
+    return await respond_cached(request, query, render, takes_pages=True)
 
 
-async def shared_answer(
+async def respond_cached(
     request: ApiRequest,
     query: Query,
     render: Callable[[ReadResult], Awaitable[ReadResponse[T]]],
     *,
     takes_pages: bool = False,
 ) -> ReadResponse[T]:
-    """Like `ApiRequest.answer`, with the errors of `ask`."""
+    """Like `ApiRequest.respond`, with the errors of `ask`."""
     try:
-        return cast("ReadResponse[T]", await request.answer(query, render, takes_pages=takes_pages))
+        return cast(
+            "ReadResponse[T]", await request.respond(query, render, takes_pages=takes_pages)
+        )
     except NoPath as error:
         raise refused_read(NO_PATH.error()) from error
 

@@ -31,7 +31,7 @@ from registry.http.app import application_routes, build_routes, create_applicati
 from registry.http.deadlines import Deadlines
 from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import ApiProtocol, ConnectionLimit, TurnQueue
+from registry.http.protocol import ApiProtocol, BurstQueue, ConnectionLimit
 from registry.http.tls import HttpsContext
 from registry.membership.addresses import format_address
 from registry.runtime.listener import Accepted, Listener, Port
@@ -49,7 +49,7 @@ DRAIN_S = 1.0
 STOP_S = 0.1
 
 #: Checking the deadlines of this number of connections takes about a millisecond.
-_SWEPT_PER_TURN = 500
+_SWEPT_PER_ITERATION = 500
 
 
 class HttpServer:
@@ -80,7 +80,7 @@ class HttpServer:
         )
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
         self.request_pipeline = request_pipeline or _create_pipeline(agent)
-        self._turns = TurnQueue()
+        self._bursts = BurstQueue()
         self.memory = ClientMemory()
         head_limit = _head_limit(given.max_header_bytes)
         self.application = create_application(self.request_pipeline, head_limit)
@@ -91,7 +91,7 @@ class HttpServer:
             self.limit,
             self.deadlines,
             head_limit,
-            self._turns,
+            self._bursts,
             self.memory,
         )
         self._port = Port("HTTP", opening_per_address_max=self.limit.opening_max)
@@ -207,7 +207,7 @@ class HttpServer:
         time as possible while an agent restarts. Only blocking queries take longer; `stop` cancels
         them. Endless responses end at once, which tells their clients to reconnect.
         """
-        self._turns.end()
+        self._bursts.end()
         for task in self.request_pipeline.endless:
             task.cancel()
         if under_way := set(self.state.tasks):
@@ -215,7 +215,7 @@ class HttpServer:
 
     async def stop(self) -> None:
         """Close the listeners, give the last requests `STOP_S` to finish, then cancel them."""
-        self._turns.end()
+        self._bursts.end()
         if self._sweeper is not None:
             self._sweeper.cancel()
             self._sweeper = None
@@ -249,10 +249,10 @@ class HttpServer:
 def _close_expired(connections: list[Any]) -> None:
     loop = asyncio.get_running_loop()
     now_s = loop.time()
-    for connection in connections[-_SWEPT_PER_TURN:]:
+    for connection in connections[-_SWEPT_PER_ITERATION:]:
         if connection.is_open:
             connection.close_if_expired(now_s)
-    del connections[-_SWEPT_PER_TURN:]
+    del connections[-_SWEPT_PER_ITERATION:]
     if connections:
         loop.call_soon(_close_expired, connections)
 

@@ -50,9 +50,11 @@ def of_paths(*paths: str) -> list[Subject]:
     return list(map(Subject, paths))
 
 
-def of_right(guard: Requires, argument: str) -> list[Subject]:
+def of_permission(requires: Requires, argument: str) -> list[Subject]:
     """Return the subjects that follow from the permission that a plugin's route or panel needs."""
-    return of_object(guard.resource, {ARGUMENT: argument, EACH: ""}.get(guard.name, guard.name))
+    return of_object(
+        requires.resource, {ARGUMENT: argument, EACH: ""}.get(requires.name, requires.name)
+    )
 
 
 def of_object(kind: str, name: str) -> list[Subject]:

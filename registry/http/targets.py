@@ -109,13 +109,13 @@ def _validate_no_namespace(request: ApiRequest) -> None:
     """Raise `HttpError` 400 if the request names a namespace, partition, sameness group or peer."""
     # Runs for every request; most have neither such headers nor parameters.
     if not _ABSENT_HEADERS.keys().isdisjoint(request.headers):
-        for name, (shown, reason) in _ABSENT_HEADERS.items():
+        for name, (header, reason) in _ABSENT_HEADERS.items():
             if request.headers.get(name, "") not in ("", DEFAULT_SCOPE):
-                raise HttpError(400, f'Bad request: Invalid header: "{shown}" - {reason}')
+                raise HttpError(400, f'Bad request: Invalid header: "{header}" - {reason}')
     if not _ABSENT_NAMES.isdisjoint(request.query.names):
         for parameter in ABSENT:
             if parameter.text_of(request) not in parameter.schema["enum"]:
-                raise parameter.refusals[0].error()
+                raise parameter.errors[0].error()
 
 
 # The datacenter
@@ -227,7 +227,7 @@ async def write_or_try(request: ApiRequest, command: Command) -> Any:
 async def denial_first(
     request: ApiRequest, resource: str, name: str, access: str
 ) -> AsyncIterator[None]:
-    """Replace an error in the input by a denial if the token lacks this right, as Consul does.
+    """Replace an error in the input by a denial if the token lacks this permission, as Consul does.
 
     This only orders the errors. For valid input the server decides.
     """

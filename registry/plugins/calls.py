@@ -40,7 +40,7 @@ def _bounded(message: bytes) -> bytes:
     return message
 
 
-class GuardedCallHandler(CallHandler, frozen=True, kw_only=True):
+class IsolatedCallHandler(CallHandler, frozen=True, kw_only=True):
     """A plugin's handler. Call `handle` instead of `answer`."""
 
     record: PluginRecord
@@ -70,5 +70,7 @@ class GuardedCallHandler(CallHandler, frozen=True, kw_only=True):
             raise ValueError(str(error)) from error
 
 
-def isolate_call_handler(given: CallHandler, record: PluginRecord, hook: str) -> GuardedCallHandler:
-    return GuardedCallHandler(**asdict(given), record=record, hook=hook)
+def isolate_call_handler(
+    given: CallHandler, record: PluginRecord, hook: str
+) -> IsolatedCallHandler:
+    return IsolatedCallHandler(**asdict(given), record=record, hook=hook)

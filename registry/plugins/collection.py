@@ -19,10 +19,10 @@ from registry.errors import ConfigError, PluginError, RegistryError
 from registry.plugin_api import Rule
 from registry.plugins import feature_hooks, isolation
 from registry.plugins.applications import IsolatedRoute
-from registry.plugins.calls import GuardedCallHandler
+from registry.plugins.calls import IsolatedCallHandler
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
-from registry.plugins.fields import answer_error
-from registry.plugins.front_ends import GuardedFrontEnd
+from registry.plugins.fields import struct_error
+from registry.plugins.front_ends import IsolatedFrontEnd
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
 from registry.plugins.redacted_settings import redacted_settings
 from registry.plugins.service_sources import IsolatedSource
@@ -59,7 +59,7 @@ class Plugins:
         self._contributions: dict[type, list[Any]] = {}
         #: The types that were ever collected. `configure` collects them again.
         self._used_kinds: list[type] = []
-        #: The guarded contributions of a plugin to a hook; by hook and plugin.
+        #: The isolated contributions of a plugin to a hook; by hook and plugin.
         self._isolated_items: dict[tuple[str, str], list[Any]] = {}
         #: Increases when contributions change because settings were added or removed.
         self.generation = 0
@@ -113,7 +113,7 @@ class Plugins:
         allowed = HOOK_NAMES + FEATURE_HOOK_NAMES if source == BUILTIN else HOOK_NAMES
         options = {name: manager.parse_hookimpl_opts(plugin, name) for name in dir(plugin)}
         marked = [found["specname"] or name for name, found in options.items() if found]
-        _record_mistakes(plugin, marked, allowed, record)
+        _record_hook_errors(plugin, marked, allowed, record)
         try:
             manager.register(plugin, name=record.name)
         except (pluggy.PluginValidationError, ValueError) as error:
@@ -265,13 +265,13 @@ class Plugins:
 
     def redacted_settings(self) -> dict[str, dict[str, Any]]:
         """All settings in use by plugin, as JSON data without secrets."""
-        shown = {}
+        redacted = {}
         for name, settings in (self._settings or {}).items():
             try:
-                shown[name] = redacted_settings(settings)
+                redacted[name] = redacted_settings(settings)
             except Exception as error:  # the report must not fail because of one plugin
                 logger.warning("settings cannot be shown plugin=%s error=%s", name, error)
-        return shown
+        return redacted
 
     def is_configured(self, record: PluginRecord) -> bool:
         """Return False while the plugin lacks settings that it needs."""
@@ -407,11 +407,13 @@ class Plugins:
     def front_ends(self) -> list[hooks.FrontEnd]:
         """The front ends of the built-in features."""
         found = self._collect(hooks.FrontEnd)
-        return [each for each in found if not isinstance(each, GuardedFrontEnd)]
+        return [each for each in found if not isinstance(each, IsolatedFrontEnd)]
 
-    def guarded_front_ends(self) -> list[GuardedFrontEnd]:
+    def isolated_front_ends(self) -> list[IsolatedFrontEnd]:
         """The front ends of all other plugins."""
-        return [each for each in self._collect(hooks.FrontEnd) if isinstance(each, GuardedFrontEnd)]
+        return [
+            each for each in self._collect(hooks.FrontEnd) if isinstance(each, IsolatedFrontEnd)
+        ]
 
     def leader_tasks(self) -> list[hooks.LeaderTask]:
         return self._collect(hooks.LeaderTask)
@@ -419,12 +421,12 @@ class Plugins:
     def call_handlers(self) -> list[hooks.CallHandler]:
         """The call handlers of the built-in features."""
         found = self._collect(hooks.CallHandler)
-        return [each for each in found if not isinstance(each, GuardedCallHandler)]
+        return [each for each in found if not isinstance(each, IsolatedCallHandler)]
 
-    def guarded_call_handler(self, plugin: str, name: str) -> GuardedCallHandler | None:
+    def isolated_call_handler(self, plugin: str, name: str) -> IsolatedCallHandler | None:
         """A call handler of any other plugin; None if it has none with this name now."""
         for each in self._collect(hooks.CallHandler):
-            if isinstance(each, GuardedCallHandler) and (each.record.name, each.name) == (
+            if isinstance(each, IsolatedCallHandler) and (each.record.name, each.name) == (
                 plugin,
                 name,
             ):
@@ -440,12 +442,12 @@ class Plugins:
         `Settings` is null if a plugin has no settings, or if it lacks settings that it needs. In
         the second case `Configured` is false.
         """
-        shown = self.redacted_settings()
+        redacted = self.redacted_settings()
         return [
             {
                 **record.report(),
                 "Configured": self.is_configured(record),
-                "Settings": shown.get(record.name),
+                "Settings": redacted.get(record.name),
             }
             for record in self._records.values()
         ]
@@ -461,15 +463,15 @@ class Plugins:
         return list(self._contributions[kind])
 
     def _gather(self, kind: type[T]) -> list[T]:
-        """Join the guarded contributions. A plugin is asked again only when it is reconfigured."""
-        hook, guard, name_format = isolation.RULES[kind]
+        """Join the isolated contributions. A plugin is asked again only when it is reconfigured."""
+        hook, isolate, name_format = isolation.RULES[kind]
         owners: dict[str, str] = {}
         collected: list[T] = []
         for record in filter(self.is_configured, self.records(hook)):
             if (hook, record.name) not in self._isolated_items:
                 given = self._contribution(hook, kind, record)
                 if record.source != BUILTIN:
-                    given = [guard(each, record, hook) for each in given]
+                    given = [isolate(each, record, hook) for each in given]
                 self._isolated_items[hook, record.name] = given
             for item in self.contributions_of(hook, record):
                 name = name_format.format(item=item, plugin=record.name)
@@ -497,7 +499,7 @@ class Plugins:
         except RegistryError:
             return []
         for item in given:
-            if error := answer_error(item, kind):
+            if error := struct_error(item, kind):
                 record.failed(hook, error)
                 return []
         return list(given)
@@ -551,7 +553,7 @@ def _wants_builtin(selection: PluginSelection, name: str) -> bool:
     return name == BUILTIN or name not in selection.disable
 
 
-def _record_mistakes(
+def _record_hook_errors(
     plugin: object, marked: list[str], allowed: list[str], record: PluginRecord
 ) -> None:
     """Record likely mistakes: hooks that do not exist, and hooks without a mark."""

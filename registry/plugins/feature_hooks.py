@@ -1,8 +1,8 @@
 """The hooks that only built-in features (`registry.features`) may implement.
 
-They hand out the core's own objects and run on the agent's event loop, without guards. An exception
-is a bug of the registry, and stops the start. Code of others must not do this: inside `apply`, for
-example, it would make servers differ and break upgrades.
+They hand out the core's own objects and run on the agent's event loop, without isolation. An
+exception is a bug of the registry, and stops the start. Code of others must not do this: inside
+`apply`, for example, it would make servers differ and break upgrades.
 
 The types belong to higher layers, so the docstrings name them.
 """

@@ -16,11 +16,11 @@ import msgspec
 _NONE = type(None)
 
 
-def answer_error(answer: object, kind: type[msgspec.Struct]) -> str | None:
-    """The error text if `answer` is not a valid `kind`, else None."""
-    if not isinstance(answer, kind):
-        return f"gave {type(answer).__name__}, expected {kind.__name__}"
-    return field_error(answer)
+def struct_error(result: object, kind: type[msgspec.Struct]) -> str | None:
+    """The error text if `result` is not a valid `kind`, else None."""
+    if not isinstance(result, kind):
+        return f"gave {type(result).__name__}, expected {kind.__name__}"
+    return field_error(result)
 
 
 def field_error(item: msgspec.Struct) -> str | None:
@@ -40,8 +40,8 @@ def _fields(kind: type[msgspec.Struct]) -> list[tuple[str, typing.Any]]:
 def _value_error(value: object, kind: typing.Any) -> str | None:
     arguments = typing.get_args(kind) if isinstance(kind, UnionType) else (kind,)
     if any(typing.get_origin(each) is Callable for each in arguments):
-        is_right = callable(value) or (value is None and _NONE in arguments)
-        return None if is_right else f"Expected a function, got `{type(value).__name__}`"
+        is_valid = callable(value) or (value is None and _NONE in arguments)
+        return None if is_valid else f"Expected a function, got `{type(value).__name__}`"
     try:
         msgspec.convert(value, kind, builtin_types=(bytes,))  # or text would be read as base64
     except msgspec.ValidationError as error:

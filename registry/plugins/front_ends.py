@@ -61,7 +61,7 @@ class _Serving:
                 await server.stop()
 
 
-class GuardedFrontEnd(FrontEnd, frozen=True, kw_only=True, eq=False):
+class IsolatedFrontEnd(FrontEnd, frozen=True, kw_only=True, eq=False):
     """A plugin's front end. Its methods raise nothing; failures are recorded."""
 
     record: PluginRecord
@@ -84,7 +84,7 @@ class GuardedFrontEnd(FrontEnd, frozen=True, kw_only=True, eq=False):
             await self.record.call(self.hook, function, *arguments, limit_s=limit_s)
 
 
-def isolate_front_end(given: FrontEnd, record: PluginRecord, hook: str) -> GuardedFrontEnd:
-    return GuardedFrontEnd(
+def isolate_front_end(given: FrontEnd, record: PluginRecord, hook: str) -> IsolatedFrontEnd:
+    return IsolatedFrontEnd(
         name=given.name, create=given.create, record=record, hook=hook, serving=_Serving(given)
     )

@@ -1,9 +1,9 @@
 """Wraps the contributions of a plugin, so that its failures cannot harm the agent.
 
-Each guard takes one contribution, the plugin's record and the name of the hook. It returns the same
-contribution with wrapped functions: they run in the plugin's threads, with a time limit, and their
-calls and failures are recorded. Built-in features are not wrapped. `RULES`, at the end, has one
-line for each type of contribution.
+Each `isolate_*` function takes one contribution, the plugin's record and the name of the hook. It
+returns the same contribution with wrapped functions: they run in the plugin's threads, with a time
+limit, and their calls and failures are recorded. Built-in features are not wrapped. `RULES`, at the
+end, has one line for each type of contribution.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ from registry.hooks import (
     DnsFilter,
     DnsQuestion,
     FrontEnd,
-    HttpAnswer,
     HttpMiddleware,
+    HttpResponse,
     HttpRoute,
     Identity,
     KeyService,
@@ -56,7 +56,7 @@ from registry.hooks import (
 )
 from registry.plugins.applications import isolate_route
 from registry.plugins.calls import isolate_call_handler
-from registry.plugins.fields import answer_error
+from registry.plugins.fields import struct_error
 from registry.plugins.front_ends import isolate_front_end
 from registry.plugins.join_providers import isolate_provider
 from registry.plugins.leader_tasks import isolate_leader_task
@@ -143,9 +143,9 @@ def isolate_source(source: DefinitionSource, record: PluginRecord, hook: str) ->
 
 
 def _begin_creation(
-    record: PluginRecord, hook: str, create: Callable[[], Any], *, needs: str
+    record: PluginRecord, hook: str, create: Callable[[], Any], *, method: str
 ) -> Future[Any]:
-    """Let a plugin create an object with the method `needs` from a definition, in its own time.
+    """Let a plugin create an object with the method `method` from a definition, in its own time.
 
     If the definition is wrong, the plugin raises `ValueError`. An error within `MAKE_LIMIT_S` is
     raised here, as a `ValueError` with one sentence. `_created` raises a later one.
@@ -153,8 +153,8 @@ def _begin_creation(
 
     def create_valid() -> Any:
         made = create()
-        if not callable(getattr(made, needs, None)):
-            raise TypeError(f"gave {type(made).__name__}, which has no method {needs}")
+        if not callable(getattr(made, method, None)):
+            raise TypeError(f"gave {type(made).__name__}, which has no method {method}")
         return made
 
     record.calls += 1
@@ -175,7 +175,7 @@ async def _created(creation: Future[Any]) -> Any:
 
 def isolate_check_type(kind: CheckType, record: PluginRecord, hook: str) -> CheckType:
     def create(definition: Any) -> CheckRunner:
-        creation = _begin_creation(record, hook, partial(kind.create, definition), needs="run")
+        creation = _begin_creation(record, hook, partial(kind.create, definition), method="run")
         # Optional methods are known only if the runner was created in time.
         is_made = creation.done() and creation.exception() is None
         follows = is_made and hasattr(creation.result(), "follow")
@@ -213,7 +213,7 @@ class IsolatedRunner:
         return runner
 
     def _checked(self, result: object) -> CheckResult:
-        if error := answer_error(result, CheckResult):
+        if error := struct_error(result, CheckResult):
             raise self._record.failed(self._hook, error)
         return cast("CheckResult", result)
 
@@ -235,7 +235,7 @@ class FollowingRunner(IsolatedRunner):
 def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> WatchHandler:
     def create(definition: Any) -> Callable[[int, bytes], Awaitable[None]]:
         creation = _begin_creation(
-            record, hook, partial(handler.create, definition), needs="__call__"
+            record, hook, partial(handler.create, definition), method="__call__"
         )
 
         async def handle(index: int, data: bytes) -> None:
@@ -255,18 +255,18 @@ def isolate_sink(sink: ChangeSink, record: PluginRecord, hook: str) -> ChangeSin
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class _Gate:
-    """Calls functions that may refuse a request by raising `refusal`."""
+class _VetoCaller:
+    """Calls functions that may refuse a request by raising `veto`."""
 
     record: PluginRecord
     hook: str
     limit_s: float
-    refusal: type[WriteRefused | AccessDenied]
+    veto: type[WriteRefused | AccessDenied]
     #: The type of a result other than None. Without it, results are ignored.
     expects: type[Struct] | None = None
 
-    def guarded(self, function: Callable[..., Any], failure: str = "") -> Callable[..., Any]:
-        """Make the function async. It raises nothing but `refusal`.
+    def wrap(self, function: Callable[..., Any], failure: str = "") -> Callable[..., Any]:
+        """Make the function async. It raises nothing but `veto`.
 
         If the plugin fails, it refuses with the text `failure`; without a text it returns None.
         """
@@ -278,40 +278,40 @@ class _Gate:
                     function,
                     *arguments,
                     limit_s=self.limit_s,
-                    allowed_errors=(self.refusal,),
+                    allowed_errors=(self.veto,),
                     result_error=self._result_error,
                 )
             except RegistryError as error:
                 if failure:
-                    raise self.refusal(f"{failure}: {error}", 403) from error
+                    raise self.veto(f"{failure}: {error}", 403) from error
                 return None
             return result if self.expects else None
 
         return call
 
     def _result_error(self, result: object) -> str | None:
-        return answer_error(result, self.expects) if self.expects and result is not None else None
+        return struct_error(result, self.expects) if self.expects and result is not None else None
 
 
 def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -> KvValidator:
-    authorizer = _Gate(record, hook, VALIDATE_LIMIT_S, WriteRefused)
+    caller = _VetoCaller(record, hook, VALIDATE_LIMIT_S, WriteRefused)
     failure = "" if validator.on_failure == "allow" else "the write could not be validated"
     validate = without_error_text(validator.validate, lambda writes: any(w.secret for w in writes))
-    return replace(validator, validate=authorizer.guarded(validate, failure))
+    return replace(validator, validate=caller.wrap(validate, failure))
 
 
 def isolate_auth(method: AuthMethod, record: PluginRecord, hook: str) -> AuthMethod:
-    authorizer = _Gate(record, hook, MIDDLEWARE_LIMIT_S, AccessDenied, expects=Identity)
+    caller = _VetoCaller(record, hook, MIDDLEWARE_LIMIT_S, AccessDenied, expects=Identity)
     failure = "authentication is not possible now" if method.required else ""
-    return replace(method, authenticate=authorizer.guarded(method.authenticate, failure))
+    return replace(method, authenticate=caller.wrap(method.authenticate, failure))
 
 
 def isolate_middleware(
     middleware: HttpMiddleware, record: PluginRecord, hook: str
 ) -> HttpMiddleware:
-    authorizer = _Gate(record, hook, MIDDLEWARE_LIMIT_S, AccessDenied, expects=HttpAnswer)
-    before = None if middleware.before is None else authorizer.guarded(middleware.before)
-    after = None if middleware.after is None else authorizer.guarded(middleware.after)
+    caller = _VetoCaller(record, hook, MIDDLEWARE_LIMIT_S, AccessDenied, expects=HttpResponse)
+    before = None if middleware.before is None else caller.wrap(middleware.before)
+    after = None if middleware.after is None else caller.wrap(middleware.after)
     return replace(middleware, before=before, after=after)
 
 
@@ -427,7 +427,7 @@ class HookRule(NamedTuple):
     """How contributions of one type are collected."""
 
     hook: str
-    guard: Callable[[Any, PluginRecord, str], Any]
+    isolate: Callable[[Any, PluginRecord, str], Any]
     #: The format of the name that only one contribution may have.
     name: str = "{item.name}"
 

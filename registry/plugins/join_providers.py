@@ -1,4 +1,4 @@
-"""Guards discovery providers, and finds the one that a join string names."""
+"""Isolates discovery providers, and finds the one that a join string names."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from registry.plugin_api import Api, PluginStore
 from registry.plugins.applications import IsolatedRoute
 from registry.plugins.calls import decode_message, encode_message
 from registry.plugins.collection import Plugins
-from registry.plugins.front_ends import GuardedFrontEnd
+from registry.plugins.front_ends import IsolatedFrontEnd
 from registry.plugins.metrics import BufferedMetrics
 from registry.plugins.record import BUILTIN, PluginRecord
 from registry.plugins.service_sources import ServiceLists, SourceRunner
@@ -109,7 +109,7 @@ class Lifecycle:
         self._sources = SourceRunner(services)
         self._facts = facts
         self._started: dict[PluginRecord, _Context] = {}
-        self._serving: set[IsolatedRoute | GuardedFrontEnd] = set()
+        self._serving: set[IsolatedRoute | IsolatedFrontEnd] = set()
 
     async def start(self) -> None:
         """Start all configured plugins. Raises nothing; failures are recorded."""
@@ -121,7 +121,7 @@ class Lifecycle:
                 if record not in self._started and self._plugins.is_configured(record):
                     group.create_task(self._start(record))
         await self._sources.update(self._plugins.service_sources(), self._started)
-        front_ends = [each for each in self._plugins.guarded_front_ends() if each.record.context]
+        front_ends = [each for each in self._plugins.isolated_front_ends() if each.record.context]
         await self._serve({*self._plugins.http_routes(), *front_ends})
 
     async def settings_changed(self, names: set[str]) -> None:
@@ -135,7 +135,7 @@ class Lifecycle:
                 elif record.name in names:
                     group.create_task(self._call(record, CHANGED, context, CHANGED_LIMIT_S))
             for each in serving & self._serving:
-                if isinstance(each, GuardedFrontEnd) and each.record.name in names:
+                if isinstance(each, IsolatedFrontEnd) and each.record.name in names:
                     group.create_task(each.configure())
 
     async def stop(self) -> None:
@@ -146,7 +146,7 @@ class Lifecycle:
                 group.create_task(self._stop(record, context))
         self._started.clear()
 
-    async def _serve(self, wanted: set[IsolatedRoute | GuardedFrontEnd]) -> None:
+    async def _serve(self, wanted: set[IsolatedRoute | IsolatedFrontEnd]) -> None:
         """Start these front ends and mounted applications, after all others have stopped."""
         before, self._serving = self._serving, wanted
         async with asyncio.TaskGroup() as group:

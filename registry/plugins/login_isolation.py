@@ -1,4 +1,4 @@
-"""The guard of login types; `registry.plugins.isolation` describes guards."""
+"""Isolates login types, as `registry.plugins.isolation` describes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from registry.errors import RegistryError
 from registry.hooks import LoginClaims, LoginRefused, LoginType
-from registry.plugins.fields import answer_error
+from registry.plugins.fields import struct_error
 from registry.plugins.record import PluginRecord
 
 #: Time limit for one call. The plugin may have to ask another system.
@@ -33,7 +33,7 @@ def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> Logi
                 config,
                 bearer_token,
                 allowed_errors=(LoginRefused,),
-                result_error=lambda result: answer_error(result, LoginClaims),
+                result_error=lambda result: struct_error(result, LoginClaims),
             )
         except RegistryError as error:
             # The client is anonymous, and the reason may contain parts of the configuration.

@@ -39,10 +39,10 @@ PAUSE_S = 30.0
 PAUSE_S_MAX = 600.0
 
 
-#: How many guarded calls of one plugin run at once; further calls wait for their turn. Without this
+#: How many isolated calls of one plugin run at once; further calls wait for a slot. Without this
 #: limit, many writers at once would exceed the limit of the plugin's threads. That would count as a
 #: failure of a validator, and their writes could pass unchecked.
-GUARDED_MAX = OUTSTANDING_MAX // 8
+ISOLATED_CALLS_MAX = OUTSTANDING_MAX // 8
 
 #: How many requests the routes of one plugin serve at once. Their clients share this fairly.
 REQUESTS_MAX = OUTSTANDING_MAX // 2
@@ -130,7 +130,7 @@ class PluginRecord:
     #: None unless the plugin is started. Change it with `set_context`.
     context: PluginContext | None = field(default=None, init=False)
     _started: asyncio.Event = field(default_factory=asyncio.Event)
-    _turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(GUARDED_MAX))
+    _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(ISOLATED_CALLS_MAX))
     _requests: Budget = field(default_factory=lambda: Budget(REQUESTS_MAX, "requests to a plugin"))
     _waiting: Budget = field(default_factory=lambda: Budget(POLLS_MAX, "waiting requests"))
 
@@ -163,11 +163,11 @@ class PluginRecord:
             traceback = _own_traceback(error)
         self.errors_total += 1
         reason = redact_urls(reason)
-        kept = f"{hook}: {reason}"
-        if kept in self.errors:
+        line = f"{hook}: {reason}"
+        if line in self.errors:
             traceback = None  # already in the log
         elif len(self.errors) < ERRORS_MAX:
-            self.errors.append(kept)
+            self.errors.append(line)
         self._count("plugin.errors", hook)
         # A plugin may fail all the time: later, only the 32nd, 64th, … failures are logged.
         if self.errors_total <= ERRORS_MAX or self.errors_total.bit_count() == 1:
@@ -260,7 +260,7 @@ class PluginRecord:
         if waits:
             return await self._waiting.run(current_caller.get(), 1, call)
         # Cancelled calls count until the plugin has ended them. They must leave room for others.
-        if self.threads.outstanding >= OUTSTANDING_MAX - 2 * GUARDED_MAX:
+        if self.threads.outstanding >= OUTSTANDING_MAX - 2 * ISOLATED_CALLS_MAX:
             raise Overloaded(f"plugin {self.name} is busy; retry later")
         return await self._requests.run(current_caller.get(), 1, call)
 
@@ -278,10 +278,10 @@ class PluginRecord:
         Raises `PluginError` at once while the breaker is open. Also raises it if `result_error`
         returns a text for the result.
 
-        `limit_s` starts when the call gets its turn. That is soon, because calls that hang open the
+        `limit_s` starts when the call gets a slot. That is soon, because calls that hang open the
         breaker.
         """
-        async with self._turns:
+        async with self._slots:
             breaker = self.breakers.setdefault(hook, Breaker())
             if not breaker.allows(time.monotonic()):
                 raise PluginError(self.name, hook, "it failed too often and is paused for a while")

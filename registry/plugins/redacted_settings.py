@@ -33,7 +33,7 @@ def redacted_settings(settings: msgspec.Struct) -> dict[str, Any]:
     return _struct(settings, 0)
 
 
-def shown_unread(settings: object) -> Any:
+def redacted_unread(settings: object) -> Any:
     """The same for settings as written in the configuration, when their type is unknown."""
     return _value(settings, 0)
 

@@ -1,4 +1,4 @@
-"""Guards for plugin code that sees secrets. The text of its exceptions may quote a secret, so only
+"""Isolates plugin code that sees secrets. The text of its exceptions may quote a secret, so only
 their type is reported."""
 
 from __future__ import annotations

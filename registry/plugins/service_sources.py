@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from registry.errors import RegistryError, StorageError
 from registry.hooks import PluginContext, ServiceSource, SourcedService
-from registry.plugins.fields import answer_error
+from registry.plugins.fields import struct_error
 from registry.plugins.record import PluginRecord
 
 logger = logging.getLogger("registry.plugins")
@@ -108,6 +108,6 @@ def _validated(services: object) -> list[SourcedService]:
     if len(services) > SERVICES_MAX:
         raise ValueError(f"gave {len(services)} services, at most {SERVICES_MAX}")
     for service in services:
-        if error := answer_error(service, SourcedService):
+        if error := struct_error(service, SourcedService):
             raise TypeError(error)
     return [replace(each, tags=tuple(each.tags), meta=dict(each.meta)) for each in services]

@@ -43,7 +43,7 @@ class Handlers:
             receive=receive,
             match=self._pipeline.router.route(method, path),
         )
-        return await self._pipeline.answer(incoming)
+        return await self._pipeline.respond(incoming)
 
     async def json(self, method: str, url: str, body: bytes = b"", *, json: Any = None) -> Any:
         """Return the decoded body of a response. Raises AssertionError if its status is not 200."""

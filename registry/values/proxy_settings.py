@@ -35,7 +35,7 @@ class Setting(NamedTuple):
     name: str
     kind: str
     many: str
-    is_always_shown: bool
+    is_always_rendered: bool
     fields: tuple[Setting, ...]  # of the kind; empty unless it is an object
 
     def as_type(

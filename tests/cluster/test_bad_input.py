@@ -289,7 +289,7 @@ def test_an_invalid_body(agent: AgentProcess, pattern: str) -> None:
     argument = PATH_ARGUMENTS.get(pattern, "a") if pattern.endswith("/") and pattern != "/" else ""
     for method in ENDPOINTS[pattern].handlers:
         forms = FORMS[method, pattern]
-        refusals = [refusal for form in forms for refusal in form.all_refusals()]
+        refusals = [each for form in forms for each in form.all_errors()]
         takes_json = any(form.body and form.body.media == JSON_MEDIA for form in forms)
         for body in nonsense(rng):
             head = f"{method} {pattern}{argument} HTTP/1.1\r\nContent-Length: {len(body)}\r\n"

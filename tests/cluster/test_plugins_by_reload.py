@@ -25,8 +25,8 @@ from registry.hooks import (
     DnsAnswer,
     DnsFilter,
     DnsQuestion,
-    HttpAnswer,
     HttpMiddleware,
+    HttpResponse,
     HttpRoute,
     KvValidator,
     KvWrite,
@@ -140,7 +140,7 @@ async def _answer(request: Request) -> Response:
     return PlainTextResponse("mine")
 
 
-def _deny(call: Any) -> HttpAnswer | None:
+def _deny(call: Any) -> HttpResponse | None:
     raise AccessDenied("not for you")
 
 

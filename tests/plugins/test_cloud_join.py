@@ -62,7 +62,7 @@ def test_an_agent_joins_the_pod_that_kubernetes_names(tmp_path: Path) -> None:
         for each in (peer, agent):
             stack.callback(each.stop)
             each.start(wait=False)
-        refusal = "the right to list its pods"
+        refusal = "the permission to list its pods"
         wait_until(lambda: refusal in agent.log_path.read_text(), agent.log_tail, seconds=120)
         named = pod(peer.address, str(peer.ports["serf_lan"]))
         stub.routes["/api/v1/namespaces/default/pods"] = {"items": [named]}

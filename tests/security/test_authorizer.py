@@ -1,4 +1,4 @@
-"""Attacks on the first gate of one server, through HTTP and through the server port."""
+"""Attacks on the authorizer of one server, through HTTP and through the server port."""
 
 from __future__ import annotations
 
@@ -192,7 +192,7 @@ async def test_a_captured_token_never_leaves_the_server(server: Guarded) -> None
 
 
 @pytest.mark.parametrize("end", ["token", "policy", "expiry"])
-async def test_a_blocking_read_ends_with_its_right(
+async def test_a_blocking_read_ends_with_its_permission(
     server: Guarded, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     issued = await server.issue(rules(key=":read"), ExpirationTTL="60s")

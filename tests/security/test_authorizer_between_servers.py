@@ -1,4 +1,4 @@
-"""The first gate with more than one server."""
+"""The authorizer with more than one server."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ async def server() -> AsyncIterator[Guarded]:
         yield server
 
 
-async def test_a_write_that_needed_no_right_is_checked_again(server: Guarded) -> None:
+async def test_a_write_that_needed_no_permission_is_checked_again(server: Guarded) -> None:
     """Without its node, the registration would rename the node that has the id."""
     await server.register("victim", "shop", ID=NODE_ID)
     await server.register("leaving", "shop")

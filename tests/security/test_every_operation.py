@@ -24,15 +24,15 @@ LOGIN, SELF, LOGOUT = "POST /v1/acl/login", "GET /v1/acl/token/self", "POST /v1/
 
 def test_each_operation_needs_the_permissions_of_its_row(tmp_path: Path) -> None:
     with guarded_cluster(tmp_path) as (_, follower, _):
-        problems = [f"no row for {each}" for each in operations_without_row(follower)]
+        errors = [f"no row for {each}" for each in operations_without_row(follower)]
         random, token_with = Random(1), cache(follower.token_with)
         site = planted(follower, random)
         walk_own_token(follower, site)
         for row in ROWS:
-            problems += walk(row, follower, site, token_with)
+            errors += walk(row, follower, site, token_with)
             if row.consumes:
                 site = planted(follower, random)
-    assert not problems, "\n".join(problems)
+    assert not errors, "\n".join(errors)
 
 
 def operations_without_row(agent: GuardedAgent) -> list[str]:

@@ -80,9 +80,9 @@ async def test_a_restore_does_not_open_the_bootstrap(tmp_path: Path) -> None:
         headers = {"X-Consul-Token": (await new.ok("PUT acl/bootstrap", ""))["SecretID"]}
         restored = await new.agent.http.put("/v1/snapshot", content=backup, headers=headers)
         assert restored.is_success
-        refusal = await new.send("PUT acl/bootstrap", "")
-        assert refusal.status_code == 403
-        (index,) = re.findall(r"reset index: (\d+)", refusal.text)
+        denied = await new.send("PUT acl/bootstrap", "")
+        assert denied.status_code == 403
+        (index,) = re.findall(r"reset index: (\d+)", denied.text)
         await asyncio.to_thread((tmp_path / "acl-bootstrap-reset").write_text, index)
         await new.ok("PUT kv/a", (await new.ok("PUT acl/bootstrap", ""))["SecretID"])
         assert (await new.send("PUT acl/bootstrap", "")).status_code == 403

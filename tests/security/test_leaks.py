@@ -93,7 +93,7 @@ def test_the_live_log_hides_names_from_a_weak_token(search: LeakSearch) -> None:
             connection.request("GET", f"/v1/agent/monitor?loglevel=debug&token={token}")
             with connection.getresponse() as log:
                 wait_until(lambda: not _is_last_handler(search), lambda: "the live log")
-                for _ in range(2):  # a request may be logged after its answer
+                for _ in range(2):  # a request may be logged after its response
                     agent.do(f"GET /v1/kv/{key}")
                 logging.getLogger("registry.test").info("the end")
                 text = b"".join(takewhile(lambda line: b"the end" not in line, log)).decode()

@@ -134,7 +134,7 @@ async def test_a_client_agent_has_the_declared_permissions_that_its_token_has(
         assert allowed == [True, False, False]
 
 
-async def test_the_store_needs_a_right_only_on_a_client_agent(tmp_path: Path) -> None:
+async def test_the_store_needs_a_permission_only_on_a_client_agent(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         agents, on_server, on_client = Agents(stack, tmp_path), ActingPlugin(), ActingPlugin()
         leader, _ = await agents.start("s1", on_server, "-server", "-bootstrap", master=ROOT)

@@ -133,7 +133,7 @@ def test_secrets_in_a_long_listing(
     agent.do("DELETE /v1/kv/long/?recurse")
 
 
-def test_a_kept_list_does_not_keep_plain_text(world: World, agent: GuardedAgent) -> None:
+def test_a_cached_list_does_not_keep_plain_text(world: World, agent: GuardedAgent) -> None:
     agent.do("PUT /v1/txn", [op("set", f"kept/{n}", Value=ENCODED, Secret=n > 0) for n in range(2)])
     for token, value in ((world.reader, ENCODED), (world.writer, None), (world.reader, ENCODED)):
         entries = agent.do("GET /v1/kv/kept/?recurse", token=token)

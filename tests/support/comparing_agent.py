@@ -18,7 +18,7 @@ from registry.http.api import ApiResponse
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 
 _PATHS = (b"/v1/kv/", b"/v1/catalog/", b"/v1/health/")
-_answer, _repeat = RequestPipeline.answer, RequestPipeline.repeat
+_respond, _repeat = RequestPipeline.respond, RequestPipeline.repeat
 
 
 def _bytes_of(response: ApiResponse) -> bytes:
@@ -26,29 +26,29 @@ def _bytes_of(response: ApiResponse) -> bytes:
 
 
 async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: TextIO) -> None:
-    """The first two answers were kept by earlier requests, the last two by these."""
+    """The first two responses were cached by earlier requests, the last two by these."""
     source, plain = pipeline.agent.cache_validator, copy(pipeline)
     assert source is not None, "the agent is a server"
-    plain._kept = None
+    plain._response_cache = None
     index = source.machine.applied_index
-    expected = _bytes_of(await _answer(plain, incoming))
+    expected = _bytes_of(await _respond(plain, incoming))
     for _ in range(2):
-        for response in _repeat(pipeline, incoming.packet), await _answer(pipeline, incoming):
+        for response in _repeat(pipeline, incoming.packet), await _respond(pipeline, incoming):
             if isinstance(response, ApiResponse) and source.machine.applied_index == index:
                 found = _bytes_of(response)
                 print("same" if found == expected else (incoming, found, expected), file=log)
 
 
 def main() -> None:
-    async def answer(pipeline: RequestPipeline, incoming: IncomingRequest) -> ApiResponse:
+    async def respond(pipeline: RequestPipeline, incoming: IncomingRequest) -> ApiResponse:
         is_read = incoming.method == "GET" and incoming.raw_path.startswith(_PATHS)
         if is_read and not any(name in incoming.query for name in (b"index=", b"cached")):
             await _compare(pipeline, incoming, log)
-        return await _answer(pipeline, incoming)
+        return await _respond(pipeline, incoming)
 
     with (
         Path(sys.argv.pop(1)).open("a", buffering=1) as log,
-        patch.multiple(RequestPipeline, answer=answer, repeat=lambda pipeline, packet: None),
+        patch.multiple(RequestPipeline, respond=respond, repeat=lambda pipeline, packet: None),
     ):
         runpy.run_module("registry", run_name="__main__")
 

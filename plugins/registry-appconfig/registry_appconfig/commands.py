@@ -25,7 +25,7 @@ from .supervisor import NOT_EXECUTABLE, NOT_FOUND, Changed, Events, Supervisor
 
 #: How long one request waits for a change, and how much longer until it times out.
 WAIT_S = 300
-ANSWER_S = 60
+RESPONSE_S = 60
 
 FORMAT_NAMES = ("json", "yaml", "env", "properties")
 
@@ -134,7 +134,7 @@ class Source:
             {**self._parameters, **waiting},
             headers={"If-None-Match": self._etag} if known and self._etag else None,
             accept=(200, 304, 404, 422),
-            timeout=wait_s * 17 / 16 + ANSWER_S,
+            timeout=wait_s * 17 / 16 + RESPONSE_S,
         )
         # A lower index means that the state was replaced: start without an index.
         self._index = response.index if response.index >= self._index else 0

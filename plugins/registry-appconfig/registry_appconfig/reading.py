@@ -90,13 +90,13 @@ class _Interpretation:
         self._queries, self._results = queries, results
         self._values: dict[str, Value] = {}
         self._stored: dict[str, str | None] = {}
-        self._problem: ConfigProblem | None = None
+        self._error: ConfigProblem | None = None
         #: Keys that are referred to but not read yet.
         self.unread: list[Query] = []
         try:
             self._interpret(prefixes, settings)
         except ConfigProblem as error:
-            self._problem = error
+            self._error = error
 
     def _interpret(self, prefixes: Sequence[str], settings: Settings) -> None:
         found = [
@@ -134,7 +134,7 @@ class _Interpretation:
             last_contact_ms=max(each.last_contact_ms for each in results),
             filtered=max(each.filtered for each in results),
         )
-        return Snapshot(self._values, self._stored, self._problem, tuple(self._queries), meta)
+        return Snapshot(self._values, self._stored, self._error, tuple(self._queries), meta)
 
 
 def _value(entry: Entry) -> bytes:

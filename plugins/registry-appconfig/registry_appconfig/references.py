@@ -96,7 +96,7 @@ class Expansion:
                 continue
             if not match[2]:
                 raise ConfigProblem(
-                    f"{self._place(reference)}: a reference is not closed "
+                    f"{self._location(reference)}: a reference is not closed "
                     "(a plain ${ is written $${)"
                 )
             replacement = self._replacement(reference, match[1])
@@ -107,7 +107,7 @@ class Expansion:
                 raise self._too_deep(reference)
             if length > VALUE_CHARACTERS_MAX:
                 raise ConfigProblem(
-                    f"{self._place(reference)}: longer than {VALUE_CHARACTERS_MAX} characters"
+                    f"{self._location(reference)}: longer than {VALUE_CHARACTERS_MAX} characters"
                 )
         parts.append(text[end:])
         return _Done("".join(parts), depth + 1)
@@ -116,7 +116,7 @@ class Expansion:
         name, has_default, default = inside.partition(":-")
         name = name.strip()
         if not name or name == KV:
-            raise ConfigProblem(f"{self._place(reference)}: empty reference")
+            raise ConfigProblem(f"{self._location(reference)}: empty reference")
         if not name.startswith(KV):
             name = normal_name(name, self._separator)
         if self._text_of(name) is not None:
@@ -126,15 +126,15 @@ class Expansion:
         if has_default:
             return _Done(default, 0)
         raise ConfigProblem(
-            f"{self._place(reference)} refers to ${{{inside}}}, which does not exist"
+            f"{self._location(reference)} refers to ${{{inside}}}, which does not exist"
         )
 
     def _too_deep(self, reference: str) -> ConfigProblem:
         return ConfigProblem(
-            f"{self._place(reference)}: references are nested deeper than {DEPTH_MAX}"
+            f"{self._location(reference)}: references are nested deeper than {DEPTH_MAX}"
         )
 
-    def _place(self, reference: str) -> str:
+    def _location(self, reference: str) -> str:
         if reference.startswith(KV):
             return reference
         return f"{reference} ({self._values[reference].key})"

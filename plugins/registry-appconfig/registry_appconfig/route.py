@@ -16,11 +16,11 @@ from registry.http.operations import (
     JSON_MEDIA,
     NOTHING,
     TEXT_MEDIA,
-    Answer,
     ErrorResponse,
     Operation,
     Parameter,
     QueryFlag,
+    SuccessResponse,
 )
 from registry.http.plugin_routes import api_endpoint, caller_api
 from registry.http.queries import INDEX_HEADERS, READ, read_options
@@ -52,9 +52,9 @@ OPERATION: Final = Operation(
         Parameter(
             "app",
             "The application; its name may contain slashes.",
-            place="path",
+            location="path",
             required=True,
-            refusals=(
+            errors=(
                 ErrorResponse(400, "Missing application name"),
                 ErrorResponse(400, "invalid application name: …"),
             ),
@@ -66,7 +66,7 @@ OPERATION: Final = Operation(
             "profile",
             "A profile, or several with commas; later ones override earlier ones.",
             repeated=True,
-            refusals=(
+            errors=(
                 ErrorResponse(400, "a profile or instance must not contain a slash: …"),
                 ErrorResponse(400, "too many profiles: …"),
             ),
@@ -76,7 +76,7 @@ OPERATION: Final = Operation(
             "format",
             "The output format.",
             {"type": "string", "enum": sorted(FORMATS)},
-            refusals=(ErrorResponse(400, "unknown format: …"),),
+            errors=(ErrorResponse(400, "unknown format: …"),),
         ),
         _FLAT,
         _TYPED,
@@ -84,14 +84,14 @@ OPERATION: Final = Operation(
             "If-None-Match",
             "Answer 304 if the configuration still has this ETag. With `index`, only "
             "a different configuration ends the wait.",
-            place="header",
+            location="header",
         ),
     ),
-    answers=(
-        Answer({}, "The configuration", media=_MEDIA, headers=_HEADERS),
-        Answer(NOTHING, "Not changed", 304, headers=_HEADERS),
+    responses=(
+        SuccessResponse({}, "The configuration", media=_MEDIA, headers=_HEADERS),
+        SuccessResponse(NOTHING, "Not changed", 304, headers=_HEADERS),
     ),
-    refusals=(
+    errors=(
         ErrorResponse(404, "there is no configuration for …"),
         ErrorResponse(422, "…"),
     ),

@@ -443,7 +443,7 @@ async def start_blocking(
 ) -> Any:
     """Start a blocking request and return its task."""
     task = group.create_task(registry.get(url, **headers))
-    for _ in range(50):  # enough turns of the loop for the request to start waiting
+    for _ in range(50):  # enough iterations of the loop for the request to start waiting
         await asyncio.sleep(0)
     assert not task.done()
     return task

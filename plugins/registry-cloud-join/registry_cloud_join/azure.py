@@ -53,8 +53,12 @@ def discover(arguments: Arguments) -> list[str]:
     if not arguments["subscription_id"]:
         raise DiscoveryFailed("give subscription_id, or set ARM_SUBSCRIPTION_ID")
     tag = arguments.get("tag_name")
-    right = "Network/networkInterfaces/read" if tag else "Compute/virtualMachineScaleSets/*/read"
-    with fails_with(f"check the network, the credentials, and the right Microsoft.{right}"):
+    permission = (
+        "Network/networkInterfaces/read" if tag else "Compute/virtualMachineScaleSets/*/read"
+    )
+    with fails_with(
+        f"check the network, the credentials, and the permission Microsoft.{permission}"
+    ):
         return [
             address
             for page in _interface_pages(arguments)

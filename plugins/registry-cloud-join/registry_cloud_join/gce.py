@@ -42,7 +42,9 @@ def validate(arguments: Arguments) -> list[str]:
 
 def discover(arguments: Arguments) -> list[str]:
     zones = _zones(arguments)
-    with fails_with("check the network, the credentials, and the right compute.instances.list"):
+    with fails_with(
+        "check the network, the credentials, and the permission compute.instances.list"
+    ):
         return [
             address
             for page in _instance_pages(arguments)

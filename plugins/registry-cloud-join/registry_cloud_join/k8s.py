@@ -35,7 +35,7 @@ def discover(arguments: Arguments) -> list[str]:
     on_host = arguments.get("host_network", "").lower() in TRUE
     with fails_with("give kubeconfig, or run in a pod with a service account"):
         configuration = _configuration(arguments.get("kubeconfig"))
-    with fails_with("check the network, the namespace, and the right to list its pods"):
+    with fails_with("check the network, the namespace, and the permission to list its pods"):
         pods = [pod for pod in _selected_pods(configuration, arguments) if _is_ready(pod)]
         addresses = [address for pod in pods if (address := _address(pod, on_host=on_host))]
     if pods and not addresses:

@@ -258,7 +258,7 @@ def test_k8s_pods_and_their_ports(tls_stub: Stub, files: dict[str, Any], tmp_pat
     assert last.headers["Authorization"] == "Bearer of-the-file"
     on_host = k8s.discover({**given, "host_network": "true"})
     assert on_host == ["10.9.9.9", "10.9.9.9:8312", "10.9.9.9:8400"]
-    with pytest.raises(DiscoveryFailed, match=r"right to list its pods.*status 403"):
+    with pytest.raises(DiscoveryFailed, match=r"permission to list its pods.*status 403"):
         k8s.discover({**given, "namespace": "other"})
 
 

@@ -44,7 +44,7 @@ _REMEDIES = {
     "database space exceeded": (
         'etcd is out of space (NOSPACE); see "Space" in the README of registry-etcd'
     ),
-    "permission denied": "the user needs the right readwrite for the prefix",
+    "permission denied": "the user needs the permission readwrite for the prefix",
     "user name is empty": "set user and password in plugins.settings.etcd",
     "authentication failed": "correct user and password in plugins.settings.etcd",
     "request is too large": "start etcd with a --max-request-bytes of 1.5 MiB or more",

@@ -16,7 +16,7 @@ from .layout import LogKeys, StoredBatch, decode_batch, entries_from
 from .member import EtcdError
 
 #: Limits of the unread batches. A slower follower reads the older ones from etcd.
-_KEPT_BYTES, _KEPT_BATCHES = 4 << 20, 1024
+_CACHE_BYTES_MAX, _CACHE_BATCHES_MAX = 4 << 20, 1024
 
 
 class LogTail:
@@ -90,5 +90,5 @@ class LogTail:
         self._end = max(self._end, batch.last)
         self._batches.append(batch)
         self._size_bytes += batch.size_bytes
-        while self._size_bytes > _KEPT_BYTES or len(self._batches) > _KEPT_BATCHES:
+        while self._size_bytes > _CACHE_BYTES_MAX or len(self._batches) > _CACHE_BATCHES_MAX:
             self.forget(self._batches[0].last)

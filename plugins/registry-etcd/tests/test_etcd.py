@@ -228,7 +228,7 @@ async def test_a_user_with_permissions_for_the_prefix(tmp_path: Path, log_on: Op
         for wrong, remedy in [
             ({}, "set user and password"),
             (user | {"password": "sesame2"}, "correct user and password"),
-            (user | {"prefix": "/other/"}, "needs the right readwrite"),
+            (user | {"prefix": "/other/"}, "needs the permission readwrite"),
         ]:
             with pytest.raises(EtcdError, match=remedy) as caught:
                 await log_on(etcd, **wrong).wait(0)

@@ -195,20 +195,20 @@ def _configure_rollback(parser: argparse.ArgumentParser) -> None:
 
 @_with_exit_status
 def _roll_back(arguments: argparse.Namespace) -> None:
-    answer = _rolled_back(arguments).json()
-    for step in answer["Operations"]:
+    outcome = _rolled_back(arguments).json()
+    for step in outcome["Operations"]:
         if step["Verb"] == "delete":
             print(painted(f"delete {step['Key']}", RED))
         else:
             print(painted(f"set {step['Key']} to its version of index {step['Index']}", GREEN))
-    count = len(answer["Operations"])
+    count = len(outcome["Operations"])
     keys = "1 key" if count == 1 else f"{count} keys"
-    if not answer["Done"]:
-        print(f"Would roll back {keys} to index {answer['To']}")
+    if not outcome["Done"]:
+        print(f"Would roll back {keys} to index {outcome['To']}")
     elif count:
-        print(f"Rolled back {keys} to index {answer['To']}")
+        print(f"Rolled back {keys} to index {outcome['To']}")
     else:
-        print(f"Nothing differs from index {answer['To']}")
+        print(f"Nothing differs from index {outcome['To']}")
 
 
 def _rolled_back(arguments: argparse.Namespace) -> Response:

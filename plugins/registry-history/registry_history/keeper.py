@@ -28,7 +28,7 @@ class Keeper:
     def __init__(self) -> None:
         self.context: PluginContext | None = None
         self.store: HistoryStore | None = None
-        self._problem: Exception | None = None
+        self._error: Exception | None = None
         self._opened = asyncio.Event()
 
     def open(self, context: PluginContext) -> None:
@@ -36,7 +36,7 @@ class Keeper:
 
         Raises `OSError` or `sqlite3.Error`. Does nothing on a client agent.
         """
-        self.context, self._problem = context, None
+        self.context, self._error = context, None
         if not context.is_server:
             return
         settings: HistorySettings = context.settings
@@ -47,7 +47,7 @@ class Keeper:
                 age_ms_max=settings.age_ms_max,
             )
         except Exception as error:
-            self._problem = error
+            self._error = error
             raise
         finally:
             self._opened.set()
@@ -69,7 +69,7 @@ class Keeper:
         """Record changes. They can arrive before the plugin has started, and then wait for it."""
         await self._opened.wait()
         if self.store is None:
-            raise RuntimeError(f"there is no history: {self._problem}")
+            raise RuntimeError(f"there is no history: {self._error}")
         self.store.apply(changes)
 
     async def _prune_regularly(self, store: HistoryStore) -> None:

@@ -12,7 +12,7 @@ import msgspec
 
 from registry.plugin_api import Entry, KeyOperation
 
-from .store import NotKept, Version
+from .store import NotInHistory, Version
 
 #: Maximum number of operations in a transaction of the registry.
 OPERATIONS_MAX = 128
@@ -43,7 +43,7 @@ class Step(msgspec.Struct, frozen=True):
 def plan(present: Mapping[str, Entry], wanted: Mapping[str, Version]) -> list[Step]:
     """Return the steps that change `present` into `wanted`, sorted by key.
 
-    Raises `NotKept` if a secret would change: the history could not bring its value back.
+    Raises `NotInHistory` if a secret would change: the history could not bring its value back.
     """
     steps = []
     for key in sorted({*present, *wanted}, key=str.encode):
@@ -51,7 +51,9 @@ def plan(present: Mapping[str, Entry], wanted: Mapping[str, Version]) -> list[St
         if (now and now.is_secret) or (then and then.secret):
             if now and then and now.modify_index == then.modify_index:
                 continue
-            raise NotKept(f"the secret {key} has changed, and the history keeps no secret values")
+            raise NotInHistory(
+                f"the secret {key} has changed, and the history keeps no secret values"
+            )
         if (
             now is not None
             and then is not None

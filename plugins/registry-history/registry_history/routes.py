@@ -19,18 +19,18 @@ from registry.http.operations import (
     BYTES,
     BYTES_MEDIA,
     UINT64,
-    Answer,
     ErrorResponse,
     Operation,
     Parameter,
     QueryFlag,
+    SuccessResponse,
 )
 from registry.http.plugin_routes import api_endpoint, caller_api
 from registry.plugin_api import Api, Entry
 
 from .keeper import keeper
 from .rollback import OPERATIONS_MAX, Step, plan, transactions
-from .store import DifferencePage, HistoryStore, NotKept, Page, Version
+from .store import DifferencePage, HistoryStore, NotInHistory, Page, Version
 
 LIMIT, LIMIT_MAX = 50, 1000
 
@@ -150,19 +150,19 @@ async def show(request: ApiRequest) -> ApiResponse:
         page = store.versions(
             key,
             from_index=_number(request, "from", 0),
-            to_index=_number(request, "to", store.place.index),
+            to_index=_number(request, "to", store.cursor.index),
             limit=_limit(request),
         )
-    except NotKept as error:
+    except NotInHistory as error:
         raise HttpError(400, str(error)) from None
     return json_response(_page_view(request.argument, page))
 
 
 def _show_one(request: ApiRequest, store: HistoryStore, key: bytes) -> ApiResponse:
-    index = _number(request, "at", store.place.index)
+    index = _number(request, "at", store.cursor.index)
     try:
         version = store.at(key, index)
-    except NotKept as error:
+    except NotInHistory as error:
         raise HttpError(400, str(error)) from None
     if version is None:
         raise HttpError(404, f"there was no such key at index {index}")
@@ -222,7 +222,7 @@ async def compare(request: ApiRequest) -> ApiResponse:
     elif request.agent.config.acl.enable_key_list_policy:
         permissions.validate("key", key, "list")
     from_index = _number(request, "from")
-    to_index = _number(request, "to", store.place.index)
+    to_index = _number(request, "to", store.cursor.index)
     try:
         if _RECURSE.of(request):
             page = store.tree_difference(
@@ -235,7 +235,7 @@ async def compare(request: ApiRequest) -> ApiResponse:
             )
         else:
             page = store.difference(key, from_index, to_index)
-    except NotKept as error:
+    except NotInHistory as error:
         raise HttpError(400, str(error)) from None
     response = json_response(_differences_view(from_index, to_index, page))
     if _RECURSE.of(request) and permissions.hides_some("key", key):
@@ -276,7 +276,7 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
         else:
             version = store.at(key, to_index)
             then = {} if version is None else {key: version}
-    except NotKept as error:
+    except NotInHistory as error:
         raise HttpError(400, str(error)) from None
     wanted = {_utf8(name): version for name, version in then.items()}
     for name, entry in present.items():
@@ -287,7 +287,7 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
             raise HttpError(503, "the history is a little behind; try again")
     try:
         steps = plan(present, wanted)
-    except NotKept as error:
+    except NotInHistory as error:
         raise HttpError(400, str(error)) from None
     bytes_max = int(context.config["limits"]["txn_max_req_len"])
     parts = transactions(steps, bytes_max)
@@ -304,13 +304,13 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
         for part in parts:
             await _run_transaction(api, part, done, len(steps))
             done += len(part)
-    answer: RollbackView = {
+    outcome: RollbackView = {
         "To": to_index,
         "Operations": [_step_view(step) for step in steps],
         "Transactions": len(parts),
         "Done": is_done,
     }
-    return json_response(answer)
+    return json_response(outcome)
 
 
 def _step_view(step: Step) -> StepView:
@@ -366,8 +366,8 @@ def _state(done: int, count: int) -> str:
 
 # API documentation
 
-_KEY = Parameter("key", "The key.", place="path", required=True)
-_PREFIX = Parameter("key", "The key, or the prefix of `recurse`.", place="path", required=True)
+_KEY = Parameter("key", "The key.", location="path", required=True)
+_PREFIX = Parameter("key", "The key, or the prefix of `recurse`.", location="path", required=True)
 _LIMIT = Parameter("limit", f"Items of a page, {LIMIT} if left out, {LIMIT_MAX} at most.", UINT64)
 _RECURSE = QueryFlag("recurse", "All keys with this prefix.", is_strict=True)
 _RAW = QueryFlag("raw", "The bytes of that version's value, and nothing else.")
@@ -392,11 +392,11 @@ _SHOW = Operation(
         Parameter("at", "Only the version in force at this index.", UINT64),
         _RAW,
     ),
-    answers=(
-        Answer(HistoryView, "Versions, newest first"),
-        Answer(BYTES, "With `raw`", media=(BYTES_MEDIA,), headers=("X-Registry-Version",)),
+    responses=(
+        SuccessResponse(HistoryView, "Versions, newest first"),
+        SuccessResponse(BYTES, "With `raw`", media=(BYTES_MEDIA,), headers=("X-Registry-Version",)),
     ),
-    refusals=(*_NO_HISTORY, ErrorResponse(404, "there was no such key at index …")),
+    errors=(*_NO_HISTORY, ErrorResponse(404, "there was no such key at index …")),
 )
 
 _COMPARE = Operation(
@@ -409,8 +409,8 @@ _COMPARE = Operation(
         Parameter("start", "With `recurse`, the key to begin at: `Next` of a page."),
         _LIMIT,
     ),
-    answers=(Answer(DifferencesView, headers=ACL_HEADERS),),
-    refusals=_NO_HISTORY,
+    responses=(SuccessResponse(DifferencesView, headers=ACL_HEADERS),),
+    errors=_NO_HISTORY,
 )
 
 _ROLL_BACK = Operation(
@@ -423,8 +423,8 @@ _ROLL_BACK = Operation(
         _DRY_RUN,
         _CHUNKED,
     ),
-    answers=(Answer(RollbackView),),
-    refusals=(
+    responses=(SuccessResponse(RollbackView),),
+    errors=(
         *_NO_HISTORY,
         ErrorResponse(409, "a key was changed in the meantime; …; try again"),
         ErrorResponse(503, "the history is a little behind; try again"),

@@ -2,15 +2,15 @@
 
 A version is valid from its index until that of the next version of its key (`until_idx`), so the
 state at an index needs one query. The history is limited, and a query outside its limits raises
-`NotKept` instead of returning a guess:
+`NotInHistory` instead of returning a guess:
 
     begun      the history begins here; older keys are known from their last write on
     horizon    versions up to here were deleted by age
     forgotten  per key: versions before this index were deleted by count
-    gaps       ranges of indexes without changes, between losing the place and a "reset"
+    gaps       ranges of indexes without changes, between losing the cursor and a "reset"
 
-Changes arrive in order and at least once. Those up to the saved place are skipped. A batch and its
-new place are written in one transaction, which is durable when `apply` returns.
+Changes arrive in order and at least once. Those up to the saved cursor are skipped. A batch and its
+new cursor are written in one transaction, which is durable when `apply` returns.
 
 After a "reset" the registry sends the whole state again, as changes with the same index. If a key
 comes with its last known write, it is unchanged. With another write, it gets a new version whose
@@ -73,7 +73,7 @@ def _every_key(key: bytes) -> bool:
     return True
 
 
-class NotKept(Exception):
+class NotInHistory(Exception):
     """The history does not contain the requested data; the text says what it contains."""
 
 
@@ -124,7 +124,7 @@ class DifferencePage(msgspec.Struct, frozen=True):
     next_key: bytes | None
 
 
-class Place(msgspec.Struct, frozen=True, array_like=True):
+class Cursor(msgspec.Struct, frozen=True, array_like=True):
     """The position after the last recorded change; the fields are those of the table."""
 
     index: int
@@ -166,9 +166,9 @@ class HistoryStore:
         self._db.close()
 
     @property
-    def place(self) -> Place:
+    def cursor(self) -> Cursor:
         index, sequence, complete, *rest = self._db.execute("SELECT * FROM place").fetchone()
-        return Place(index, sequence, bool(complete), *rest)
+        return Cursor(index, sequence, bool(complete), *rest)
 
     # Recording changes
 
@@ -178,7 +178,7 @@ class HistoryStore:
             for change in changes:
                 if change.kind == "reset":
                     self._reset(change.index)
-                elif not (self._is_resetting or self.place.complete):
+                elif not (self._is_resetting or self.cursor.complete):
                     raise CursorLost("the history has not received the complete state")
                 elif change.kind == "kv" and self._is_new(change):
                     self._record(change)
@@ -199,8 +199,8 @@ class HistoryStore:
             raise
 
     def _is_new(self, change: Change) -> bool:
-        place = self.place
-        return (change.index, change.sequence) > (place.index, place.sequence)
+        cursor = self.cursor
+        return (change.index, change.sequence) > (cursor.index, cursor.sequence)
 
     def _reset(self, index: int) -> None:
         """Prepare for the whole state, which follows.
@@ -208,13 +208,13 @@ class HistoryStore:
         Delete everything after its index. Either those changes are sent again, because the server
         lost some in a crash, or they belong to a log that no longer exists.
         """
-        place = self.place
+        cursor = self.cursor
         self._db.execute("DELETE FROM versions WHERE idx > ?", (index,))
         self._db.execute(
             "UPDATE versions SET until_idx = NULL, until_ms = NULL WHERE until_idx > ?", (index,)
         )
         self._db.execute("DELETE FROM reset_keys")
-        lost_after = min(place.index, index) if place.complete else place.lost_after
+        lost_after = min(cursor.index, index) if cursor.complete else cursor.lost_after
         self._db.execute(
             "UPDATE place SET idx = ?, sequence = 0, complete = 0, lost_after = ?",
             (index, lost_after),
@@ -227,9 +227,9 @@ class HistoryStore:
             self._record_after_reset(key, change)
         else:
             self._insert(self._version(key, change.index, change), change.time_ms)
-        self._save_place(change)
+        self._save_cursor(change)
 
-    def _save_place(self, change: Change) -> None:
+    def _save_cursor(self, change: Change) -> None:
         self._db.execute("UPDATE place SET idx = ?, sequence = ?", (change.index, change.sequence))
 
     def _version(self, key: bytes, index: int, change: Change) -> Version:
@@ -258,7 +258,7 @@ class HistoryStore:
             return
         # If this write may have been missed, use its own index. If it should have been observed, it
         # was undone and has returned, for example by restoring a snapshot: use the current index.
-        seen = max(self.place.lost_after or -1, latest.index if latest is not None else -1)
+        seen = max(self.cursor.lost_after or -1, latest.index if latest is not None else -1)
         index = modified if seen < modified <= change.index else change.index
         self._insert(self._version(key, index, change), change.time_ms)
 
@@ -270,14 +270,14 @@ class HistoryStore:
         for (key,) in gone:
             self._insert(self._version(key, change.index, change), change.time_ms)
         self._db.execute("DELETE FROM reset_keys")
-        lost_after = self.place.lost_after
+        lost_after = self.cursor.lost_after
         if lost_after is not None and change.index - lost_after > 1:
             self._db.execute("INSERT INTO gaps VALUES (?, ?)", (lost_after, change.index))
         self._db.execute(
             "UPDATE place SET complete = 1, lost_after = NULL, begun = COALESCE(begun, ?)",
             (change.index,),
         )
-        self._save_place(change)
+        self._save_cursor(change)
         self._is_resetting = False
 
     def _insert(self, version: Version, now_ms: int) -> None:
@@ -368,7 +368,7 @@ class HistoryStore:
         """Return the versions of a key from `from_index` to `to_index`, newest first."""
         found = self._many(
             "key = ? AND idx >= ? AND idx <= ? ORDER BY idx DESC LIMIT ?",
-            (key, from_index, self.place.index if to_index is None else to_index, limit + 1),
+            (key, from_index, self.cursor.index if to_index is None else to_index, limit + 1),
         )
         kept: list[Version] = []
         room = bytes_max
@@ -390,19 +390,19 @@ class HistoryStore:
     def at(self, key: bytes, index: int) -> Version | None:
         """Return the version valid at `index`, or None if the key did not exist.
 
-        Raises `NotKept` if that is unknown.
+        Raises `NotInHistory` if that is unknown.
         """
-        place = self._place_reaching(index)
+        cursor = self._cursor_reaching(index)
         found = self._one("key = ? AND idx <= ? ORDER BY idx DESC LIMIT 1", (key, index))
         if gap := self._gap(index):
             if found is None or found.index <= gap[0]:
-                raise NotKept(_gap_text(index, gap))
+                raise NotInHistory(_gap_text(index, gap))
         elif found is None:
-            self._refuse_forgotten(key, key + b"\0", index, place)
+            self._refuse_forgotten(key, key + b"\0", index, cursor)
         return found if found is not None and not found.is_deletion else None
 
     def tree_at(self, prefix: bytes, index: int) -> dict[bytes, Version]:
-        """Return all keys below a prefix as they were at `index`. Raises `NotKept` like `at`."""
+        """Return the keys below a prefix as of `index`. Raises `NotInHistory` like `at`."""
         start, stop = _range(prefix)
         self._refuse_unknown(start, stop, index)
         found = self._many(
@@ -453,15 +453,15 @@ class HistoryStore:
 
     # Limits of the history
 
-    def _place_reaching(self, index: int) -> Place:
-        """Return the place. Raises `NotKept` if the history does not extend to `index`."""
-        place = self.place
-        last = place.index if place.complete else place.lost_after
+    def _cursor_reaching(self, index: int) -> Cursor:
+        """Return the cursor. Raises `NotInHistory` if the history does not extend to `index`."""
+        cursor = self.cursor
+        last = cursor.index if cursor.complete else cursor.lost_after
         if last is None:
-            raise NotKept("the history is loading the state; try again in a moment")
+            raise NotInHistory("the history is loading the state; try again in a moment")
         if index > last:
-            raise NotKept(f"index {index} is beyond the history, whose last index is {last}")
-        return place
+            raise NotInHistory(f"index {index} is beyond the history, whose last index is {last}")
+        return cursor
 
     def _gap(self, index: int) -> tuple[int, int] | None:
         gap: tuple[int, int] | None = self._db.execute(
@@ -472,17 +472,17 @@ class HistoryStore:
     def _refuse_unknown(
         self, start: bytes, stop: bytes, index: int, shows: Shows = _every_key
     ) -> None:
-        place = self._place_reaching(index)
+        cursor = self._cursor_reaching(index)
         if gap := self._gap(index):
-            raise NotKept(_gap_text(index, gap))
-        self._refuse_forgotten(start, stop, index, place, shows)
+            raise NotInHistory(_gap_text(index, gap))
+        self._refuse_forgotten(start, stop, index, cursor, shows)
 
     def _refuse_forgotten(
-        self, start: bytes, stop: bytes, index: int, place: Place, shows: Shows = _every_key
+        self, start: bytes, stop: bytes, index: int, cursor: Cursor, shows: Shows = _every_key
     ) -> None:
-        first = max(place.begun or 0, place.horizon)
+        first = max(cursor.begun or 0, cursor.horizon)
         if index < first:
-            raise NotKept(f"index {index} is before the history, whose first index is {first}")
+            raise NotInHistory(f"index {index} is before the history, whose first index is {first}")
         rows = self._db.execute(
             "SELECT key, since FROM forgotten WHERE key >= ? AND key < ? AND since > ?",
             (start, stop, index),
@@ -492,7 +492,7 @@ class HistoryStore:
         if forgotten is not None:
             key, since = forgotten
             name = key.decode("utf-8", "replace")
-            raise NotKept(f"the versions of {name} before index {since} were forgotten")
+            raise NotInHistory(f"the versions of {name} before index {since} were forgotten")
 
     def _one(self, condition: str, arguments: tuple[Any, ...]) -> Version | None:
         return next(self._many(condition, arguments), None)

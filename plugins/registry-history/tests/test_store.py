@@ -12,7 +12,7 @@ import pytest
 # Import the package from the source tree, so that the tests need no installation.
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from registry_history.store import HistoryStore, NotKept, Version
+from registry_history.store import HistoryStore, NotInHistory, Version
 
 from registry.hooks import Change, CursorLost, Identity, Origin
 
@@ -49,8 +49,8 @@ def change(
 def whole_state(index: int, *entries: tuple[str, bytes, int]) -> list[Change]:
     """Return the changes that send a whole state: keys, values and indexes of their writes."""
     changes = [change(index, "reset")]
-    for place, (key, value, written) in enumerate(entries, 1):
-        changes.append(put(index, key, value, place * 2, written=written))
+    for cursor, (key, value, written) in enumerate(entries, 1):
+        changes.append(put(index, key, value, cursor * 2, written=written))
     return [*changes, change(index, "complete", sequence=len(entries) * 2 + 2)]
 
 
@@ -131,7 +131,7 @@ def test_a_reset_starts_again_after_a_restart(tmp_path: Path) -> None:
     changes = whole_state(9, ("a", b"1", 3), ("b", b"1", 4))
     first = open_store(tmp_path)
     first.apply(changes[:2])
-    with pytest.raises(NotKept, match="is loading the state"):
+    with pytest.raises(NotInHistory, match="is loading the state"):
         first.at(b"a", 3)
     first.close()
     again = open_store(tmp_path)
@@ -139,7 +139,7 @@ def test_a_reset_starts_again_after_a_restart(tmp_path: Path) -> None:
         again.apply([put(10, "c", b"1")])
     again.apply(changes)
     assert listed(again, b"a") == [(3, b"1")]
-    assert again.place.begun == 9
+    assert again.cursor.begun == 9
     again.close()
 
 
@@ -158,14 +158,16 @@ class TestReset:
         (version,) = store.versions(b"a", limit=10).versions
         assert (version.index, version.time_ms) == (3, None)
         assert value_at(store, b"a", 3) == b"1"
-        with pytest.raises(NotKept, match="index 2 is before the history, whose first index is 9"):
+        with pytest.raises(
+            NotInHistory, match="index 2 is before the history, whose first index is 9"
+        ):
             store.at(b"a", 2)
-        with pytest.raises(NotKept, match="index 8 is before the history"):
+        with pytest.raises(NotInHistory, match="index 8 is before the history"):
             store.tree_at(b"", 8)  # another key may have been deleted before
         store.close()
 
     def test_missed_changes_and_deletions_have_no_time(self, store: HistoryStore) -> None:
-        store.apply([put(5, key, b"1", place) for place, key in enumerate("abc")])
+        store.apply([put(5, key, b"1", cursor) for cursor, key in enumerate("abc")])
         store.apply(whole_state(20, ("a", b"1", 5), ("b", b"2", 15), ("d", b"1", 16)))
         assert listed(store, b"a") == [(5, b"1")]
         assert listed(store, b"b") == [(15, b"2"), (5, b"1")]
@@ -181,12 +183,12 @@ class TestReset:
         store.apply(whole_state(20, ("a", b"2", 15)))
         text = "changes between the indexes 5 and 20 are unknown"
         assert value_at(store, b"a", 5) == b"1"
-        with pytest.raises(NotKept, match=text):
+        with pytest.raises(NotInHistory, match=text):
             store.at(b"a", 14)
         assert value_at(store, b"a", 15) == b"2"
-        with pytest.raises(NotKept, match=text):
+        with pytest.raises(NotInHistory, match=text):
             store.at(b"b", 15)
-        with pytest.raises(NotKept, match=text):
+        with pytest.raises(NotInHistory, match=text):
             store.tree_at(b"", 15)
         assert set(store.tree_at(b"", 5)) == {b"a", b"b"}
         assert set(store.tree_at(b"", 20)) == {b"a"}
@@ -220,9 +222,9 @@ class TestForgetting:
         store.apply([put(8, "b", b"1")])
         assert listed(store, b"a") == [(7, b"7"), (6, b"6"), (5, b"5")]
         text = "the versions of a before index 5 were forgotten"
-        with pytest.raises(NotKept, match=text):
+        with pytest.raises(NotInHistory, match=text):
             store.at(b"a", 4)
-        with pytest.raises(NotKept, match=text):
+        with pytest.raises(NotInHistory, match=text):
             store.tree_at(b"", 4)
         assert store.at(b"b", 4) is None
         assert value_at(store, b"a", 5) == b"5"
@@ -241,7 +243,9 @@ class TestForgetting:
         store.apply([put(2, "a", b"1"), put(3, "a", b"2"), put(5, "a", b"3"), put(6, "b", b"1")])
         store.prune(DAY_MS + 4 * 60_000)
         assert listed(store, b"a") == [(5, b"3"), (3, b"2")]
-        with pytest.raises(NotKept, match="index 2 is before the history, whose first index is 3"):
+        with pytest.raises(
+            NotInHistory, match="index 2 is before the history, whose first index is 3"
+        ):
             store.tree_at(b"", 2)
         store.prune(1000 * DAY_MS)
         assert listed(store, b"a") == [(5, b"3")]
@@ -254,7 +258,7 @@ class TestForgetting:
         store.prune(DAY_MS + 4 * 60_000)
         assert listed(store, b"a") == []
         assert store.at(b"a", 4) is None
-        with pytest.raises(NotKept, match="is before the history"):
+        with pytest.raises(NotInHistory, match="is before the history"):
             store.at(b"a", 2)
         store.close()
 
@@ -277,7 +281,9 @@ class TestReading:
         assert len(page.versions) == 1
 
     def test_an_index_after_the_history_raises(self, store: HistoryStore) -> None:
-        with pytest.raises(NotKept, match="index 2 is beyond the history, whose last index is 1"):
+        with pytest.raises(
+            NotInHistory, match="index 2 is beyond the history, whose last index is 1"
+        ):
             store.at(b"a", 2)
 
     def test_tree(self, store: HistoryStore) -> None:

@@ -112,7 +112,7 @@ async def _prepare(connection: asyncpg.Connection, schema: str) -> None:
             with suppress(*_CREATED_MEANWHILE):  # by another server, also in one transaction
                 await connection.execute(create_schema + statements.TABLES)
         except asyncpg.InsufficientPrivilegeError as error:
-            remedy = 'see "Rights" in the README of registry-postgres'
+            remedy = 'see "Permissions" in the README of registry-postgres'
             raise RegistryError(f"cannot create the tables: {_reason(error)}; {remedy}") from None
 
 

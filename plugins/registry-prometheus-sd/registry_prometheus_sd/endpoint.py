@@ -16,7 +16,7 @@ from starlette.responses import Response
 
 from registry.errors import PermissionDenied, TokenNotFound
 from registry.http.api import ApiRequest
-from registry.http.operations import Answer, ErrorResponse, Operation, Parameter
+from registry.http.operations import ErrorResponse, Operation, Parameter, SuccessResponse
 from registry.http.queries import INSTANCE_CHOICE, InstanceChoice
 from registry.plugin_api import Api
 from registry.values.bounded_dict import BoundedDict
@@ -39,8 +39,8 @@ OPERATION = Operation(
         Parameter("service", "Only this service; default: all.", repeated=True),
         *INSTANCE_CHOICE,
     ),
-    answers=(Answer({"type": "array"}, "Groups of targets"),),
-    refusals=(
+    responses=(SuccessResponse({"type": "array"}, "Groups of targets"),),
+    errors=(
         ErrorResponse(400, "…"),
         ErrorResponse(403, "…"),
         ErrorResponse(500, "…"),

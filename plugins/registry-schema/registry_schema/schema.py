@@ -51,7 +51,7 @@ class Schema:
         except (ValueError, jsonschema_rs.ReferencingError) as error:
             raise NoSchema(_line(error)) from error
 
-    def problems(self, value: bytes) -> list[str]:
+    def errors(self, value: bytes) -> list[str]:
         """Return the errors in a value, each with its path (a JSON pointer; none for the whole
         value).
 
@@ -63,9 +63,9 @@ class Schema:
             instance: object = value.decode() if self.is_text else msgspec.json.decode(value)
         except RecursionError:
             return ["it is nested too deeply"]
-        except (msgspec.DecodeError, UnicodeDecodeError) as problem:
+        except (msgspec.DecodeError, UnicodeDecodeError) as invalid:
             what = "text in UTF-8" if self.is_text else "JSON"
-            return [f"it is not {what}: {_line(problem)}"]
+            return [f"it is not {what}: {_line(invalid)}"]
         found = self._validator.iter_errors(instance)
         shown = [_error_text(error) for error in islice(found, ERRORS_MAX)]
         more = sum(1 for _ in found)

@@ -42,8 +42,8 @@ class Table:
         schema = self._schemas[prefix]
         if schema is None:
             raise WriteRefused(f"{key} cannot be checked: {self._keys}{prefix} is not a schema")
-        if problems := schema.problems(value):
-            raise WriteRefused(f"{key} breaks the schema of {prefix}: {'; '.join(problems)}")
+        if errors := schema.errors(value):
+            raise WriteRefused(f"{key} breaks the schema of {prefix}: {'; '.join(errors)}")
 
     def _validate_schema(self, key: str, value: bytes) -> None:
         try:

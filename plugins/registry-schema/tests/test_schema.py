@@ -34,7 +34,7 @@ DIGITS = {"contentMediaType": "text/plain", "pattern": "^[0-9]+$"}
 
 
 @pytest.mark.parametrize(
-    ("document", "value", "problems"),
+    ("document", "value", "errors"),
     [
         (True, b"not JSON", []),
         (PORT, b'{"port": 80}', []),
@@ -56,12 +56,10 @@ DIGITS = {"contentMediaType": "text/plain", "pattern": "^[0-9]+$"}
         (DIGITS, b"\xff", None),
     ],
 )
-def test_errors_that_a_schema_finds(
-    document: Any, value: bytes, problems: list[str] | None
-) -> None:
-    found = Schema(document).problems(value)
-    if problems is not None:
-        assert found == problems
+def test_errors_that_a_schema_finds(document: Any, value: bytes, errors: list[str] | None) -> None:
+    found = Schema(document).errors(value)
+    if errors is not None:
+        assert found == errors
     elif value.startswith(b"["):
         assert found[4:] == ["at /4: False schema does not allow the value", "and 2 more"]
     else:
@@ -70,7 +68,7 @@ def test_errors_that_a_schema_finds(
 
 def test_a_slow_pattern_runs_in_linear_time() -> None:
     schema = Schema({"pattern": "^(a+)+$"})
-    assert schema.problems(json.dumps("a" * 5000 + "b").encode())
+    assert schema.errors(json.dumps("a" * 5000 + "b").encode())
 
 
 @pytest.mark.parametrize(

@@ -78,7 +78,7 @@ class Webhook:
         self._context = context
         self._sender = Sender(context.settings, context.node_name, context.datacenter)
         self._ready.set()
-        context.logger.info("changes are sent url=%s", context.settings.place)
+        context.logger.info("changes are sent url=%s", context.settings.safe_url)
 
     async def stop(self) -> None:
         self._ready = asyncio.Event()  # the next agent may have another event loop
@@ -130,7 +130,7 @@ class Sender:
         )
         #: The last change accepted by the receiver, since this process started. If a batch fails,
         #: its accepted part is not sent again.
-        self._accepted_place = (0, -1)
+        self._accepted_cursor = (0, -1)
 
     async def close(self) -> None:
         await self._client.aclose()
@@ -138,19 +138,19 @@ class Sender:
     async def send(self, changes: Sequence[Change]) -> None:
         """Raises `DeliveryFailed`, or `CursorLost` if the receiver requests the complete state."""
         if changes[0].kind == "reset":
-            self._accepted_place = (0, -1)
-        missing = [each for each in changes if (each.index, each.sequence) > self._accepted_place]
+            self._accepted_cursor = (0, -1)
+        missing = [each for each in changes if (each.index, each.sequence) > self._accepted_cursor]
         wanted = [each for each in missing if self._wants(each)]
         sent = 0
         try:
             async with asyncio.timeout(DELIVERY_LIMIT_S):
                 for batch, body in self._bodies(wanted):
                     await self._post_with_retries(body)
-                    self._accepted_place = (batch[-1].index, batch[-1].sequence)
+                    self._accepted_cursor = (batch[-1].index, batch[-1].sequence)
                     sent += len(batch)
         except TimeoutError:
             reason = f"{sent} of {len(wanted)} changes were accepted within {DELIVERY_LIMIT_S:g} s"
-            raise DeliveryFailed(f"{self._settings.place}: {reason}") from None
+            raise DeliveryFailed(f"{self._settings.safe_url}: {reason}") from None
 
     def _wants(self, change: Change) -> bool:
         if change.kind == "reset":
@@ -204,29 +204,31 @@ class Sender:
         try:
             async with (
                 asyncio.timeout(settings.timeout_s),
-                self._client.stream("POST", settings.url, content=body, headers=headers) as answer,
+                self._client.stream(
+                    "POST", settings.url, content=body, headers=headers
+                ) as response,
             ):
-                text = await _start_of(answer)
+                text = await _start_of(response)
         except TimeoutError:
             reason = f"no answer within {settings.timeout_s:g} s"
-            raise DeliveryFailed(f"{settings.place}: {reason}", is_temporary=True) from None
+            raise DeliveryFailed(f"{settings.safe_url}: {reason}", is_temporary=True) from None
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             reason = str(error) or type(error).__name__
-            raise DeliveryFailed(f"{settings.place}: {reason}", is_temporary=True) from error
-        if answer.is_success:
+            raise DeliveryFailed(f"{settings.safe_url}: {reason}", is_temporary=True) from error
+        if response.is_success:
             return
-        if answer.status_code == GONE:
-            raise CursorLost(f"{settings.place} requests the complete state")
+        if response.status_code == GONE:
+            raise CursorLost(f"{settings.safe_url} requests the complete state")
         raise DeliveryFailed(
-            f"{settings.place} answered {answer.status_code} ({text})",
-            is_temporary=answer.is_server_error or answer.status_code == TOO_MANY_REQUESTS,
+            f"{settings.safe_url} answered {response.status_code} ({text})",
+            is_temporary=response.is_server_error or response.status_code == TOO_MANY_REQUESTS,
         )
 
 
-async def _start_of(answer: httpx.Response) -> str:
+async def _start_of(response: httpx.Response) -> str:
     """Return the start of the response text in one line. Short responses are read to the end."""
     found, count = b"", 0
-    async for chunk in answer.aiter_raw():
+    async for chunk in response.aiter_raw():
         found += chunk[: SHOWN_BYTES - len(found)]
         count += len(chunk)
         if count > READ_BYTES_MAX:

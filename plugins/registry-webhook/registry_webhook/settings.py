@@ -62,6 +62,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         return rules
 
     @property
-    def place(self) -> str:
+    def safe_url(self) -> str:
         """The URL for logs, without credentials."""
         return redact_url(self.url)

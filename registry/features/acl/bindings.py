@@ -85,8 +85,8 @@ def rule_error(rule: BindingRule, scope: Scope, value_names: Sequence[str]) -> s
     """The error in a rule for a method whose logins have these values, or None."""
     try:
         compile_expression(rule.selector, scope.selectable)
-    except InvalidFilter as problem:
-        return f"invalid Binding Rule: Selector is invalid: {problem}"
+    except InvalidFilter as invalid:
+        return f"invalid Binding Rule: Selector is invalid: {invalid}"
     error = _target_error(rule, scope.variables(dict.fromkeys(value_names, "")))
     return error and f"Invalid Binding Rule: {error}"
 

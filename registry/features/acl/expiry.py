@@ -1,4 +1,4 @@
-"""Deletes expired tokens. That only frees their space: the gates already deny them."""
+"""Deletes expired tokens. That only frees their space: the authorizers already deny them."""
 
 from __future__ import annotations
 

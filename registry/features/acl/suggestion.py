@@ -1,4 +1,4 @@
-"""Writes the smallest policy that allows a set of needs, for the default policy "deny".
+"""Writes the smallest policy that allows a set of permissions, for the default policy "deny".
 
 Smallest means least permissions: each rule names exactly what was used, at the lowest level. Only
 the deletion of a tree and a read of all names get a prefix rule, because nothing less allows them.
@@ -15,13 +15,13 @@ from registry.acl.usage import READ_ALL
 from registry.values.hcl import quote_hcl
 
 
-def suggest_rules(needs: Collection[Permission]) -> list[str]:
+def suggest_rules(uses: Collection[Permission]) -> list[str]:
     """Return the rules in HCL, one line each. None of them can be dropped or lowered."""
-    trees = _tree_rules(need.name for need in needs if need.access == "write-tree")
-    trees += [AclRule(each.resource, "", True, "read") for each in needs if each.access == READ_ALL]
+    trees = _tree_rules(each.name for each in uses if each.access == "write-tree")
+    trees += [AclRule(each.resource, "", True, "read") for each in uses if each.access == READ_ALL]
     by_trees = Permissions(trees)
     accesses: dict[tuple[str, str], set[str]] = defaultdict(set)
-    for resource, name, access in needs:
+    for resource, name, access in uses:
         if access == READ_ALL or by_trees.allows(resource, name, access):
             continue
         if resource == "intention":  # an attribute of the rule for the service

@@ -1,7 +1,7 @@
 """The calls that bring together the permissions which a token has used.
 
 Each server keeps its own record in memory: followers answer stale reads, and the leader changes.
-Agents report the decisions of their own gate to any server.
+Agents report the decisions of their own authorizer to any server.
 """
 
 from __future__ import annotations
@@ -100,16 +100,18 @@ class UsageHandlers:
 
     async def _gather_usage(self, call: GatherUsageCall) -> list[ServerUsage]:
         names = self.members.server_names()
-        question = UsageCall(call.accessor)
+        usage_call = UsageCall(call.accessor)
 
         async def ask(server_id: str) -> ServerUsage:
             name = names.get(server_id, server_id)
             try:
                 if server_id == self.consensus.server_id:
-                    return ServerUsage(name, await self._own_usage(question))
+                    return ServerUsage(name, await self._own_usage(usage_call))
                 async with asyncio.timeout(SERVER_TIMEOUT_S):
                     address = self.peers.address_of(server_id)
-                    return ServerUsage(name, await self.peers.ask_at(address, question, call.token))
+                    return ServerUsage(
+                        name, await self.peers.ask_at(address, usage_call, call.token)
+                    )
             except (RegistryError, TimeoutError) as error:
                 return ServerUsage(name, error=str(error) or "it did not answer in time")
 

@@ -33,5 +33,5 @@ async def _send(backend: Backend, report: ReportUsageCall) -> None:
         except Unavailable:
             await asyncio.sleep(RETRY_S)
         except RegistryError as error:  # such as a token that was deleted meanwhile
-            logger.debug("the use of rights was not reported: error=%s", error)
+            logger.debug("the use of permissions was not reported: error=%s", error)
             return None

@@ -58,7 +58,7 @@ def shown_parameters(query: Parameters, method: str, match: Match) -> Iterator[t
     """Yield the parameters that the operation declares. A repeated one is `topic`, `topic[1]` …"""
     for operation in match.endpoint.operations.get(method, ()):
         for parameter in operation.all_parameters():
-            if parameter.place == "query" and (name := parameter.name) in query:
+            if parameter.location == "query" and (name := parameter.name) in query:
                 values = [HIDDEN] if _SECRET_PARAMETER.search(name) else query.get_all(name)
                 for number, value in enumerate(islice(dict.fromkeys(values), _ITEMS_MAX)):
                     yield f"{name}[{number}]" if number else name, value

@@ -25,7 +25,7 @@ from registry.features.audit.files import AuditFile
 from registry.features.audit.writer import AuditWriter
 from registry.http.api import ApiResponse, decode_path, text_response
 from registry.http.errors import DENIED_HEADER
-from registry.http.pipeline import Answer, IncomingRequest, sent_token
+from registry.http.pipeline import CallNext, IncomingRequest, sent_token
 from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
 from registry.http.routing import Match, Router, clean_path
 from registry.http.subjects import Subject
@@ -36,7 +36,7 @@ START, COMPLETE = AUDIT_STAGES
 NOT_LOGGED: Final = "The audit log cannot be written, so the request was not executed"
 
 #: How long a line waits for the accessor of a token. Without a leader, requests such as
-#: `/v1/status/leader` must still get an answer.
+#: `/v1/status/leader` must still get a response.
 ACCESSOR_TIMEOUT_S: Final = 0.5
 
 _UNRESOLVED: Final = {"accessor_id": "", "error": "the token could not be resolved"}
@@ -64,7 +64,7 @@ class AuditLog:
             await sink.close()
 
     async def intercept(
-        self, incoming: IncomingRequest, router: Router, call_next: Answer
+        self, incoming: IncomingRequest, router: Router, call_next: CallNext
     ) -> ApiResponse:
         path = decode_path(incoming.raw_path)
         if (match := incoming.match) is None:

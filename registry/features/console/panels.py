@@ -67,7 +67,7 @@ def _panels(agent: AgentFacade) -> Iterator[tuple[PanelObject, IsolatedPanel]]:
 
 async def _page(request: ApiRequest) -> ApiResponse:
     if request.argument == "frame":
-        return _answer(panel_frame.PAGE, panel_frame.POLICY)
+        return _html_response(panel_frame.PAGE, panel_frame.POLICY)
     agent = request.agent
     found = list(_panels(agent))
     if not request.argument:
@@ -76,7 +76,7 @@ async def _page(request: ApiRequest) -> ApiResponse:
         base = _base(agent.config)
         shown = [replace(each, path=each.path.removeprefix(base)) for each, _ in found]
         html = panel_page.listed(agent.node_name, agent.datacenter, shown, agent.plugins.report())
-        return _answer(html, panel_page.LIST_POLICY)
+        return _html_response(html, panel_page.LIST_POLICY)
     for each, panel in found:
         if request.argument == f"{each.plugin}/{panel.slug}":
             return await _render(request, each, panel)
@@ -91,19 +91,21 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: IsolatedPanel)
     if panel.page != "overview" and not subject:
         raise HttpError(400, f"this panel needs the name of a {panel.page} in ?subject=")
     query.pop("token", None)
-    guard = Requires(*panel.needs)
-    shown_objects = subjects.of_right(guard, subject)  # a panel cannot declare single objects
-    request.declare(each._replace(is_prefix=guard.name == EACH) for each in shown_objects)
-    permissions = await replace(request, argument=subject).authorize(guard)
+    requires = Requires(*panel.needs)
+    shown_objects = subjects.of_permission(
+        requires, subject
+    )  # a panel cannot declare single objects
+    request.declare(each._replace(is_prefix=requires.name == EACH) for each in shown_objects)
+    permissions = await replace(request, argument=subject).authorize(requires)
     try:
         html = await panel.draw(PanelRequest(subject=subject, query=query, permissions=permissions))
     except RegistryError as error:
         failed = panel_page.failed(shown, str(error), theme)
-        return _answer(failed, panel_page.FRAME_POLICY, 500)
-    return _answer(panel_page.framed(shown.title, html, theme), panel_page.FRAME_POLICY)
+        return _html_response(failed, panel_page.FRAME_POLICY, 500)
+    return _html_response(panel_page.framed(shown.title, html, theme), panel_page.FRAME_POLICY)
 
 
-def _answer(html: str, policy: str, status: int = 200) -> ApiResponse:
+def _html_response(html: str, policy: str, status: int = 200) -> ApiResponse:
     headers = [
         ("Content-Security-Policy", policy),
         ("X-Content-Type-Options", "nosniff"),

@@ -1,4 +1,4 @@
-"""Searches in the KV store. The searched text is kept in memory while searches continue."""
+"""Searches in the KV store. The searched text is cached in memory while searches continue."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 
 #: The text is dropped after this time without a search.
-KEPT_S: Final = 60.0
+TTL_S: Final = 60.0
 
 #: How many parts are searched between two looks at the clock. Each part takes 10 to 50 µs.
 _PARTS_PER_LOOK: Final = 8
@@ -48,7 +48,7 @@ class SearchCache(QueryCache):
         self._known: _Known = (0, UNREAD)
         self._batches = 0
         #: The batch that last changed each key or tree. Contains all changes after the batch
-        #: `_since`. None: no text is kept.
+        #: `_since`. None: no text is cached.
         self._changes: dict[Topic, int] | None = None
         self._since = self._changed_bytes = 0
         machine.topics.listen(self._record_changes)
@@ -71,7 +71,7 @@ class SearchCache(QueryCache):
         return await read_on_snapshot(self._machine.snapshot(), find)
 
     async def _read(self) -> None:
-        """Update the kept text.
+        """Update the cached text.
 
         In the web UI, each typed character cancels the running search. The next search continues
         where it stopped.
@@ -115,7 +115,7 @@ class SearchCache(QueryCache):
     def _restart_expiry(self) -> None:
         if self._expiry is not None:
             self._expiry.cancel()
-        self._expiry = asyncio.get_running_loop().call_later(KEPT_S, self._forget)
+        self._expiry = asyncio.get_running_loop().call_later(TTL_S, self._forget)
 
     def _forget(self) -> None:
         self._known, self._changes = (0, UNREAD), None

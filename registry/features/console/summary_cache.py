@@ -1,4 +1,4 @@
-"""Summaries of all services, kept between requests.
+"""Summaries of all services, cached between requests.
 
 Summarizing 10,000 instances takes half a second. So a server does it once, and afterwards only for
 services that have changed.
@@ -57,9 +57,9 @@ class SummaryCache(QueryCache):
     ) -> tuple[int, Pages]:
         """Return the index and the summaries, no older than this call."""
         async with self._reading:
-            # Read all of these in one turn of the event loop, so that no change is missed.
+            # Read all of these in one iteration of the event loop, so that no change is missed.
             machine, known = self._machine, self._known
-            index, answer_index = machine.index, AllHealth().index(machine.reader)
+            index, result_index = machine.index, AllHealth().index(machine.reader)
             names = None if known is None else machine.recent.after(known.as_of, _ALL)
             if known is None or names is None:
                 known = await read_on_snapshot(
@@ -71,7 +71,7 @@ class SummaryCache(QueryCache):
                     partial(_read_changed, known=known, names=names, index=index),
                 )
             self._known = known._replace(as_of=index)
-        return answer_index, Pages(SumUpServices, known.pieces)
+        return result_index, Pages(SumUpServices, known.pieces)
 
 
 def _read_all(reader: ThrottledReader, index: int) -> _Known:

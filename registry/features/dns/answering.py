@@ -236,7 +236,7 @@ class Answerer:
             given[(service.node, service.id)] = instance
             answers.append(answer)
         for each in self._filters:
-            answers = await each.filter(question, answers)  # the guard made `filter` async
+            answers = await each.filter(question, answers)  # isolation made `filter` async
         return [given[(each.node, each.service_id)] for each in answers]
 
 

@@ -28,8 +28,8 @@ logger = logging.getLogger("registry.agent.dns")
 #: known leader each question may take seconds.
 QUESTIONS_MAX = 2048
 
-#: Most questions started per turn of the event loop, so that a flood does not block other work.
-TURN_MAX = 32
+#: Most questions started per loop iteration, so that a flood does not block other work.
+ITERATION_MAX = 32
 
 #: Most TCP connections; a further one displaces another. Clients use TCP only for answers too long
 #: for UDP, so few are open at a time.
@@ -106,7 +106,7 @@ class DnsServer:
             await self._arrived.wait()
             self._arrived.clear()
             while self._waiting:
-                for _ in range(min(len(self._waiting), TURN_MAX)):
+                for _ in range(min(len(self._waiting), ITERATION_MAX)):
                     self._in_progress += 1
                     group.create_task(self._answer(self._waiting.popleft()))
                 await asyncio.sleep(0)
@@ -129,7 +129,7 @@ class DnsServer:
     # UDP
 
     def _read(self, sock: socket.socket) -> None:
-        for _ in range(TURN_MAX):
+        for _ in range(ITERATION_MAX):
             try:
                 # Read one byte more than the limit, so that a longer question is rejected.
                 packet, ancillary, _, client = sock.recvmsg(

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("registry.server")
 
 #: A key that the issuer has withdrawn is accepted for this long at most.
-KEEP_S: Final = 300.0
+TTL_S: Final = 300.0
 #: The least time between two fetches. Anonymous clients must not be able to flood the issuer.
 FETCH_PAUSE_S: Final = 5.0
 FETCH_LIMIT_S: Final = 5.0
@@ -54,7 +54,7 @@ class RemoteKeySet:
 
     def known(self) -> list[IssuerKey]:
         """The keys of the last fetch; none if that is too long ago."""
-        return self._keys if self._clock() - self._fetched_s < KEEP_S else []
+        return self._keys if self._clock() - self._fetched_s < TTL_S else []
 
     async def refreshed(self) -> list[IssuerKey]:
         """Fetch the keys, unless that was just tried. Raises `LoginRefused` if there are none."""
@@ -89,9 +89,9 @@ class RemoteKeySet:
             async with (
                 httpx.AsyncClient(verify=trust(self._ca_cert), trust_env=False) as client,
                 asyncio.timeout(FETCH_LIMIT_S),
-                client.stream("GET", url, headers=headers) as answer,
+                client.stream("GET", url, headers=headers) as response,
             ):
-                return await _document(answer)
+                return await _document(response)
         except httpx.InvalidURL:
             raise ValueError(INVALID_URL) from None
         except (httpx.HTTPError, OSError) as error:
@@ -119,12 +119,12 @@ class DiscoveredKeySet(RemoteKeySet):
         return await self._fetch(provider.jwks_uri)
 
 
-async def _document(answer: httpx.Response) -> bytes:
-    if answer.status_code != 200:
-        raise ValueError(f"the answer has status {answer.status_code}")
+async def _document(response: httpx.Response) -> bytes:
+    if response.status_code != 200:
+        raise ValueError(f"the response has status {response.status_code}")
     document = bytearray()
-    async for chunk in answer.aiter_raw():
+    async for chunk in response.aiter_raw():
         document += chunk
         if len(document) > DOCUMENT_BYTES_MAX:
-            raise ValueError(f"the answer is longer than {DOCUMENT_BYTES_MAX} bytes")
+            raise ValueError(f"the response is longer than {DOCUMENT_BYTES_MAX} bytes")
     return bytes(document)

@@ -221,9 +221,9 @@ def read_settings(kind: str, given: Mapping[str, Any], path: str) -> dict[str, A
         if value is not None:
             value = _read_field(field, value, f"{path}{name}")
             is_object = field.kind in SETTINGS and not field.many
-            if value or is_object or field.is_always_shown or field.kind == "limit":
+            if value or is_object or field.is_always_rendered or field.kind == "limit":
                 found[field.name] = value
-        elif field.is_always_shown:
+        elif field.is_always_rendered:
             found[field.name] = _unset(field)
     for name, value in left.values():
         if not is_absent(name, value):
@@ -242,12 +242,12 @@ def redacted_settings(kind: str, settings: Mapping[str, Any]) -> dict[str, Any]:
     Entries from snapshots of 0.x lack some fields that are always shown, and have durations in
     nanoseconds.
     """
-    shown: dict[str, Any] = {}
+    rendered: dict[str, Any] = {}
     for field in SETTINGS[kind]:
         if field.name in settings:
             value = settings[field.name]
             is_ns = field.kind == "duration" and isinstance(value, int)
-            shown[field.name] = format_duration(value) if is_ns else value
-        elif field.is_always_shown:
-            shown[field.name] = _unset(field)
-    return shown
+            rendered[field.name] = format_duration(value) if is_ns else value
+        elif field.is_always_rendered:
+            rendered[field.name] = _unset(field)
+    return rendered

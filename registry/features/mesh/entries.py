@@ -108,7 +108,7 @@ def entry_topic(kind: str, name: str) -> Topic:
     return ("config-entry", kind, fold(name))
 
 
-def write_need(kind: str, name: str) -> Permission:
+def write_permission(kind: str, name: str) -> Permission:
     """The permission to write an entry. Gateways and proxy defaults concern more than one
     service."""
     if kind.startswith("service-"):
@@ -117,10 +117,10 @@ def write_need(kind: str, name: str) -> Permission:
 
 
 def _validate_write(permissions: Permissions, reader: Reader, kind: str, name: str) -> None:
-    if (need := write_need(kind, name)).resource == "service":
+    if (permission := write_permission(kind, name)).resource == "service":
         _validate_service(permissions, reader, kind, name, "write")
     else:
-        permissions.validate(*need)
+        permissions.validate(*permission)
 
 
 def _validate_service(

@@ -18,7 +18,7 @@ from registry.http.operations import (
     valid_text,
 )
 from registry.http.params import CAS, FILTER, KNOWN_DATACENTER, READ, WRITTEN
-from registry.http.reads import answer, ask, read_response
+from registry.http.reads import ask, read_response, respond
 from registry.http.targets import denial_first, write
 
 routes = Routes(is_namespaced=True)
@@ -59,7 +59,7 @@ async def put(request: ApiRequest) -> bool:
     except ValueError as error:
         raise _BAD_BODY.error(error) from None
     cas_index = CAS.of(request) if CAS.text_of(request) else None
-    async with denial_first(request, *entries.write_need(entry.kind, entry.name)):
+    async with denial_first(request, *entries.write_permission(entry.kind, entry.name)):
         command = accepted(entries.new_entry(entry, cas_index))
     return bool(await write(request, command))
 
@@ -81,7 +81,7 @@ async def get(request: ApiRequest) -> ApiResponse:
         raise _UNREADABLE_KIND.error(kind)
     if not slash:
         fields: Any = Annotated[Any, SETTINGS[kind]] if kind else EntryObject
-        return await answer(
+        return await respond(
             request, entries.ListConfigEntries(kind=kind), entries.entry_view, fields
         )
     query = entries.GetConfigEntry(kind=kind, name=name)

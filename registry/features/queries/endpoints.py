@@ -66,10 +66,10 @@ from registry.http.params import (
 )
 from registry.http.reads import (
     CONSISTENCY_NAMES,
-    answer,
     ask,
     read_response,
     refused_read,
+    respond,
 )
 from registry.http.schemas.body_readers import (
     fields,
@@ -257,7 +257,7 @@ async def create(request: ApiRequest) -> CreatedObject:
 @routes.get("/v1/query", *READ)
 async def list_queries(request: ApiRequest) -> ReadResponse[list[QueryView]]:
     """List the prepared queries."""
-    return await answer(request, ListQueries(), query_view)
+    return await respond(request, ListQueries(), query_view)
 
 
 _BY_NAME: Parts = (_NAME, *READ, _LIMIT, _NOT_FOUND, *_UNRUNNABLE)

@@ -1,5 +1,5 @@
-"""Answers that are encoded once and sent to many clients (performance.md, "The response cache").
+"""Responses that are encoded once and sent to many clients (performance.md, "The response cache").
 
-A cached response has the same bytes that the handler would produce now. Start with `answers`, which
-decides how a read is answered. `table` stores the answers, and `watchers` groups blocking reads.
+A cached response has the same bytes that the handler would produce now. Start with `responses`,
+which decides how a read is answered. `table` stores the responses.
 """

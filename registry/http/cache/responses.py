@@ -1,12 +1,12 @@
 """Answers a read with the least work that gives the same bytes.
 
     the same packet as before         `repeat`, before any parsing
-    the same question as before       `_current`, after the pipeline's rules and the plugins
-    another server has to answer      `_current`: equal questions of one turn share one call
+    the same cache key as before      `_current`, after the pipeline's rules and the plugins
+    another server has to answer      `_current`: equal reads of one loop iteration share one call
     a blocking read                   `_watch`: equal ones share one read
 
 One object serves one configuration. The pipeline replaces it after a reload, so a request that
-began before cannot leave an outdated answer behind.
+began before cannot leave an outdated response behind.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class _Read(msgspec.Struct, frozen=True):
     request: ApiRequest
     query: Query
     render: Render
-    question: CacheKey
+    key: CacheKey
 
 
 class _Blocking(msgspec.Struct, frozen=True):
@@ -68,7 +68,7 @@ class _Blocking(msgspec.Struct, frozen=True):
 
 
 class ResponseCache:
-    """The cached responses and shared reads of one agent. Only a server keeps answers."""
+    """The cached responses and shared reads of one agent. Only a server caches."""
 
     def __init__(
         self,
@@ -81,25 +81,25 @@ class ResponseCache:
         `timer_of` returns the metric of a method and a pattern.
         """
         self._datacenter, self._finish, self._timer_of = agent.datacenter, finish, timer_of
-        self._source = agent.cache_validator
+        self._validator = agent.cache_validator
         self._table = ResponseTable(agent.config.performance.response_cache_mb << 20)
         self._shared = SingleFlight()
         self._groups = SingleFlight()
-        #: Question and index of each blocking read that runs by itself.
+        #: Cache key and index of each blocking read that runs by itself.
         self._first_watchers: set[tuple[CacheKey, int]] = set()
         self._hits = self._misses = 0
-        if self._source is not None:
-            self._source.machine.topics.indexes.append(self._table.by_topic)
+        if self._validator is not None:
+            self._validator.machine.topics.indexes.append(self._table.by_topic)
 
     def close(self) -> None:
-        """Drop all answers and keep no more. Reads in progress continue."""
-        if self._source is not None:
-            self._source.machine.topics.indexes.remove(self._table.by_topic)
-        self._source = None
+        """Drop all responses and cache no more. Reads in progress continue."""
+        if self._validator is not None:
+            self._validator.machine.topics.indexes.remove(self._table.by_topic)
+        self._validator = None
         self._table.clear()
 
     def set_gauges(self, metrics: Metrics) -> None:
-        metrics.gauge("http.cache.responses", len(self._table.by_question))
+        metrics.gauge("http.cache.responses", len(self._table.by_key))
         metrics.gauge("http.cache.bytes", self._table.size_bytes)
         metrics.gauge("http.cache.hits", self._hits)
         metrics.gauge("http.cache.misses", self._misses)
@@ -111,37 +111,38 @@ class ResponseCache:
         For a consistent read, return a new quorum round. If that succeeds, call this again with the
         `time.perf_counter` of its start.
         """
-        kept, source = self._table.by_packet.get(packet), self._source
-        if kept is None or source is None:
+        cached, validator = self._table.by_packet.get(packet), self._validator
+        if cached is None or validator is None:
             return None
         started_s = round_began_s or time.perf_counter()
-        if kept.options.mode == "consistent" and not round_began_s:
-            return source.begin_round() if source.reads.may_answer(kept.options) else None
-        if not self._use(source, kept):
+        if cached.options.mode == "consistent" and not round_began_s:
+            return validator.begin_round() if validator.reads.may_answer(cached.options) else None
+        if not self._use(validator, cached):
             return None
-        self._timer_of("GET", kept.pattern)((time.perf_counter() - started_s) * 1000)
-        return kept.response
+        self._timer_of("GET", cached.pattern)((time.perf_counter() - started_s) * 1000)
+        return cached.response
 
-    def _use(self, source: CacheValidator, kept: CachedResponse) -> bool:
-        """Whether an answer of the table may be sent now. If so, update and count it."""
-        contact_ms = source.last_contact_ms(kept.options)
+    def _use(self, validator: CacheValidator, cached: CachedResponse) -> bool:
+        """Whether a cached response may be sent now. If so, update and count it."""
+        contact_ms = validator.last_contact_ms(cached.options)
         if (
             contact_ms is None
-            or kept.response is None
-            or source.permissions_of(kept.question[2]) is not kept.permissions
+            or cached.response is None
+            or validator.permissions_of(cached.key[2]) is not cached.permissions
             or not (
-                kept.applied_index is None or kept.applied_index == source.machine.applied_index
+                cached.applied_index is None
+                or cached.applied_index == validator.machine.applied_index
             )
         ):
             return False
-        if contact_ms != kept.contact_ms:
-            _update_contact(kept.response, kept.contact_ms, contact_ms)
-            kept.contact_ms = contact_ms
-        source.count(1)
+        if contact_ms != cached.contact_ms:
+            _update_contact(cached.response, cached.contact_ms, contact_ms)
+            cached.contact_ms = contact_ms
+        validator.count(1)
         self._hits += 1
         return True
 
-    async def answer(
+    async def respond(
         self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
     ) -> ApiResponse:
         """The `Responder` of the cache: return `render` of the query's result."""
@@ -149,90 +150,96 @@ class ResponseCache:
         if type(query) not in CACHED_QUERIES or agent.datacenter != self._datacenter:
             return await read_and_render(request, query, options, render)
         encoding = request.headers.get("accept-encoding")
-        question = request.path, request.query.unblocked, agent.token, encoding
-        read = _Read(request, query, render, question)
+        key = request.path, request.query.unblocked, agent.token, encoding
+        read = _Read(request, query, render, key)
         if options.min_index:
             response = await self._watch(read, options)
         else:
-            kept = await self._current(read, options)
-            response = _response_of(kept)
+            cached = await self._current(read, options)
+            response = _response_of(cached)
             if request.packet and response.pieces is None:
-                self._table.link(request.packet, kept)
+                self._table.link(request.packet, cached)
         return response if self._finish is not None else _copy_for_plugins(response)
 
     async def _current(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """Return the answer to a read that does not block."""
-        source, question = self._source, read.question
-        if source is None or source.last_contact_ms(options) is None:
-            return await self._shared.together(question, lambda: self._unkept(read, options))
-        kept = self._table.by_question.get(question)
-        if kept is None:
-            return await self._keep(read, options)
+        """Return the response to a read that does not block."""
+        validator, key = self._validator, read.key
+        if validator is None or validator.last_contact_ms(options) is None:
+            return await self._shared.together(key, lambda: self._read_uncached(read, options))
+        cached = self._table.by_key.get(key)
+        if cached is None:
+            return await self._read_and_store(read, options)
         if options.mode == "consistent":
             try:
-                await self._shared.together("quorum", lambda: source.reads.admit(options))
+                await self._shared.together("quorum", lambda: validator.reads.admit(options))
             except NotLeader:
-                return await self._unkept(read, options)
-        if kept.response is None:  # a long read: do not start one more for each client
-            name = "long", question
-            return await self._shared.queued(name, lambda: self._kept_or_read(read, options))
-        return await self._kept_or_read(read, options)
+                return await self._read_uncached(read, options)
+        if cached.response is None:  # a long read: do not start one more for each client
+            name = "long", key
+            return await self._shared.queued(name, lambda: self._cached_or_read(read, options))
+        return await self._cached_or_read(read, options)
 
-    async def _kept_or_read(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        kept = self._table.by_question.get(read.question)
-        if kept is not None and self._source is not None and self._use(self._source, kept):
-            return kept
-        return await self._keep(read, options)
+    async def _cached_or_read(self, read: _Read, options: ReadOptions) -> CachedResponse:
+        cached = self._table.by_key.get(read.key)
+        if (
+            cached is not None
+            and self._validator is not None
+            and self._use(self._validator, cached)
+        ):
+            return cached
+        return await self._read_and_store(read, options)
 
-    async def _keep(self, read: _Read, options: ReadOptions) -> CachedResponse:
-        """Run the query, and keep its answer if the rules allow it."""
-        source, agent = self._source, read.request.agent
-        if source is None or (permissions := source.permissions_of(agent.token)) is None:
-            return await self._unkept(read, options)
+    async def _read_and_store(self, read: _Read, options: ReadOptions) -> CachedResponse:
+        """Run the query, and cache its response if the rules allow it."""
+        validator, agent = self._validator, read.request.agent
+        if validator is None or (permissions := validator.permissions_of(agent.token)) is None:
+            return await self._read_uncached(read, options)
         self._misses += 1
-        pattern, index = read.request.pattern, source.machine.applied_index
-        topics = invalidation_topics(read.query, source.machine.reader)
-        kept = CachedResponse(read.question, pattern, options, topics, permissions, index)
-        self._table.add(kept)
+        pattern, index = read.request.pattern, validator.machine.applied_index
+        topics = invalidation_topics(read.query, validator.machine.reader)
+        cached = CachedResponse(read.key, pattern, options, topics, permissions, index)
+        self._table.add(cached)
         try:
             result = await agent.read(read.query, options)
             is_usual = result.known_leader and result.mode == options.mode
-            if not is_usual or source.may_show_secret(read.query, result.value):
-                self._table.drop(kept)
-            elif topics and result.value:  # an empty answer has the index of its whole table
-                kept.applied_index = None
-            await self._fill(kept, read, result)
+            if not is_usual or validator.may_show_secret(read.query, result.value):
+                self._table.drop(cached)
+            elif topics and result.value:  # an empty result has the index of its whole table
+                cached.applied_index = None
+            await self._fill(cached, read, result)
         except BaseException:
-            self._table.drop(kept)
+            self._table.drop(cached)
             raise
         if self._finish is not None:
-            _response_of(kept).headers.clear()  # saves memory: `head` has them
-        self._table.complete(kept)
-        return kept
+            _response_of(cached).headers.clear()  # saves memory: `head` has them
+        self._table.complete(cached)
+        return cached
 
-    async def _unkept(self, read: _Read, options: ReadOptions) -> CachedResponse:
+    async def _read_uncached(self, read: _Read, options: ReadOptions) -> CachedResponse:
         result = await read.request.agent.read(read.query, options)
         return await self._fill(
-            CachedResponse(read.question, read.request.pattern, options), read, result
+            CachedResponse(read.key, read.request.pattern, options), read, result
         )
 
-    async def _fill(self, kept: CachedResponse, read: _Read, result: ReadResult) -> CachedResponse:
-        kept.index, kept.contact_ms = result.index, result.last_contact_ms
-        kept.is_empty = not result.value
-        kept.is_lock = type(result.value) is KvEntry and bool(result.value.session)
+    async def _fill(
+        self, cached: CachedResponse, read: _Read, result: ReadResult
+    ) -> CachedResponse:
+        cached.index, cached.contact_ms = result.index, result.last_contact_ms
+        cached.is_empty = not result.value
+        cached.is_lock = type(result.value) is KvEntry and bool(result.value.session)
         response = await read.render(result)
         if self._finish is not None:
             await self._finish(read.request, response)
-        kept.response = response
-        return kept
+        cached.response = response
+        return cached
 
     async def _watch(self, read: _Read, options: ReadOptions) -> ApiResponse:
         """Answer a blocking read. Most things have one watcher, so the first forms no group."""
-        name = read.question, options.min_index
+        name = read.key, options.min_index
         if name not in self._first_watchers and name not in self._groups:
             self._first_watchers.add(name)
             try:
-                return _response_of(await self._unkept(read, options))
+                return _response_of(await self._read_uncached(read, options))
             finally:
                 self._first_watchers.remove(name)
         began_s = time.monotonic()
@@ -242,7 +249,7 @@ class ResponseCache:
         is_newer = current.index > options.min_index
         # The server counts the waiters of a lock, and lets a list of hidden keys block.
         if current.is_lock or (is_newer and current.is_empty):
-            return _response_of(await self._unkept(read, options))
+            return _response_of(await self._read_uncached(read, options))
         if is_newer:
             return _response_of(current)
         del current
@@ -255,8 +262,8 @@ class ResponseCache:
         self, name: tuple[CacheKey, int], read: _Read, options: ReadOptions
     ) -> ApiResponse | None:
         """Wait with the others. The server's metric counts each watcher, and not their read."""
-        source = self._source
-        reads = source.reads if source and source.reads.may_answer(options) else None
+        validator = self._validator
+        reads = validator.reads if validator and validator.reads.may_answer(options) else None
 
         async def next_change() -> ApiResponse:
             with _Blocking(reads, -1):
@@ -269,19 +276,19 @@ class ResponseCache:
         return None
 
     async def _next_change(self, read: _Read, options: ReadOptions) -> ApiResponse:
-        """Block until the answer changes. A restore ends a read early, whatever its index."""
+        """Block until the response changes. A restore ends a read early, whatever its index."""
         options = replace(options, wait_ms=_GROUP_WAIT_MS)
         while True:
             began_s = time.monotonic()
-            kept = await self._unkept(read, options)
+            cached = await self._read_uncached(read, options)
             is_early = (time.monotonic() - began_s) * 1000 < 0.99 * _GROUP_WAIT_MS
-            if kept.index > options.min_index or is_early:
-                return _response_of(kept)
+            if cached.index > options.min_index or is_early:
+                return _response_of(cached)
 
 
-def _response_of(kept: CachedResponse) -> ApiResponse:
-    assert kept.response is not None, "the read has finished"
-    return kept.response
+def _response_of(cached: CachedResponse) -> ApiResponse:
+    assert cached.response is not None, "the read has finished"
+    return cached.response
 
 
 def _copy_for_plugins(shared: ApiResponse) -> ApiResponse:

@@ -24,9 +24,9 @@ from registry.http.endpoints.agent_services import (
 from registry.http.operations import (
     ACL_HEADERS,
     TEXT,
-    Answer,
     ErrorResponse,
     Parameter,
+    SuccessResponse,
     argument,
     one_of,
 )
@@ -54,7 +54,10 @@ _REPORT_SCHEMA = {
 
 
 @routes.get(
-    "/v1/agent/checks", FILTER, Answer(dict[str, CheckView], headers=ACL_HEADERS), READ_EACH
+    "/v1/agent/checks",
+    FILTER,
+    SuccessResponse(dict[str, CheckView], headers=ACL_HEADERS),
+    READ_EACH,
 )
 async def checks(request: ApiRequest) -> ApiResponse:
     """Return the checks of this agent by id."""

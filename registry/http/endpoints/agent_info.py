@@ -43,11 +43,11 @@ from registry.http.operations import (
     OWN_NODE,
     PLAIN_TEXT,
     TEXT,
-    Answer,
     ErrorResponse,
     Parameter,
     QueryFlag,
     Requires,
+    SuccessResponse,
     argument,
     one_of,
     rejections,
@@ -55,10 +55,10 @@ from registry.http.operations import (
 from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
 from registry.http.schemas.body_readers import fields, read_body, text
-from registry.http.schemas.debug_config import debug_config, shown_config
+from registry.http.schemas.debug_config import debug_config, render_config
 from registry.http.schemas.host_facts import host_facts
 from registry.http.schemas.views import View, derived_from
-from registry.plugins.redacted_settings import shown_unread
+from registry.plugins.redacted_settings import redacted_unread
 from registry.values.members import Member
 from registry.values.quote import listed
 
@@ -83,7 +83,7 @@ _LOG_LEVEL = Parameter(
     "loglevel",
     "The lowest level to send.",
     one_of("trace", "debug", "info", "warn", "error"),
-    refusals=(ErrorResponse(400, "Bad request: Unknown log level: …"),),
+    errors=(ErrorResponse(400, "Bad request: Unknown log level: …"),),
 )
 
 #: Go's zero time.
@@ -93,7 +93,7 @@ _NO_DATE = "0001-01-01T00:00:00Z"
 _NEXT_REASON = re.compile("; (?=Failed to )")
 
 
-#: A `Member` in an answer: it has every field, and the status is a plain number.
+#: A `Member` in a response: it has every field, and the status is a plain number.
 MemberObject: Any = TypedDict(  # type: ignore[misc]  # the fields are computed
     "MemberObject",
     {field.encode_name: field.type for field in msgspec.structs.fields(Member)} | {"Status": int},
@@ -176,7 +176,7 @@ async def self_(request: ApiRequest) -> SelfObject:
             "Server": agent.config.server,
             "Version": agent.config.reported_version,
         },
-        "DebugConfig": {**debug_config(agent.config), "Plugins": _shown_plugins(agent)},
+        "DebugConfig": {**debug_config(agent.config), "Plugins": _render_plugins(agent)},
         "Coord": None if agent.config.disable_coordinates else point_view(coordinate),
         "Member": msgspec.to_builtins(agent.membership.local_member()),
         "Stats": statistics(agent),
@@ -191,15 +191,15 @@ async def version(request: ApiRequest) -> VersionObject:
     return {"SHA": "", "BuildDate": _NO_DATE, "HumanVersion": reported, "FIPS": ""}
 
 
-def _shown_plugins(agent: AgentFacade) -> dict[str, Any]:
+def _render_plugins(agent: AgentFacade) -> dict[str, Any]:
     """Return the `plugins` section of the configuration.
 
     Settings that plugins have read are shown as in force, with the defaults that their types add.
     """
     section = agent.config.plugins
-    unread = {name: shown_unread(given) for name, given in section.settings.items()}
+    unread = {name: redacted_unread(given) for name, given in section.settings.items()}
     in_force = agent.plugins.redacted_settings()
-    return {**shown_config(section), "Settings": {**unread, **in_force}}
+    return {**render_config(section), "Settings": {**unread, **in_force}}
 
 
 #: Architecture names as Go spells them.
@@ -250,7 +250,7 @@ def _local_statistics(agent: AgentFacade) -> dict[str, str]:
     _LIST_WAN,
     _SEGMENT,
     FILTER,
-    Answer(list[MemberObject] | None, headers=ACL_HEADERS),
+    SuccessResponse(list[MemberObject] | None, headers=ACL_HEADERS),
     _NO_SEGMENTS,
     _WAN_SEGMENT,
     Requires("node", EACH, "read"),
@@ -264,11 +264,13 @@ async def members(request: ApiRequest) -> ApiResponse:
     fits = await filter_of(request, MemberObject)
     permissions = FilteringPermissions(await request.agent.permissions())
     found = request.agent.membership.members(wan=wan)
-    shown = [
+    rendered = [
         member for member in found if permissions.allows("node", _node_of(member, wan), "read")
     ]
     # Null if the agent is not in this pool. The form must not show what a filter would match.
-    response = json_response(apply_filter(fits, shown) or ([] if found and not shown else None))
+    response = json_response(
+        apply_filter(fits, rendered) or ([] if found and not rendered else None)
+    )
     response.headers += filter_headers(request, permissions, "node")
     return response
 
@@ -330,8 +332,8 @@ async def leave(request: ApiRequest) -> None:
 
 @routes.put(
     "/v1/agent/reload",
-    Answer(about="Nothing changed"),
-    Answer(ReloadObject, "The changed items and the outcome for each"),
+    SuccessResponse(about="Nothing changed"),
+    SuccessResponse(ReloadObject, "The changed items and the outcome for each"),
     ErrorResponse(500, "…"),
     AGENT_WRITE,
 )
@@ -344,7 +346,7 @@ async def reload(request: ApiRequest) -> ApiResponse:
     return json_response(report.plain()) if report.items else ApiResponse()
 
 
-@routes.get("/v1/agent/plugins", Answer(list[PluginObject]), AGENT_READ)
+@routes.get("/v1/agent/plugins", SuccessResponse(list[PluginObject]), AGENT_READ)
 async def plugins(request: ApiRequest) -> list[dict[str, Any]]:
     """List the plugins with their statistics and errors."""
     return request.agent.plugins.report()
@@ -408,7 +410,7 @@ async def _lines(tap: LogTap, level: int, *, as_json: bool, is_bare: bool) -> As
 # The host
 
 
-@routes.get("/v1/agent/host", Answer(HostObject), Requires("operator", "", "read"))
+@routes.get("/v1/agent/host", SuccessResponse(HostObject), Requires("operator", "", "read"))
 async def host(request: ApiRequest) -> dict[str, Any]:
     """Return facts about the agent's host."""
     path = request.agent.config.data_dir or "/"

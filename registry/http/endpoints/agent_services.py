@@ -39,11 +39,11 @@ from registry.http.operations import (
     JSON_MEDIA,
     TEXT,
     TEXT_MEDIA,
-    Answer,
     ErrorResponse,
     Parameter,
     QueryFlag,
     Requires,
+    SuccessResponse,
     argument,
     one_of,
 )
@@ -135,7 +135,7 @@ class ServiceHealthView(View, frozen=True):
     checks: list[CheckView] | None
 
 
-def _health_answers(shape: Any) -> tuple[Answer, ...]:
+def _health_responses(shape: Any) -> tuple[SuccessResponse, ...]:
     """Describe the response for each health status, as JSON and text."""
     abouts = {
         200: "Passing",
@@ -144,7 +144,7 @@ def _health_answers(shape: Any) -> tuple[Answer, ...]:
         503: "Critical, or in maintenance mode",
     }
     return tuple(
-        Answer(kind, about, status, (media,), ("X-Consul-Reason",))
+        SuccessResponse(kind, about, status, (media,), ("X-Consul-Reason",))
         for status, about in abouts.items()
         for kind, media in ((shape if status != 404 else {}, JSON_MEDIA), (TEXT, TEXT_MEDIA))
     )
@@ -209,7 +209,7 @@ def sync_token(request: ApiRequest) -> str:
 @routes.get(
     "/v1/agent/services",
     FILTER,
-    Answer(dict[str, AgentServiceView], headers=ACL_HEADERS),
+    SuccessResponse(dict[str, AgentServiceView], headers=ACL_HEADERS),
     READ_EACH,
 )
 async def services(request: ApiRequest) -> ApiResponse:
@@ -231,7 +231,7 @@ async def services(request: ApiRequest) -> ApiResponse:
     _SERVICE,
     _HASH,
     *BLOCKING,
-    Answer(AgentServiceView, headers=("X-Consul-ContentHash",)),
+    SuccessResponse(AgentServiceView, headers=("X-Consul-ContentHash",)),
     _UNKNOWN,
     READ_EACH,
 )
@@ -249,8 +249,8 @@ async def service(request: ApiRequest) -> ApiResponse:
             found_hash = content_hash(view)
             left = deadline - time.monotonic()
             if found_hash != known_hash or left <= 0:
-                shown = msgspec.structs.replace(view, content_hash=found_hash)
-                response = json_response(shown)
+                rendered = msgspec.structs.replace(view, content_hash=found_hash)
+                response = json_response(rendered)
                 response.headers.append(("X-Consul-Contenthash", found_hash))
                 return response
             with suppress(TimeoutError):  # the next round returns the unchanged content
@@ -268,7 +268,7 @@ async def service(request: ApiRequest) -> ApiResponse:
     "/v1/agent/health/service/id/",
     _SERVICE,
     _FORMAT,
-    *_health_answers(ServiceHealthView),
+    *_health_responses(ServiceHealthView),
     _NO_ID,
     READ_EACH,
 )
@@ -298,7 +298,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     "/v1/agent/health/service/name/",
     argument("name", "The name of the service."),
     _FORMAT,
-    *_health_answers(list[ServiceHealthView]),
+    *_health_responses(list[ServiceHealthView]),
     _NO_NAME,
     Requires("service", ARGUMENT, "read"),
 )
@@ -331,8 +331,10 @@ def service_health(
     status = worst(
         MAINTENANCE if is_maintenance_id(check.check_id) else check.status for check in checks
     )
-    shown = [_health_check(check, local.node_name) for check in checks if permissions.shows(check)]
-    return ServiceHealthView(status, agent_service_view(found, local.config.datacenter), shown)
+    rendered = [
+        _health_check(check, local.node_name) for check in checks if permissions.shows(check)
+    ]
+    return ServiceHealthView(status, agent_service_view(found, local.config.datacenter), rendered)
 
 
 def worst(statuses: Iterable[str]) -> str:
@@ -358,8 +360,8 @@ def agent_check_view(check: LocalCheck, node: str) -> CheckView:
 
 
 def _health_check(check: LocalCheck, node: str) -> CheckView:
-    shown, tags = agent_check_view(check, node), check.service_tags or None
-    return msgspec.structs.replace(shown, service_tags=tags, type="", definition=NO_DEFINITION)
+    rendered, tags = agent_check_view(check, node), check.service_tags or None
+    return msgspec.structs.replace(rendered, service_tags=tags, type="", definition=NO_DEFINITION)
 
 
 def _wants_text(request: ApiRequest) -> bool:
@@ -377,8 +379,8 @@ def _health_response(request: ApiRequest, reason: str, body: Any) -> ApiResponse
 
 def _with_reason(response: ApiResponse, reason: str) -> ApiResponse:
     # A header is one line of Latin-1, but a name may contain any character.
-    shown = printable(reason).encode("ascii", "replace").decode()
-    response.headers.append(("X-Consul-Reason", shown))
+    rendered = printable(reason).encode("ascii", "replace").decode()
+    response.headers.append(("X-Consul-Reason", rendered))
     return response
 
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from registry.agent.autopilot import configured_autopilot
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.bodies import json_body, read_json
-from registry.http.operations import Answer, ErrorResponse
+from registry.http.operations import ErrorResponse, SuccessResponse
 from registry.http.params import DATACENTER, NO_UINT, READ, uint_parameter
 from registry.http.schemas.body_readers import json_kind
 from registry.http.schemas.log_status import WithLogStatus, log_field
@@ -89,7 +89,7 @@ class AutopilotStateObject(WithLogStatus):
     Voters: list[str]
 
 
-@routes.get("/v1/operator/autopilot/configuration", *READ, Answer(AutopilotObject))
+@routes.get("/v1/operator/autopilot/configuration", *READ, SuccessResponse(AutopilotObject))
 async def get_settings(request: ApiRequest) -> ApiResponse:
     """Return the autopilot settings.
 
@@ -101,14 +101,14 @@ async def get_settings(request: ApiRequest) -> ApiResponse:
     facts = await request.agent.backend.ask(FactsCall())
     configured = facts.autopilot or configured_autopilot(request.agent.config)
     settings = settings_in_force(configured, record)
-    shown = {}
+    rendered = {}
     for name, field in _SETTINGS.items():
         value = getattr(settings, field.name)
-        shown[name] = format_duration(value) if field.name.endswith("_ns") else value
-    shown["MinQuorum"] = max(0, settings.min_quorum or facts.default_min_quorum)
-    shown["CreateIndex"] = record.create_index if record else _FIRST_INDEX
-    shown["ModifyIndex"] = record.modify_index if record else _FIRST_INDEX
-    response = json_response(shown)
+        rendered[name] = format_duration(value) if field.name.endswith("_ns") else value
+    rendered["MinQuorum"] = max(0, settings.min_quorum or facts.default_min_quorum)
+    rendered["CreateIndex"] = record.create_index if record else _FIRST_INDEX
+    rendered["ModifyIndex"] = record.modify_index if record else _FIRST_INDEX
+    response = json_response(rendered)
     if not settings.min_quorum:
         response.headers.append(("X-Registry-Default", "MinQuorum"))
     return response
@@ -119,7 +119,7 @@ async def get_settings(request: ApiRequest) -> ApiResponse:
     DATACENTER,
     _CAS,
     json_body(AutopilotObject),
-    Answer(bool, "Whether the settings were written"),
+    SuccessResponse(bool, "Whether the settings were written"),
 )
 async def set_settings(request: ApiRequest) -> bool:
     """Replace the autopilot settings."""
@@ -166,8 +166,8 @@ def _read_setting(name: str, value: Any, field: msgspec.structs.FieldInfo) -> An
 @routes.get(
     "/v1/operator/autopilot/health",
     *READ,
-    Answer(AutopilotHealthObject, "All servers are healthy"),
-    Answer(AutopilotHealthObject, "At least one server is unhealthy", 429),
+    SuccessResponse(AutopilotHealthObject, "All servers are healthy"),
+    SuccessResponse(AutopilotHealthObject, "At least one server is unhealthy", 429),
 )
 async def autopilot_health(request: ApiRequest) -> ApiResponse:
     """Return the health of the servers."""

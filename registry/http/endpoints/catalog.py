@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.bodies import json_body
-from registry.http.operations import Answer, ErrorResponse, argument, rejections
+from registry.http.operations import ErrorResponse, SuccessResponse, argument, rejections
 from registry.http.params import (
     CACHED,
     CONSISTENCY,
@@ -19,13 +19,13 @@ from registry.http.params import (
     TAG,
 )
 from registry.http.reads import (
-    answer,
     apply_filter,
     ask_filtered,
     node_choice,
     node_meta,
     read_response,
-    shared_answer,
+    respond,
+    respond_cached,
 )
 from registry.http.schemas.body_readers import object_schema
 from registry.http.schemas.catalog_bodies import (
@@ -109,7 +109,7 @@ async def deregister(request: ApiRequest) -> bool:
     return bool(await write(in_datacenter(request, home), with_origin(request, command)))
 
 
-@routes.get("/v1/catalog/datacenters", *CONSISTENCY, CACHED, Answer(list[str]))
+@routes.get("/v1/catalog/datacenters", *CONSISTENCY, CACHED, SuccessResponse(list[str]))
 async def datacenters(request: ApiRequest) -> ApiResponse:
     """List the known datacenters, the nearest first."""
     # `?dc=` is ignored: every datacenter gives the same list.
@@ -121,7 +121,7 @@ async def datacenters(request: ApiRequest) -> ApiResponse:
 async def nodes(request: ApiRequest) -> ReadResponse[list[NodeView]]:
     """List the nodes."""
     query = ListNodes(**node_choice(request))
-    return await answer(request, query, node_view, NodeView)
+    return await respond(request, query, node_view, NodeView)
 
 
 @routes.get("/v1/catalog/services", *READ, CACHED, NODE_META, FILTER)
@@ -134,7 +134,7 @@ async def services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
     async def render(meta: ReadResult) -> ReadResponse[dict[str, list[str]]]:
         return read_response(query, meta, meta.value)
 
-    return await shared_answer(request, query, render)
+    return await respond_cached(request, query, render)
 
 
 async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
@@ -152,8 +152,8 @@ async def tags_by_name(
     def names(throttle: Throttle) -> dict[str, list[str]]:
         tags: dict[str, set[str]] = {}
         for instance in throttle.through(instances):
-            for shown in apply_filter(fits, (service_node_view(instance),)):
-                tags.setdefault(shown.service_name, set()).update(shown.service_tags)
+            for rendered in apply_filter(fits, (service_node_view(instance),)):
+                tags.setdefault(rendered.service_name, set()).update(rendered.service_tags)
         return {name: sorted(tags[name]) for name in sorted(tags)}
 
     return await in_background(names)
@@ -178,7 +178,7 @@ async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list
         connect=connect,
         **node_choice(request),
     )
-    return await answer(request, query, service_node_view, ServiceNodeView)
+    return await respond(request, query, service_node_view, ServiceNodeView)
 
 
 @routes.get("/v1/catalog/node/", NODE_NAME, *READ, FILTER)
@@ -201,5 +201,5 @@ async def node_services(request: ApiRequest) -> ReadResponse[NodeServiceListView
     found: NodeServicesResult | None = meta.value
     if found is None:
         return read_response(query, meta, NodeServiceListView(None, None))
-    shown = apply_filter(fits, map(service_view, found.services))
-    return read_response(query, meta, NodeServiceListView(node_view(found.node), shown))
+    rendered = apply_filter(fits, map(service_view, found.services))
+    return read_response(query, meta, NodeServiceListView(node_view(found.node), rendered))

@@ -113,7 +113,7 @@ async def nodes(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
     """List the coordinates of all nodes."""
     query = ListCoordinates()
     meta = await ask(request, query)
-    return read_response(query, meta, _shown(request, meta.value))
+    return read_response(query, meta, _render(request, meta.value))
 
 
 @routes.get("/v1/coordinate/node/", _NODE, *READ, _SEGMENT, ErrorResponse(404))
@@ -123,13 +123,13 @@ async def node(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
     meta = await ask(request, query)
     # Show the name as the client spelled it: the lookup is case-insensitive.
     found = [msgspec.structs.replace(each, node=query.node) for each in meta.value]
-    shown = _shown(request, found)
-    if not shown:
+    rendered = _render(request, found)
+    if not rendered:
         raise HttpError(404, "", tuple(index_headers(meta)))
-    return read_response(query, meta, shown)
+    return read_response(query, meta, rendered)
 
 
-def _shown(request: ApiRequest, found: list[NodeCoordinate]) -> list[NodeCoordinateView]:
+def _render(request: ApiRequest, found: list[NodeCoordinate]) -> list[NodeCoordinateView]:
     if _SEGMENT.is_in(request):
         found = [each for each in found if each.segment == _SEGMENT.of(request)]
     return [coordinate_view(each) for each in found]

@@ -25,10 +25,10 @@ from registry.http.operations import (
     BYTES,
     BYTES_MEDIA,
     EACH,
-    Answer,
     Body,
     Parameter,
     Requires,
+    SuccessResponse,
     argument,
     rejections,
 )
@@ -49,7 +49,7 @@ _NAME = Parameter("name", "Return only events with this name.")
 _NODE = Parameter("node", "Only for nodes whose name matches this regular expression.")
 _SERVICE = Parameter("service", "Only for nodes with a service whose name matches.")
 _TAG = Parameter("tag", "Only for nodes where that service has a matching tag; needs `service`.")
-_PAYLOAD = Body(BYTES, "The payload.", BYTES_MEDIA, required=False, refusals=(BODY_TOO_LARGE,))
+_PAYLOAD = Body(BYTES, "The payload.", BYTES_MEDIA, required=False, errors=(BODY_TOO_LARGE,))
 _UNSENDABLE = rejections(
     "… user event exceeds configured limit of … bytes before encoding…",
     "… encoded user event exceeds configured limit of … bytes after encoding…",
@@ -95,7 +95,7 @@ async def fire(request: ApiRequest) -> EventObject:
     "/v1/event/list",
     *BLOCKING,
     _NAME,
-    Answer(list[EventObject], headers=("X-Consul-Index", *ACL_HEADERS)),
+    SuccessResponse(list[EventObject], headers=("X-Consul-Index", *ACL_HEADERS)),
     Requires("event", EACH, "read"),
 )
 async def list_events(request: ApiRequest) -> ApiResponse:
@@ -105,10 +105,10 @@ async def list_events(request: ApiRequest) -> ApiResponse:
     has_waited = False
     while True:
         permissions = await request.agent.permissions()
-        shown = FilteringPermissions(permissions)
+        filtering = FilteringPermissions(permissions)
         if name:  # the header must not tell whether an event with a hidden name exists
-            shown.allows("event", name, "read")
-        found = [each for each in events.list(name) if shown.allows("event", each.name, "read")]
+            filtering.allows("event", name, "read")
+        found = [each for each in events.list(name) if filtering.allows("event", each.name, "read")]
         index = (event_index(found[-1].id) if found else 0) or 1
         left = deadline - time.monotonic()
         if has_waited and not found and not events.list(name):
@@ -117,7 +117,7 @@ async def list_events(request: ApiRequest) -> ApiResponse:
         if index != request.options.min_index or left <= 0:
             response = json_response([event.to_api() for event in found])
             response.headers.append(("X-Consul-Index", str(index)))
-            response.headers += filter_headers(request, shown, "event")
+            response.headers += filter_headers(request, filtering, "event")
             return response
         async with until_permissions_change(request.agent, permissions):
             await events.wait(left)

@@ -29,17 +29,17 @@ from registry.http.api import (
     index_headers,
     json_response,
 )
-from registry.http.long_answers import set_list
+from registry.http.long_responses import set_list
 from registry.http.operations import (
     BYTES,
     BYTES_MEDIA,
     TEXT,
     TEXT_MEDIA,
-    Answer,
     Body,
     ErrorResponse,
     Parameter,
     QueryFlag,
+    SuccessResponse,
     argument,
     indexed,
     rejections,
@@ -92,7 +92,7 @@ _MISSPELLED = Parameter("seperator", "The old spelling of `separator`.")
 _LISTING = (*READ, _RECURSE, _KEYS, _SEPARATOR, _MISSPELLED, ErrorResponse(404))
 _RAW = QueryFlag("raw", "Return only the bytes of the value.")
 _HIDDEN = ErrorResponse(403, 'Permission denied: key "…" holds a secret, which needs read-secret')
-SECRET_REFUSALS = (
+SECRET_ERRORS = (
     ErrorResponse(500, "secret values need access control: set acl.enabled"),
     ErrorResponse(400, 'the secret for key "…" is empty'),
     ErrorResponse(403, 'Permission denied: key "…" holds a secret that this token cannot read: …'),
@@ -102,14 +102,14 @@ SECRET_REFUSALS = (
 UNDECRYPTABLE = ErrorResponse(500, 'cannot decrypt "…": …')
 _SECRET = QueryFlag(
     "secret",
-    "Store the value encrypted, and show it only with the right `read-secret`.",
-    refusals=SECRET_REFUSALS,
+    "Store the value encrypted, and show it only with the permission `read-secret`.",
+    errors=SECRET_ERRORS,
     is_strict=True,
 )
 _NO_DRY_RUN = QueryFlag(
     "dry-run",
     "Refused.",
-    refusals=(ErrorResponse(400, "a delete has no dry run: use a transaction"),),
+    errors=(ErrorResponse(400, "a delete has no dry run: use a transaction"),),
 )
 _CONFLICT = ErrorResponse(400, "Conflicting flags: …")
 _BAD_SESSION = rejections(
@@ -117,8 +117,8 @@ _BAD_SESSION = rejections(
     'invalid session "…"',
     "failed session lookup: index error: …",
 )
-_ACQUIRE = Parameter("acquire", "Acquire the lock for this session.", refusals=_BAD_SESSION)
-_RELEASE = Parameter("release", "Release the lock of this session.", refusals=_BAD_SESSION)
+_ACQUIRE = Parameter("acquire", "Acquire the lock for this session.", errors=_BAD_SESSION)
+_RELEASE = Parameter("release", "Release the lock of this session.", errors=_BAD_SESSION)
 _FLAGS = uint_parameter("flags", "A number stored with the value.")
 #: Parameters of writes. Consistency parameters are validated but have no effect.
 _WRITE = (*READ, CAS, REASON, _CONFLICT)
@@ -126,7 +126,7 @@ _ENTRIES = indexed(list[KvEntryObject], "The entries, values in base64")
 _NAMES = indexed(list[str])  # with `keys`
 _PLAIN = indexed(TEXT, media=TEXT_MEDIA)  # with `raw`
 OVER_LIMIT = ErrorResponse(413, "Request body(… bytes) too large, max size: … bytes. See ….")
-_VALUE = Body(BYTES, "The value, any bytes.", BYTES_MEDIA, required=False, refusals=(OVER_LIMIT,))
+_VALUE = Body(BYTES, "The value, any bytes.", BYTES_MEDIA, required=False, errors=(OVER_LIMIT,))
 
 _VALUE_LIMIT_HELP = "https://www.consul.io/docs/agent/options.html#kv_max_value_size"
 
@@ -220,7 +220,7 @@ async def get(request: ApiRequest) -> ApiResponse:
         return await _list(request, entries, entry_view)
     if not key:
         raise _NO_KEY.error()
-    return await request.answer(KvGet(key=key, reveals=reveals), partial(_entry, request, key))
+    return await request.respond(KvGet(key=key, reveals=reveals), partial(_entry, request, key))
 
 
 async def _exists(request: ApiRequest, key: bytes) -> bool:
@@ -267,7 +267,7 @@ async def _list(
         await set_list(response, meta.value, show, fits if request.subjects else None)
         return response
 
-    return await request.answer(query, render, takes_pages=True)
+    return await request.respond(query, render, takes_pages=True)
 
 
 @routes.put(
@@ -303,7 +303,9 @@ async def put(request: ApiRequest) -> ApiResponse:
     return ApiResponse(204) if result is None else json_response(result)
 
 
-@routes.delete("/v1/kv/", _KEY, *_WRITE, _TREE, _NO_DRY_RUN, Answer(bool, "Whether it was deleted"))
+@routes.delete(
+    "/v1/kv/", _KEY, *_WRITE, _TREE, _NO_DRY_RUN, SuccessResponse(bool, "Whether it was deleted")
+)
 @routes.delete(
     "/v1/kv/", *_WRITE, _TREE, _NO_DRY_RUN, _NO_KEY, summary="Delete all keys, with `recurse`"
 )
@@ -311,7 +313,7 @@ async def delete(request: ApiRequest) -> bool:
     """Delete a key, or all keys with a prefix."""
     key = _KEY.bytes_of(request)
     if _NO_DRY_RUN.of(request):  # ignoring it would delete
-        raise _NO_DRY_RUN.refusals[0].error()
+        raise _NO_DRY_RUN.errors[0].error()
     if _TREE.of(request) and _choice(request, _TREE, CAS):
         request.declare(subjects.of_key(key, is_prefix=True))
         command: Command = KvDeleteTree(prefix=key)

@@ -15,10 +15,10 @@ from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Routes, json_r
 from registry.http.operations import (
     OWN_NODE,
     PLAIN_TEXT,
-    Answer,
     ErrorResponse,
     Parameter,
     Requires,
+    SuccessResponse,
     one_of,
 )
 from registry.http.subjects import of_paths
@@ -45,7 +45,7 @@ class MetricsObject(TypedDict):
     Samples: list[dict[str, Any]]
 
 
-@routes.get(_PATH, _FORMAT, Answer(MetricsObject), PLAIN_TEXT, _NO_PROMETHEUS, _AGENT_READ)
+@routes.get(_PATH, _FORMAT, SuccessResponse(MetricsObject), PLAIN_TEXT, _NO_PROMETHEUS, _AGENT_READ)
 async def metrics(request: ApiRequest) -> ApiResponse:
     """Return the metrics of the last interval."""
     agent = request.agent
@@ -82,7 +82,7 @@ def _process_text() -> str:
     return render_process(measure_process())
 
 
-@routes.get(f"{_PATH}/stream", Answer(MetricsObject), _AGENT_READ)
+@routes.get(f"{_PATH}/stream", SuccessResponse(MetricsObject), _AGENT_READ)
 async def stream_metrics(request: ApiRequest) -> ApiResponse:
     """Send the metrics of each interval as one line when it ends, until the client disconnects."""
     intervals = _intervals(request.agent.metrics)

@@ -7,7 +7,7 @@ from typing import TypedDict
 
 from registry.errors import NoPath, Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
-from registry.http.operations import Answer, ErrorResponse, Parameter
+from registry.http.operations import ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import DATACENTER
 from registry.http.targets import validate_datacenter
 from registry.server.autopilot import AutopilotReport
@@ -45,8 +45,8 @@ class VerdictObject(TypedDict):
     _NODE,
     _UNKNOWN,
     _UNKNOWN_THERE,
-    Answer(VerdictObject, "The agent can be stopped"),
-    Answer(VerdictObject, "The agent must not be stopped now", 409),
+    SuccessResponse(VerdictObject, "The agent can be stopped"),
+    SuccessResponse(VerdictObject, "The agent must not be stopped now", 409),
 )
 async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     """Tell whether the cluster keeps accepting writes if an agent stops now, and why."""

@@ -6,7 +6,7 @@ from typing import Any, TypedDict
 
 from registry.errors import NotFound, PermissionDenied, Rejected
 from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes
-from registry.http.operations import BOOLEAN, Answer, ErrorResponse, Parameter
+from registry.http.operations import BOOLEAN, ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import LogStatusObject
@@ -82,7 +82,7 @@ class UsageObject(TypedDict):
     Usage: dict[str, ServiceUsageObject]
 
 
-@routes.get("/v1/operator/raft/configuration", *READ, Answer(RaftConfigurationObject))
+@routes.get("/v1/operator/raft/configuration", *READ, SuccessResponse(RaftConfigurationObject))
 async def raft_configuration(request: ApiRequest) -> dict[str, Any]:
     """List the servers that take part in consensus."""
     facts = await request.agent.backend.ask(FactsCall())

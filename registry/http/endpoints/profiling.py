@@ -16,14 +16,14 @@ routes = Routes()
 
 UNKNOWN_PROFILE = ErrorResponse(404, "Unknown profile")
 PROFILE = argument("profile", "The name of the profile.")
-_GUARD = Requires("operator", "", "read", ErrorResponse(403))
+_OPERATOR_READ = Requires("operator", "", "read", ErrorResponse(403))
 
 #: The flags whose values can contain a gossip key or tokens.
 _SECRET_FLAGS = re.compile("(\0--?(?:encrypt|hcl)[=\0])[^\0]*")
 
 
-@routes.get("/debug/pprof/", PROFILE, PLAIN_TEXT, ACL_DISABLED, UNKNOWN_PROFILE, _GUARD)
-@routes.post("/debug/pprof/", PROFILE, PLAIN_TEXT, ACL_DISABLED, UNKNOWN_PROFILE, _GUARD)
+@routes.get("/debug/pprof/", PROFILE, PLAIN_TEXT, ACL_DISABLED, UNKNOWN_PROFILE, _OPERATOR_READ)
+@routes.post("/debug/pprof/", PROFILE, PLAIN_TEXT, ACL_DISABLED, UNKNOWN_PROFILE, _OPERATOR_READ)
 async def profile(request: ApiRequest) -> ApiResponse:
     """Return a profile of the agent's process; only `cmdline` exists."""
     if not request.agent.config.enable_debug and not request.agent.config.acl.enabled:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from registry.config.web_ui import serves_ui, ui_path
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
-from registry.http.operations import PLAIN_TEXT, TEXT, Answer
+from registry.http.operations import PLAIN_TEXT, TEXT, SuccessResponse
 from registry.http.routing import redirection
 
 routes = Routes()
@@ -15,7 +15,9 @@ ROBOTS = "User-agent: *\nDisallow: /\n"
 
 @routes.add("HEAD", "/")  # for monitors
 @routes.add("OPTIONS", "/")
-@routes.get("/", PLAIN_TEXT, Answer(TEXT, "To the web UI, where it is on", 301, ("text/html",)))
+@routes.get(
+    "/", PLAIN_TEXT, SuccessResponse(TEXT, "To the web UI, where it is on", 301, ("text/html",))
+)
 async def index(request: ApiRequest) -> ApiResponse:
     """Return the name of the service."""
     config = request.agent.config

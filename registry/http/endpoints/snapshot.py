@@ -28,8 +28,8 @@ _STALE_RESTORE = ErrorResponse(500, "stale not allowed for restore")
 _BAD_ROW = ErrorResponse(400, "the snapshot cannot be restored: …")
 _CORRUPT = ErrorResponse(500, "failed to restore snapshot: …")
 _OVERTAKEN = ErrorResponse(409, "another restore came in between; nothing was restored")
-_STALE = QueryFlag("stale", "Not allowed: only the leader can restore.", refusals=(_STALE_RESTORE,))
-_FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, refusals=(BODY_TOO_LARGE,))
+_STALE = QueryFlag("stale", "Not allowed: only the leader can restore.", errors=(_STALE_RESTORE,))
+_FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, errors=(BODY_TOO_LARGE,))
 
 #: How much of a response is read from disk at a time, and how much of a request is written.
 _BUFFER_BYTES = 1 << 20

@@ -35,8 +35,8 @@ from registry.errors import PermissionDenied, RegistryError, TokenNotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
 from registry.http.endpoints.kv import key_json
 from registry.http.endpoints.stream_topics import FollowedTopic, Item
-from registry.http.long_answers import batches
-from registry.http.operations import TEXT, Answer, ErrorResponse, Parameter
+from registry.http.long_responses import batches
+from registry.http.operations import TEXT, ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import DATACENTER, INDEX
 from registry.http.targets import validate_datacenter
 from registry.runtime.background import in_background
@@ -88,20 +88,22 @@ _TOPIC: Final = Parameter(
     {"type": "string", "examples": ["services", "prefix:app/"]},
     repeated=True,
     missing=ErrorResponse(400, f"Missing topic: {_TOPICS}"),
-    refusals=(_UNKNOWN_TOPIC, _TOO_MANY),
+    errors=(_UNKNOWN_TOPIC, _TOO_MANY),
 )
 _SEEN: Final = Parameter(
     "index",
     "Send only changes after this index, or after `now`; by default everything.",
     {"type": "string", "pattern": f"^({_ID}|now)$"},
-    refusals=(INDEX.invalid,),
+    errors=(INDEX.invalid,),
 )
 _LAST_ID: Final = Parameter(
-    "Last-Event-ID", "The same as `index`, as browsers send it.", _SEEN.schema, place="header"
+    "Last-Event-ID", "The same as `index`, as browsers send it.", _SEEN.schema, location="header"
 )
 
 
-@routes.get("/v1/stream", DATACENTER, _TOPIC, _SEEN, _LAST_ID, Answer(TEXT, media=(EVENTS_TYPE,)))
+@routes.get(
+    "/v1/stream", DATACENTER, _TOPIC, _SEEN, _LAST_ID, SuccessResponse(TEXT, media=(EVENTS_TYPE,))
+)
 async def stream(request: ApiRequest) -> ApiResponse:
     """Stream changes of many things on one connection.
 

@@ -13,14 +13,14 @@ from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, js
 from registry.http.bodies import decode_json, json_body, validate_shape, wait_if_large
 from registry.http.endpoints.kv import (
     OVER_LIMIT,
-    SECRET_REFUSALS,
+    SECRET_ERRORS,
     UNDECRYPTABLE,
     KvEntryObject,
     body_within,
     entry_view,
 )
 from registry.http.errors import denial_headers
-from registry.http.operations import Answer, ErrorResponse
+from registry.http.operations import ErrorResponse, SuccessResponse
 from registry.http.params import BLOCKING, CONSISTENCY, DATACENTER, DRY_RUN, REASON, WOULD_WRITE
 from registry.http.schemas.body_readers import (
     BodyError,
@@ -146,13 +146,13 @@ class TxnObject(TypedDict):
     DRY_RUN,
     WOULD_WRITE,
     json_body(_OPERATIONS_SCHEMA),
-    Answer(TxnObject, "All operations succeeded"),
-    Answer(TxnObject, "An operation failed, so nothing was changed", 409),
+    SuccessResponse(TxnObject, "All operations succeeded"),
+    SuccessResponse(TxnObject, "An operation failed, so nothing was changed", 409),
     _UNREADABLE,
     _TOO_MANY,
     OVER_LIMIT,
     _LARGE_VALUE,
-    *SECRET_REFUSALS,
+    *SECRET_ERRORS,
     UNDECRYPTABLE,
     conditional=(*BLOCKING, *CONSISTENCY),  # ignored if the transaction writes
 )

@@ -51,7 +51,7 @@ class Field(NamedTuple):
 
     name: str
     read: JsonReader
-    shown: str
+    api_name: str
 
 
 Fields = Mapping[str, Field]
@@ -60,12 +60,12 @@ Fields = Mapping[str, Field]
 def fields(**readers: JsonReader) -> dict[str, Field]:
     """Return a table of fields by lower-case API name. The keywords are our names."""
     table = (Field(name, read, api_name(name)) for name, read in readers.items())
-    return {field.shown.lower(): field for field in table}
+    return {field.api_name.lower(): field for field in table}
 
 
 def object_schema(table: Fields) -> dict[str, Any]:
     """Return the schema of an object with these fields, all optional."""
-    members = {field.shown: dict(field.read.schema) for field in table.values()}
+    members = {field.api_name: dict(field.read.schema) for field in table.values()}
     return {"type": "object", "properties": members, "additionalProperties": False}
 
 

@@ -75,7 +75,7 @@ def debug_config(config: AgentConfig) -> dict[str, Any]:
     """Return the value of `DebugConfig`. A port that is not open is -1."""
     addresses = _addresses(config)
     config = msgspec.structs.replace(config, ports=config.open_ports)
-    nested = shown_config(config)
+    nested = render_config(config)
     telemetry = nested["Telemetry"]
     telemetry["PrometheusOpts"] = {"Expiration": telemetry["PrometheusRetentionTime"]}
     return {
@@ -89,10 +89,10 @@ def debug_config(config: AgentConfig) -> dict[str, Any]:
     }
 
 
-def shown_config(config: msgspec.Struct) -> dict[str, Any]:
+def render_config(config: msgspec.Struct) -> dict[str, Any]:
     """Return a section of the configuration with its keys in CamelCase."""
     return {
-        _camel(name.removesuffix("_ns")): _shown(name, getattr(config, name))
+        _camel(name.removesuffix("_ns")): _render(name, getattr(config, name))
         for name in config.__struct_fields__
     }
 
@@ -108,7 +108,7 @@ def _flat_names() -> Iterator[tuple[str, Key]]:
 
 
 def _value_at(config: AgentConfig, path: str) -> Any:
-    return _shown(path.rpartition(".")[2], attrgetter(path)(config))
+    return _render(path.rpartition(".")[2], attrgetter(path)(config))
 
 
 def _addresses(config: AgentConfig) -> dict[str, Any]:
@@ -140,9 +140,9 @@ def _url(address: str, port: int, scheme: str = "tcp") -> str:
     return f"{scheme}://{host}:{port}" if port > 0 else ""
 
 
-def _shown(name: str, value: Any) -> Any:
+def _render(name: str, value: Any) -> Any:
     if isinstance(value, msgspec.Struct):
-        return shown_config(value)
+        return render_config(value)
     if isinstance(value, str) and (name in Tokens.__struct_fields__ or _SECRET.search(name)):
         return "hidden" if value else ""
     if name.endswith("_ns") and isinstance(value, dict):
@@ -150,13 +150,13 @@ def _shown(name: str, value: Any) -> Any:
     if name.endswith("_ns"):
         return format_duration(value)
     if isinstance(value, dict) and any(isinstance(each, msgspec.Struct) for each in value.values()):
-        return {subject: shown_config(section) for subject, section in value.items()}
+        return {subject: render_config(section) for subject, section in value.items()}
     if isinstance(value, str):
         return redact_urls(redact_join(value))
     if isinstance(value, dict):
-        return {subject: _shown("", item) for subject, item in value.items()}
+        return {subject: _render("", item) for subject, item in value.items()}
     if isinstance(value, tuple):
-        return [_shown("", item) for item in value]
+        return [_render("", item) for item in value]
     return str(value) if value == math.inf else value
 
 

@@ -36,8 +36,13 @@ def _memory() -> dict[str, Any]:
     memory = psutil.virtual_memory()
     swap = psutil.swap_memory()
     names = "total available used free active inactive buffers cached shared slab"
-    shown = {name: getattr(memory, name, 0) for name in names.split()}
-    return {**shown, "usedPercent": memory.percent, "swaptotal": swap.total, "swapfree": swap.free}
+    rendered = {name: getattr(memory, name, 0) for name in names.split()}
+    return {
+        **rendered,
+        "usedPercent": memory.percent,
+        "swaptotal": swap.total,
+        "swapfree": swap.free,
+    }
 
 
 def _processors() -> list[dict[str, Any]]:

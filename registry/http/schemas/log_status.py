@@ -1,4 +1,4 @@
-"""The log engine and its state, as several answers under `/v1/operator` show it."""
+"""The log engine and its state, as several responses under `/v1/operator` show it."""
 
 from __future__ import annotations
 
@@ -18,5 +18,5 @@ class WithLogStatus(TypedDict, total=False):
 
 
 def log_field(status: LogStatus) -> WithLogStatus:
-    """The field `Log`. Answers on Raft lack it, so that they equal those of Consul."""
+    """The field `Log`. Responses on Raft lack it, so that they equal those of Consul."""
     return {"Log": LogStatusObject.of(status)} if status.is_on_engine else {}

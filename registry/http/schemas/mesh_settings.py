@@ -53,16 +53,16 @@ def proxy_view(proxy: Mapping[str, Any] | None, *, local: bool = False) -> dict[
     """
     if not proxy:
         return {"MeshGateway": {}, "Expose": {}}
-    shown = _filled(proxy, _PROXY)
-    if upstreams := shown.get("Upstreams"):
+    rendered = _filled(proxy, _PROXY)
+    if upstreams := rendered.get("Upstreams"):
         table = _UPSTREAM_OF_AGENT if local else _UPSTREAM
-        shown["Upstreams"] = [_filled(each, table) for each in upstreams]
-    shown["MeshGateway"] = proxy.get("MeshGateway") or {}
-    shown["Expose"] = expose = _filled(proxy.get("Expose") or {}, _EXPOSE)
+        rendered["Upstreams"] = [_filled(each, table) for each in upstreams]
+    rendered["MeshGateway"] = proxy.get("MeshGateway") or {}
+    rendered["Expose"] = expose = _filled(proxy.get("Expose") or {}, _EXPOSE)
     if paths := expose.get("Paths"):
         table = _PATH_OF_AGENT if local else _PATH
         expose["Paths"] = [_filled(each, table) for each in paths]
-    return shown
+    return rendered
 
 
 def _filled(given: Mapping[str, Any], table: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import Any, NotRequired, TypedDict
 import msgspec
 
 from registry.http.api import encode_json
-from registry.http.operations import INDEX_HEADERS, Answer
+from registry.http.operations import INDEX_HEADERS, SuccessResponse
 from registry.http.schemas.catalog_views import CheckView, NodeServiceView, check_view, service_view
 from registry.http.schemas.views import View
 from registry.runtime.background import in_background
@@ -43,7 +43,7 @@ class SummaryObject(TypedDict):
     GatewayConfig: dict[str, str]
 
 
-SUMMARIES = Answer(list[SummaryObject], headers=INDEX_HEADERS)
+SUMMARIES = SuccessResponse(list[SummaryObject], headers=INDEX_HEADERS)
 
 
 def node_view(found: NodeOverview) -> UiNodeView:
@@ -81,19 +81,19 @@ def summary_json(summary: ServiceSummary) -> bytes:
     Summaries are encoded one by one: all together may have so many node names that encoding them
     would block the event loop for too long.
     """
-    shown: dict[str, Any] = {"Name": summary.name}
+    rendered: dict[str, Any] = {"Name": summary.name}
     if summary.kind:
-        shown["Kind"] = summary.kind
-    shown["Tags"] = summary.tags or None
-    shown["Nodes"] = summary.nodes
-    shown["InstanceCount"] = summary.instances
+        rendered["Kind"] = summary.kind
+    rendered["Tags"] = summary.tags or None
+    rendered["Nodes"] = summary.nodes
+    rendered["InstanceCount"] = summary.instances
     if summary.proxy_for:
-        shown["ProxyFor"] = summary.proxy_for
+        rendered["ProxyFor"] = summary.proxy_for
     if summary.has_proxy:
-        shown["ConnectedWithProxy"] = True
-    shown["ChecksPassing"] = summary.passing
-    shown["ChecksWarning"] = summary.warning
-    shown["ChecksCritical"] = summary.critical
-    shown["ExternalSources"] = summary.sources or None
-    shown["GatewayConfig"] = {}
-    return encode_json(shown)
+        rendered["ConnectedWithProxy"] = True
+    rendered["ChecksPassing"] = summary.passing
+    rendered["ChecksWarning"] = summary.warning
+    rendered["ChecksCritical"] = summary.critical
+    rendered["ExternalSources"] = summary.sources or None
+    rendered["GatewayConfig"] = {}
+    return encode_json(rendered)

@@ -58,8 +58,8 @@ async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
     elif kind in _ITEM_VIEWS:
         value = list(map(_ITEM_VIEWS[kind], value))
     elif kind == "agent_service":
-        shown = agent_service_view(*value)
-        value = msgspec.structs.replace(shown, content_hash=content_hash(shown))
+        rendered = agent_service_view(*value)
+        value = msgspec.structs.replace(rendered, content_hash=content_hash(rendered))
     return encode(view(kind, msgspec.to_builtins(value))).encode()
 
 

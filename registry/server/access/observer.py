@@ -45,7 +45,7 @@ class PermissionsObserver:
         return RecordingPermissions(permissions, on_use, report)
 
     def _report(self, loop: asyncio.AbstractEventLoop, denial: Decision) -> None:
-        resource, name, access = denial.need
+        resource, name, access = denial.permission
         with self._lock:
             if not self._uncounted:
                 loop.call_soon_threadsafe(self._update_metrics)

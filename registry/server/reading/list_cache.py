@@ -63,7 +63,7 @@ class CachedRow(msgspec.Struct, gc=False):
     name: bytes
     row: Any
     size: int
-    #: The JSON of `rendered_by(row)`. `registry.http.long_answers` sets both.
+    #: The JSON of `rendered_by(row)`. `registry.http.long_responses` sets both.
     json: bytes = b""
     rendered_by: Callable[[Any], object] | None = None
 

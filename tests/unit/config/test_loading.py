@@ -1050,7 +1050,7 @@ def test_all_errors_in_all_files_are_reported_at_once(tmp_path: Path) -> None:
     write(tmp_path / "d.json", {"node_name": "x"})
     with pytest.raises(ConfigError) as caught:
         load("-dev", f"-config-dir={tmp_path}", "-dns-port=70000")
-    found = [str(error).removeprefix(f"{tmp_path}/") for error in caught.value.problems]
+    found = [str(error).removeprefix(f"{tmp_path}/") for error in caught.value.errors]
     assert [text.partition(": ")[::2] for text in found] == [
         ("a.json:2", "invalid config key ports.htp; did you mean ports.http?"),
         ("a.json:3", "'ports.http' expected type 'int', got unconvertible type 'string'"),
@@ -1067,7 +1067,7 @@ def test_unsupported_keys_are_reported_with_other_errors() -> None:
     text = "verify_outgoing = true protocol = 9 plugins { settings { x {} } }"
     with pytest.raises(ConfigError) as caught:
         load("-dev", "-hcl", text, plugins=Plugins())
-    assert {error.field for error in caught.value.problems} == {
+    assert {error.field for error in caught.value.errors} == {
         "verify_outgoing",
         "protocol",
         "plugins.settings",
@@ -1078,7 +1078,7 @@ def test_all_wrong_addresses_are_reported_at_once() -> None:
     addresses = 'bind_addr = "x" client_addr = "y" addresses { dns = "z" } ui_content_path = "/v1/"'
     with pytest.raises(ConfigError) as caught:
         load("-data-dir=/x", "-bootstrap", "-hcl", addresses, host=HostFacts("box"))
-    assert [error.field for error in caught.value.problems] == [
+    assert [error.field for error in caught.value.errors] == [
         "bind_addr",
         "client_addr",
         "addresses.dns",
@@ -1092,7 +1092,7 @@ def test_an_unreadable_file_does_not_hide_errors_in_others(tmp_path: Path) -> No
     write(tmp_path / "b.json", {"nope": 1})
     with pytest.raises(ConfigError) as caught:
         load(f"-config-dir={tmp_path}")  # data_dir may be in the unreadable file
-    assert [error.file for error in caught.value.problems] == [
+    assert [error.file for error in caught.value.errors] == [
         f"{tmp_path}/a.json:1:2",
         f"{tmp_path}/b.json:1",
     ]

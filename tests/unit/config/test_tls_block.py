@@ -181,7 +181,7 @@ def test_what_consul_starts_with_is_only_warned_of(text: str, warning: str) -> N
 def test_an_error_names_the_key_as_it_is_written(files: list[str], error: str) -> None:
     with pytest.raises(ConfigError, match=error) as raised:
         load(*files)
-    assert len(raised.value.problems) == 1
+    assert len(raised.value.errors) == 1
 
 
 def test_a_reload_reports_the_listeners_that_change() -> None:

@@ -20,9 +20,9 @@ from registry.http.deadlines import Deadlines
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import (
     PIPELINED_MAX,
-    STARTS_PER_TURN,
+    STARTS_PER_ITERATION,
+    BurstQueue,
     ConnectionLimit,
-    TurnQueue,
 )
 from registry.http.routing import Router
 from registry.http.server import HttpServer
@@ -266,12 +266,12 @@ async def test_an_upgrade_with_a_too_large_body_is_rejected(server: HttpServer) 
         assert (await wire.request(head)).status == 413
 
 
-async def test_a_burst_is_spread_over_turns_in_order() -> None:
-    turns, done = TurnQueue(), list[int]()
-    for number in range(3 * STARTS_PER_TURN):
-        turns.run(lambda number=number: done.append(number))
-    for turn in (1, 2, 3):
-        assert done == list(range(turn * STARTS_PER_TURN))
+async def test_a_burst_is_spread_over_iterations_in_order() -> None:
+    bursts, done = BurstQueue(), list[int]()
+    for number in range(3 * STARTS_PER_ITERATION):
+        bursts.run(lambda number=number: done.append(number))
+    for iteration in (1, 2, 3):
+        assert done == list(range(iteration * STARTS_PER_ITERATION))
         await asyncio.sleep(0)
 
 
@@ -279,8 +279,8 @@ async def test_a_burst_is_spread_over_turns_in_order() -> None:
 async def test_a_stopping_server_answers_a_delayed_request(server: HttpServer, step: str) -> None:
     async with connect(server.port) as wire:
         await wire.request(GET)
-        for _ in range(3 * STARTS_PER_TURN):
-            server._turns.run(lambda: None)
+        for _ in range(3 * STARTS_PER_ITERATION):
+            server._bursts.run(lambda: None)
         (connection,) = server.state.connections
         connection.data_received(b"GET /none HTTP/1.1\r\nHost: x\r\n\r\n")
         await getattr(server, step)()
@@ -499,7 +499,7 @@ def test_the_deadline_of_a_body_grows_with_its_size() -> None:
 
 
 async def test_a_client_that_does_not_read_is_disconnected(serve: Any) -> None:
-    deadlines = Deadlines(answer_s=0.2, sweep_s=0.02)
+    deadlines = Deadlines(response_s=0.2, sweep_s=0.02)
     server: HttpServer = await serve(server={"deadlines": deadlines})
     async with connect(server.port) as wire:
         value = b"x" * 500_000
@@ -515,7 +515,7 @@ async def test_a_client_that_does_not_read_is_disconnected(serve: Any) -> None:
 
 async def test_a_client_that_reads_slowly_gets_the_whole_response(serve: Any) -> None:
     """The client must read some of the response before each deadline, not all of it."""
-    deadlines = Deadlines(answer_s=1.0, sweep_s=0.02)
+    deadlines = Deadlines(response_s=1.0, sweep_s=0.02)
     server: HttpServer = await serve(server={"deadlines": deadlines})
     async with connect(server.port) as wire:
         value = b"x" * 500_000
@@ -530,7 +530,7 @@ async def test_a_client_that_reads_slowly_gets_the_whole_response(serve: Any) ->
             received += len(piece)
             await asyncio.sleep(0.02)
     assert received > 30 * 500_000
-    assert loop.time() - started > deadlines.answer_s
+    assert loop.time() - started > deadlines.response_s
 
 
 async def test_a_header_line_for_every_few_bytes_is_431(server: HttpServer) -> None:

@@ -143,8 +143,8 @@ async def test_unfinished_requests_share_a_memory_limit(
     for wire in slow:
         await wire.send(beginning)
     async with asyncio.timeout(5):
-        refusal = await slow[0].response()
-    assert (refusal.status, refusal.header("Retry-After")) == (429, "1")
+        denied = await slow[0].response()
+    assert (denied.status, denied.header("Retry-After")) == (429, "1")
     async with connect(server.port) as wire:
         assert (await wire.request(PUT.replace(b"400000", b"9000") + bytes(9000))).body == b"true"
     for wire in slow:
@@ -158,7 +158,7 @@ async def test_slow_readers_share_a_memory_limit(
     tls: bool, is_shared: bool, clients: Clients, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Clients that read the same body from the response cache hold it only once."""
-    monkeypatch.setattr(memory, "ANSWER_BYTES_MAX", 1_600_000)
+    monkeypatch.setattr(memory, "RESPONSE_BYTES_MAX", 1_600_000)
     server = await started(clients, tmp_path, ListenAddress("127.0.0.1", 0, tls))
     routes, body = Routes(), bytes(400_000)
 
@@ -187,7 +187,7 @@ async def test_slow_readers_share_a_memory_limit(
         clients.enter_context(closing(await asyncio.to_thread(ask_without_reading)))
     held = server.memory
     if is_shared:
-        await until(lambda: held.readers.total() == 8 and held.answers.held == 400_000, seconds=5)
+        await until(lambda: held.readers.total() == 8 and held.responses.held == 400_000, seconds=5)
     else:
         await until(lambda: len(server.state.connections) == 1 + 4, seconds=5)
     assert len((await fast.request(GET)).body) == 400_000

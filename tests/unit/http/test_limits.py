@@ -201,7 +201,7 @@ async def test_cached_reads_keep_no_names(agent: InProcessAgent) -> None:
     assert sum(each.size for each in kept.traces) < 60_000
 
 
-def test_a_mistake_in_a_definition_is_cut_before_it_is_escaped() -> None:
+def test_an_error_in_a_definition_is_cut_before_it_is_escaped() -> None:
     with pytest.raises(ConfigError) as caught:
         read_service({"\x7f" * 1_000_000: 0}, source="http")
     assert len(str(caught.value)) < 5 * limits.MESSAGE.maximum

@@ -125,12 +125,12 @@ def test_body_schemas_match_the_readers() -> None:
 
 
 def test_errors_from_500_up_have_a_pattern() -> None:
-    refusals = [ErrorResponse(500, "Bad limit: …"), ErrorResponse(404)]
-    assert matches(refusals, 500, "Bad limit: x\ny")
-    assert matches(refusals, 404, "")
-    assert not matches(refusals, 500, "Bad limit")
-    assert not matches(refusals, 500, "")
-    assert not matches(refusals, 404, "x")
+    errors = [ErrorResponse(500, "Bad limit: …"), ErrorResponse(404)]
+    assert matches(errors, 500, "Bad limit: x\ny")
+    assert matches(errors, 404, "")
+    assert not matches(errors, 500, "Bad limit")
+    assert not matches(errors, 500, "")
+    assert not matches(errors, 404, "x")
 
 
 # Serving the document
@@ -262,7 +262,7 @@ def parameters_used(function: Any, seen: set[Any]) -> Iterator[Parameter]:
     names = {node.id for node in nodes if isinstance(node, ast.Name)}
     for name in names - set(function.__code__.co_varnames):
         value = function.__globals__.get(name)
-        if isinstance(value, Parameter) and value.place == "query":
+        if isinstance(value, Parameter) and value.location == "query":
             yield value
         elif (
             inspect.isfunction(value)
@@ -284,5 +284,5 @@ def test_every_parameter_in_the_source_of_a_handler_is_declared() -> None:
     assert len(all_used) > 25
 
 
-def test_the_agent_s_own_member_has_the_name_that_the_answer_uses() -> None:
+def test_the_agent_s_own_member_has_the_name_that_the_response_uses() -> None:
     assert "Member" in DOCUMENT["components"]["schemas"]["SelfObject"]["properties"]

@@ -37,7 +37,7 @@ from support.state import START_MS
 from support.waiting import until
 from support.wire import Wire, WireResponse, connect
 
-SEED = seed_from("REGISTRY_KEPT_SEED")
+SEED = seed_from("REGISTRY_CACHE_SEED")
 
 TARGETS = """
     kv/a/b kv/a/b?raw kv/a/bc kv/b?stale kv/b?pretty kv/a?pretty
@@ -59,7 +59,7 @@ def undated(response: WireResponse) -> object:
 
 
 def table_of(api: HttpServer) -> ResponseTable:
-    return api.request_pipeline._kept._table
+    return api.request_pipeline._response_cache._table
 
 
 @asynccontextmanager
@@ -84,22 +84,22 @@ def counted_reads() -> Any:
 
 
 @pytest.mark.parametrize("number", range(3))
-async def test_kept_answers_equal_plain_ones_while_data_changes(
+async def test_cached_responses_equal_plain_ones_while_data_changes(
     single: Server, number: int
 ) -> None:
     rng = random.Random(f"{SEED} {number}")
     commands = RandomCommands(rng, START_MS)
-    async with api_of(single) as (api, kept), api_of(single, 0) as (_, plain):
+    async with api_of(single) as (api, cached), api_of(single, 0) as (_, plain):
         for _ in range(150):
             command = commands.draw(single.machine.index + 1)
             await single.driver.propose(encode_command(command))
             for target in rng.sample(TARGETS.split(), 12):
                 packet = get(target, rng.choice(("A: b", "A: c", "Accept-Encoding: gzip")))
                 index = single.machine.index
-                found, expected = await kept.request(packet), await plain.request(packet)
-                if single.machine.index == index:  # the leader has duties of its own
+                found, expected = await cached.request(packet), await plain.request(packet)
+                if single.machine.index == index:  # the leader has tasks of its own
                     assert undated(found) == undated(expected), (f"{SEED=}", target, command)
-        assert api.request_pipeline._kept._hits > 100
+        assert api.request_pipeline._response_cache._hits > 100
 
 
 @pytest.mark.parametrize(("cache_mb", "reads"), [(0, 3), (1, 1)])
@@ -114,7 +114,7 @@ async def test_a_repeated_request_runs_no_query(single: Server, cache_mb: int, r
         assert api.agent.metrics.cumulative()[2]["consul.http.GET.v1.kv._", ()].count == 3
 
 
-async def test_a_removed_tombstone_lowers_the_index_of_a_kept_list(single: Server) -> None:
+async def test_a_removed_tombstone_lowers_the_index_of_a_cached_list(single: Server) -> None:
     await single.write(KvSet(key=b"ab"))
     await single.write(KvDelete(key=b"ab"))
     async with api_of(single) as (_, wire):
@@ -124,7 +124,7 @@ async def test_a_removed_tombstone_lowers_the_index_of_a_kept_list(single: Serve
         assert int((await wire.request(get("kv/a?keys"))).header("X-Consul-Index")) < int(before)
 
 
-async def test_a_write_during_the_encoding_drops_the_answer(single: Server) -> None:
+async def test_a_write_during_the_encoding_drops_the_response(single: Server) -> None:
     async def write(*_: object) -> None:
         await single.write(KvSet(key=b"a", value=b"2"))
 
@@ -183,7 +183,7 @@ async def test_a_read_stays_behind_a_write_however_the_packets_are_split(single:
             assert ((await wire.request(put("a", b"6"))).status, submit.call_count) == (500, 1)
 
 
-async def test_a_repeated_write_needs_its_right_and_obeys_the_limit() -> None:
+async def test_a_repeated_write_needs_its_permission_and_obeys_the_limit() -> None:
     async with guarded_agent(limits={"kv_max_value_size": 4}) as api:
         writer = await api.issue(rules(key="app/:write"))
         async with connect((await api.send("GET status/leader", "")).url.port) as wire:
@@ -233,7 +233,7 @@ async def test_packets_keep_their_order_in_a_burst(single: Server) -> None:
         (connection,) = api.state.connections
         for count in (3, 2, 1, 3):
             for _ in range(1000):
-                api._turns.run(lambda: None)
+                api._bursts.run(lambda: None)
             for packet in packets[:count]:
                 connection.data_received(packet)
             assert [(await wire.response()).status for _ in range(count)] == [200, 404, 200][:count]
@@ -248,7 +248,7 @@ async def test_the_table_is_bounded(single: Server) -> None:
         assert len(table.by_packet) == PACKETS_MAX
         for number in range(30):
             await wire.request(get(f"kv/a?raw&{number}"))
-        assert len(table.by_question) == len(table.by_packet) == 10
+        assert len(table.by_key) == len(table.by_packet) == 10
         await single.write(KvDelete(key=b"a"))
         assert (table.size_bytes, table.by_packet, table.by_topic.items) == (0, {}, {})
 
@@ -264,7 +264,7 @@ async def test_prefixes_of_many_lengths_add_little_work_to_a_write(single: Serve
         assert (await wire.request(get(f"kv/{key}?keys"))).status == 404
 
 
-async def test_a_restore_drops_all_answers() -> None:
+async def test_a_restore_drops_all_responses() -> None:
     async with agent_in_process() as agent:
         await agent.http.put("/v1/kv/a", content=b"1")
         archive = (await agent.http.get("/v1/snapshot")).content
@@ -274,7 +274,7 @@ async def test_a_restore_drops_all_answers() -> None:
         assert (await agent.http.get("/v1/kv/a?raw")).text == "1"
 
 
-async def test_a_secret_is_never_kept(tmp_path: Path) -> None:
+async def test_a_secret_is_never_cached(tmp_path: Path) -> None:
     secrets = {"key_file": write_keys(tmp_path / "keys", new_key()), "prefixes": ["vault/"]}
     async with guarded_agent(secrets=secrets) as api:
         reader = await api.issue('key_prefix "" {\npolicy = "read"\nsecrets = "read"\n}')
@@ -285,7 +285,7 @@ async def test_a_secret_is_never_kept(tmp_path: Path) -> None:
         ) as add:
             for target in ("plain", "vault/a", "vault/?recurse"):
                 assert (await api.ok(f"GET kv/{target}", reader.secret))[0]["Value"] == "Nw=="
-        paths = [path for path, *_ in add.call_args.args[0].by_question if "/kv/" in path]
+        paths = [path for path, *_ in add.call_args.args[0].by_key if "/kv/" in path]
         assert paths == ["/v1/kv/plain"]
 
 
@@ -383,7 +383,7 @@ async def test_watchers_of_other_agents_share_a_query(single: Server) -> None:
     assert run.call_count == 1
 
 
-async def test_a_kept_answer_follows_the_permissions_of_its_token() -> None:
+async def test_a_cached_response_follows_the_permissions_of_its_token() -> None:
     async with guarded_agent() as api:
 
         async def statuses(token: str) -> set[int]:

@@ -15,9 +15,9 @@ from starlette.routing import Route
 from registry.hooks import (
     AccessDenied,
     AuthMethod,
-    HttpAnswer,
     HttpCall,
     HttpMiddleware,
+    HttpResponse,
     HttpRoute,
     Identity,
     hookimpl,
@@ -80,32 +80,34 @@ async def test_registry_http_middleware() -> None:
     def before(call: HttpCall) -> None:
         seen.append(call)
 
-    async def after(call: HttpCall, answer: HttpAnswer) -> HttpAnswer:
-        return msgspec.structs.replace(answer, headers=(*answer.headers, ("X-Seen", call.method)))
+    async def after(call: HttpCall, response: HttpResponse) -> HttpResponse:
+        return msgspec.structs.replace(
+            response, headers=(*response.headers, ("X-Seen", call.method))
+        )
 
     async with agent(AroundPlugin(before=before, after=after)) as (client, _):
-        answer = await client.put("/v1/kv/a%20b?flags=3", content=b"1", headers={"X-Mine": "yes"})
-        assert (answer.text.strip(), answer.headers["X-Seen"]) == ("true", "PUT")
+        response = await client.put("/v1/kv/a%20b?flags=3", content=b"1", headers={"X-Mine": "yes"})
+        assert (response.text.strip(), response.headers["X-Seen"]) == ("true", "PUT")
     (call,) = seen
     assert (call.method, call.path, call.query) == ("PUT", "/v1/kv/a b", "flags=3")
     assert (call.headers["x-mine"], call.client, call.identity) == ("yes", "127.0.0.1", None)
 
 
 async def test_middleware_may_replace_the_response() -> None:
-    def before(call: HttpCall) -> HttpAnswer | None:
-        return HttpAnswer(status=418, body=b"no coffee") if call.path.endswith("coffee") else None
+    def before(call: HttpCall) -> HttpResponse | None:
+        return HttpResponse(status=418, body=b"no coffee") if call.path.endswith("coffee") else None
 
     async with agent(AroundPlugin(before=before)) as (client, _):
-        answer = await client.get("/v1/kv/coffee")
-        assert (answer.status_code, answer.text) == (418, "no coffee")
+        response = await client.get("/v1/kv/coffee")
+        assert (response.status_code, response.text) == (418, "no coffee")
         assert (await client.get("/v1/kv/tea")).status_code == 404
 
 
 async def test_middleware_sees_errors_but_no_streams() -> None:
     shown: list[tuple[str, int, bytes]] = []
 
-    def after(call: HttpCall, answer: HttpAnswer) -> None:
-        shown.append((call.path, answer.status, answer.body))
+    def after(call: HttpCall, response: HttpResponse) -> None:
+        shown.append((call.path, response.status, response.body))
 
     async with agent(AroundPlugin(after=after)) as (client, _):
         assert (await client.get("/v1/kv/")).status_code == 400
@@ -125,7 +127,7 @@ async def test_the_first_plugin_is_outermost_and_prefixes_apply() -> None:
         return {
             "name": name,
             "before": lambda call: notes.append(f"{name} before"),
-            "after": lambda call, answer: notes.append(f"{name} after"),
+            "after": lambda call, response: notes.append(f"{name} after"),
         }
 
     first, second = AroundPlugin(**note("first")), AroundPlugin(**note("second"))
@@ -145,9 +147,9 @@ def by_token(call: HttpCall) -> Identity | None:
 
 
 async def test_registry_auth_methods() -> None:
-    def after(call: HttpCall, answer: HttpAnswer) -> HttpAnswer:
+    def after(call: HttpCall, response: HttpResponse) -> HttpResponse:
         who = call.identity.name if call.identity else "nobody"
-        return msgspec.structs.replace(answer, headers=(("X-Who", who),))
+        return msgspec.structs.replace(response, headers=(("X-Who", who),))
 
     async with agent(AroundPlugin(authenticate=by_token, after=after)) as (client, _):
         anonymous = await client.get("/v1/kv/a")
@@ -164,8 +166,8 @@ async def test_middleware_may_deny_by_identity() -> None:
 
     async with agent(AroundPlugin(authenticate=by_token, before=before)) as (client, _):
         assert (await client.put("/v1/kv/a", content=b"1")).text == "say who you are"
-        answer = await client.put("/v1/kv/a", content=b"1", headers={"X-Consul-Token": "secret"})
-        assert json.loads(answer.text) is True
+        response = await client.put("/v1/kv/a", content=b"1", headers={"X-Consul-Token": "secret"})
+        assert json.loads(response.text) is True
 
 
 async def test_failing_plugins_are_skipped() -> None:
@@ -186,7 +188,7 @@ async def test_failing_plugins_are_skipped() -> None:
         left_alone = [entry["LeftAlone"].keys() for entry in plugins.report()]
     assert found == {
         "registry_http_middleware: LookupError: nobody",
-        "registry_http_middleware: gave str, expected HttpAnswer",
+        "registry_http_middleware: gave str, expected HttpResponse",
         "registry_auth_methods: LookupError: nobody",
         "registry_auth_methods: gave str, expected Identity",
     }
@@ -199,12 +201,12 @@ async def test_a_required_auth_method_denies_access_if_it_fails(required: bool) 
         raise LookupError("no database")
 
     async with agent(AroundPlugin(authenticate=fail, required=required)) as (client, _):
-        answer = await client.put("/v1/kv/a", content=b"1")
+        response = await client.put("/v1/kv/a", content=b"1")
     if required:
-        assert answer.status_code == 403
-        assert answer.text.startswith("authentication is not possible now: plugin plugin0 failed")
+        assert response.status_code == 403
+        assert response.text.startswith("authentication is not possible now: plugin plugin0 failed")
     else:
-        assert answer.status_code == 200
+        assert response.status_code == 200
 
 
 @pytest.mark.parametrize(
@@ -222,14 +224,14 @@ async def test_an_identity_with_an_invalid_field(identity: Identity, reason: str
 
 
 @pytest.mark.parametrize(
-    ("answer", "reason"),
+    ("response", "reason"),
     [
-        (HttpAnswer(body="text"), "HttpAnswer.body: Expected `bytes`, got `str`"),  # type: ignore[arg-type]
-        (HttpAnswer(status=99999), "HttpAnswer.status: Expected `int` <= 599"),
+        (HttpResponse(body="text"), "HttpResponse.body: Expected `bytes`, got `str`"),  # type: ignore[arg-type]
+        (HttpResponse(status=99999), "HttpResponse.status: Expected `int` <= 599"),
     ],
 )
-async def test_a_response_with_an_invalid_field(answer: HttpAnswer, reason: str) -> None:
-    async with agent(AroundPlugin(before=lambda call: answer)) as (client, plugins):
+async def test_a_response_with_an_invalid_field(response: HttpResponse, reason: str) -> None:
+    async with agent(AroundPlugin(before=lambda call: response)) as (client, plugins):
         assert (await client.get("/v1/status/leader")).status_code == 200
         assert errors(plugins) == [f"registry_http_middleware: {reason}"]
 
@@ -239,8 +241,8 @@ async def test_a_denial_with_invalid_arguments_still_denies() -> None:
         raise AccessDenied(5, 200)  # type: ignore[arg-type]
 
     async with agent(AroundPlugin(authenticate=deny)) as (client, _):
-        answer = await client.get("/v1/status/leader")
-        assert (answer.status_code, answer.text) == (403, "5")
+        response = await client.get("/v1/status/leader")
+        assert (response.status_code, response.text) == (403, "5")
 
 
 async def test_a_plugin_cannot_replace_a_core_route() -> None:

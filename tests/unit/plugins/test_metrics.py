@@ -63,7 +63,7 @@ async def test_the_value_of_a_label_is_cut_and_can_be_encoded() -> None:
     assert lines == [f'consul_plugins_my_plugin_seen{{key="?{"x" * 127}"}} 1']
 
 
-MISTAKES: dict[str, Callable[[BufferedMetrics], None]] = {
+MISUSES: dict[str, Callable[[BufferedMetrics], None]] = {
     "is not lower-case": lambda metrics: metrics.count("a b"),
     "cannot have a label 'name'": lambda metrics: metrics.count("a", name="x"),
     "more than 8 labels": lambda metrics: metrics.count("a", **dict.fromkeys("abcdefghi", "")),
@@ -74,9 +74,9 @@ MISTAKES: dict[str, Callable[[BufferedMetrics], None]] = {
 }
 
 
-@pytest.mark.parametrize("text", MISTAKES)
+@pytest.mark.parametrize("text", MISUSES)
 async def test_a_mistake_raises_in_the_plugin(text: str) -> None:
     metrics = BufferedMetrics("mine", Metrics())
     metrics.count("sent_total")
     with pytest.raises(ValueError, match=text):
-        MISTAKES[text](metrics)
+        MISUSES[text](metrics)

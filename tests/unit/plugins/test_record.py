@@ -14,7 +14,7 @@ from registry.errors import Overloaded, PluginError
 from registry.plugins.record import (
     ERRORS_MAX,
     FAILURES_MAX,
-    GUARDED_MAX,
+    ISOLATED_CALLS_MAX,
     PAUSE_S,
     PAUSE_S_MAX,
     REQUESTS_MAX,
@@ -197,7 +197,7 @@ async def test_many_calls_at_once_wait_for_their_turn(record: PluginRecord) -> N
             for number in range(count)
         ]
     assert [call.result() for call in calls] == list(range(count))
-    assert 0 < most <= GUARDED_MAX
+    assert 0 < most <= ISOLATED_CALLS_MAX
     assert record.errors == []
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from registry.hooks import Secret, hookimpl
 from registry.plugins import Plugins
-from registry.plugins.redacted_settings import redacted_settings, shown_unread
+from registry.plugins.redacted_settings import redacted_settings, redacted_unread
 
 
 class Colour(enum.Enum):
@@ -67,19 +67,19 @@ def test_settings_are_shown_without_secrets() -> None:
     ["secret", "client_secret", "clientSecret", "tokens", "db-password", "credentials", "Cookie"],
 )
 def test_values_with_secret_names_are_hidden(name: str) -> None:
-    assert shown_unread({"inner": [{name: "x"}]}) == {"inner": [{name: "hidden"}]}
+    assert redacted_unread({"inner": [{name: "x"}]}) == {"inner": [{name: "hidden"}]}
 
 
 @pytest.mark.parametrize("name", ["secretary", "token_count", "monkey", "keys", "compass"])
 def test_values_with_other_names_are_shown(name: str) -> None:
-    assert shown_unread({name: 5}) == {name: 5}
+    assert redacted_unread({name: 5}) == {name: 5}
 
 
 def test_values_that_json_cannot_represent() -> None:
     loop: list[Any] = []
     loop.append(loop)
-    assert shown_unread({"a": object()}) == {"a": "a value of type object"}
-    assert "…" in str(shown_unread(loop))
+    assert redacted_unread({"a": object()}) == {"a": "a value of type object"}
+    assert "…" in str(redacted_unread(loop))
 
 
 class Needy(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""The guard of key services."""
+"""The isolation of key services."""
 
 from __future__ import annotations
 

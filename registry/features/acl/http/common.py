@@ -55,7 +55,7 @@ class AclRoutes(Routes):
 
 
 def object_body(table: Fields, invalid: ErrorResponse) -> Body:
-    return Body(object_schema(table), refusals=(invalid, TOO_LARGE))
+    return Body(object_schema(table), errors=(invalid, TOO_LARGE))
 
 
 def now_ms() -> int:
@@ -74,7 +74,7 @@ async def find_one(
     return meta
 
 
-async def answer_one(
+async def respond_with_one(
     request: ApiRequest, query: Query, show: Callable[[Any], T], missing: ErrorResponse = NOT_FOUND
 ) -> ReadResponse[T]:
     meta = await find_one(request, query, missing)

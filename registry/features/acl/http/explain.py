@@ -30,10 +30,10 @@ routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
 #: Each token may ask, so the work for one request is limited.
 REQUESTS_MAX: Final = 256
-#: The policy that the answer names for rules from the request.
+#: The policy that the response names for rules from the request.
 GIVEN_POLICY: Final = "(given rules)"
 
-#: Any caller may send rules. They get one thread, and leave the others to long answers.
+#: Any caller may send rules. They get one thread, and leave the others to long responses.
 _parser: Final = ThreadPoolExecutor(1, thread_name_prefix="rules")
 
 _INVALID: Final = ErrorResponse(400, "Cannot explain: …")
@@ -78,7 +78,7 @@ class SuggestionObject(msgspec.Struct, rename="pascal"):
     servers: list[RecorderObject]
 
 
-def _need(resource: str = "", name: str = "", access: str = "") -> Permission:
+def _permission(resource: str = "", name: str = "", access: str = "") -> Permission:
     if resource not in ACCESSES:
         raise _INVALID.error(f"the resource must be one of {', '.join(ACCESSES)}")
     if access not in ACCESSES[resource]:
@@ -86,22 +86,20 @@ def _need(resource: str = "", name: str = "", access: str = "") -> Permission:
     return Permission(resource, "" if resource in UNNAMED else name, access)
 
 
-_NEED: Final = struct(_need, fields(resource=text, name=text, access=text))
-_QUESTION: Final = fields(accessor_id=text, rules=text, requests=many(_NEED))
+_PERMISSION: Final = struct(_permission, fields(resource=text, name=text, access=text))
+_BODY: Final = fields(accessor_id=text, rules=text, requests=many(_PERMISSION))
 
 
-@routes.post(
-    "/v1/acl/explain", DATACENTER, object_body(_QUESTION, UNDECODABLE), _INVALID, NOT_FOUND
-)
+@routes.post("/v1/acl/explain", DATACENTER, object_body(_BODY, UNDECODABLE), _INVALID, NOT_FOUND)
 async def explain(request: ApiRequest) -> ExplanationObject:
     """List the rules of a token, and decide requests without making them.
 
     The subject is the caller's token, or the one with `AccessorID`, which needs acl read. `Rules`
     are added to the token with `AccessorID`; without that field, only they count.
     """
-    body = await read_body(request, _QUESTION, "Explain")
+    body = await read_body(request, _BODY, "Explain")
     accessor, given = body.get("accessor_id", "").lower(), body.get("rules")
-    if len(needs := body.get("requests", ())) > REQUESTS_MAX:
+    if len(asked := body.get("requests", ())) > REQUESTS_MAX:
         raise _INVALID.error(f"more than {REQUESTS_MAX} requests")
     caller: CallerPermissions = (
         await request.agent.read(GetCallerPermissions(), request.options)
@@ -119,7 +117,7 @@ async def explain(request: ApiRequest) -> ExplanationObject:
     except InvalidRules as error:
         raise _INVALID.error(error) from error
 
-    def answer(throttle: Throttle) -> ExplanationObject:
+    def explanation(throttle: Throttle) -> ExplanationObject:
         default = caller.default_policy
         subject = (
             caller if grant is None else permissions_of(grant, default, request.agent.datacenter)
@@ -128,10 +126,10 @@ async def explain(request: ApiRequest) -> ExplanationObject:
             (*subject.rules, *added), subject.default_policy, subject.accessor
         )
         return _explanation(
-            permissions, needs, "observe" if caller.observes else "enforce", throttle
+            permissions, asked, "observe" if caller.observes else "enforce", throttle
         )
 
-    return await in_background(answer)
+    return await in_background(explanation)
 
 
 async def _grant(request: ApiRequest, accessor: str) -> Grant:
@@ -143,15 +141,18 @@ async def _grant(request: ApiRequest, accessor: str) -> Grant:
 
 
 def _explanation(
-    permissions: Permissions, needs: Sequence[Permission], mode: str, throttle: Throttle
+    permissions: Permissions, asked: Sequence[Permission], mode: str, throttle: Throttle
 ) -> ExplanationObject:
-    decisions = map(permissions.explain, throttle.through(needs))
+    decisions = map(permissions.explain, throttle.through(asked))
     return ExplanationObject(
         permissions.accessor,
         permissions.default_policy,
         mode,
         [RuleObject(*rule) for rule in sorted(permissions.rules)],
-        [DecisionObject(*each.need, each.allowed, each.rule, each.policy) for each in decisions],
+        [
+            DecisionObject(*each.permission, each.allowed, each.rule, each.policy)
+            for each in decisions
+        ],
     )
 
 
@@ -163,7 +164,9 @@ async def suggest(request: ApiRequest) -> SuggestionObject:
     """
     accessor = _ACCESSOR.of(request).lower()
     records = await request.agent.backend.ask(GatherUsageCall(accessor, request.token))
-    used = {Permission(*need) for each in records if each.usage for need in each.usage.needs}
+    used = {
+        Permission(*permission) for each in records if each.usage for permission in each.usage.needs
+    }
     if not used:
         await _grant(request, accessor)  # a mistyped accessor must not look like an idle token
     lines = await in_background(lambda throttle: suggest_rules(used))

@@ -8,7 +8,13 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from registry.features.acl.calls import LoginCall
-from registry.features.acl.http.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, object_body
+from registry.features.acl.http.common import (
+    NO_UUID,
+    NOT_FOUND,
+    AclRoutes,
+    object_body,
+    respond_with_one,
+)
 from registry.features.acl.http.views import (
     TemplateVariablesObject,
     TokenObject,
@@ -31,7 +37,7 @@ from registry.features.acl.state.tokens import GetOwnToken
 from registry.http.api import ApiRequest, Part, ReadResponse
 from registry.http.operations import ErrorResponse, Parameter, argument, rejections
 from registry.http.params import DATACENTER, READ
-from registry.http.reads import answer
+from registry.http.reads import respond
 from registry.http.schemas.body_readers import (
     BodyError,
     anything,
@@ -137,13 +143,15 @@ async def set_auth_method(request: ApiRequest) -> AuthMethodObject:
 @routes.get("/v1/acl/auth-method/", _NAME, *READ, _MISSING)
 async def get_auth_method(request: ApiRequest) -> ReadResponse[AuthMethodObject]:
     """Return an auth method."""
-    return await answer_one(request, GetAuthMethod(name=_NAME.of(request)), _method_view, _MISSING)
+    return await respond_with_one(
+        request, GetAuthMethod(name=_NAME.of(request)), _method_view, _MISSING
+    )
 
 
 @routes.get("/v1/acl/auth-methods", *READ)
 async def list_auth_methods(request: ApiRequest) -> ReadResponse[list[ListedAuthMethodObject]]:
     """List the auth methods, without their configuration."""
-    return await answer(request, ListAuthMethods(), _listed_method_view)
+    return await respond(request, ListAuthMethods(), _listed_method_view)
 
 
 @routes.delete("/v1/acl/auth-method/", _NAME, DATACENTER)
@@ -169,14 +177,14 @@ async def set_binding_rule(request: ApiRequest) -> BindingRuleObject:
 async def get_binding_rule(request: ApiRequest) -> ReadResponse[BindingRuleObject]:
     """Return a binding rule."""
     query = GetBindingRule(id=_RULE_ID.of(request))
-    return await answer_one(request, query, _rule_view, _MISSING)
+    return await respond_with_one(request, query, _rule_view, _MISSING)
 
 
 @routes.get("/v1/acl/binding-rules", *READ, _BY_METHOD)
 async def list_binding_rules(request: ApiRequest) -> ReadResponse[list[BindingRuleObject]]:
     """List the binding rules."""
     query = ListBindingRules(auth_method=_BY_METHOD.of(request))
-    return await answer(request, query, _rule_view)
+    return await respond(request, query, _rule_view)
 
 
 @routes.delete("/v1/acl/binding-rule/", _RULE_ID, DATACENTER, NO_UUID)

@@ -7,7 +7,13 @@ from urllib.parse import unquote
 
 import msgspec
 
-from registry.features.acl.http.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, object_body
+from registry.features.acl.http.common import (
+    NO_UUID,
+    NOT_FOUND,
+    AclRoutes,
+    object_body,
+    respond_with_one,
+)
 from registry.features.acl.http.views import (
     ListedPolicyObject,
     PolicyObject,
@@ -29,7 +35,7 @@ from registry.features.acl.state.policies import (
 from registry.http.api import ApiRequest, Parts, ReadResponse
 from registry.http.operations import ErrorResponse, Parameter, argument, rejections
 from registry.http.params import KNOWN_DATACENTER, READ
-from registry.http.reads import answer
+from registry.http.reads import respond
 from registry.http.schemas.body_readers import fields_of, read_body, text
 from registry.http.targets import write
 from registry.values.acl import AclLink, AclRole, Policy
@@ -86,7 +92,9 @@ async def set_policy(request: ApiRequest) -> PolicyObject:
 @routes.get("/v1/acl/policy/", _POLICY_ID, *READ, NOT_FOUND, NO_UUID)
 async def get_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
     """Return a policy."""
-    return await answer_one(request, GetPolicy(link=AclLink(_POLICY_ID.of(request))), policy_view)
+    return await respond_with_one(
+        request, GetPolicy(link=AclLink(_POLICY_ID.of(request))), policy_view
+    )
 
 
 @routes.get("/v1/acl/policy/name/", _POLICY_NAME, *READ, _NO_NAME)
@@ -94,13 +102,13 @@ async def get_named_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
     """Return the policy with a name."""
     # The Go client escapes the "/" of a name twice.
     query = GetPolicy(link=AclLink(name=unquote(_POLICY_NAME.of(request))))
-    return await answer_one(request, query, policy_view, _NO_NAME)
+    return await respond_with_one(request, query, policy_view, _NO_NAME)
 
 
 @routes.get("/v1/acl/policies", *READ)
 async def list_policies(request: ApiRequest) -> ReadResponse[list[ListedPolicyObject]]:
     """List the policies, without their rules."""
-    return await answer(request, ListPolicies(), listed_policy_view)
+    return await respond(request, ListPolicies(), listed_policy_view)
 
 
 @routes.delete("/v1/acl/policy/", _POLICY_ID, KNOWN_DATACENTER, NO_UUID, _BUILTIN)
@@ -126,20 +134,20 @@ async def set_role(request: ApiRequest) -> RoleObject:
 async def get_role(request: ApiRequest) -> ReadResponse[RoleObject]:
     """Return a role."""
     query = GetRole(link=AclLink(_ROLE_ID.of(request)))
-    return await answer_one(request, query, role_view, _NO_ROLE)
+    return await respond_with_one(request, query, role_view, _NO_ROLE)
 
 
 @routes.get("/v1/acl/role/name/", _ROLE_NAME, *READ, _NO_ROLE)
 async def get_named_role(request: ApiRequest) -> ReadResponse[RoleObject]:
     """Return the role with a name."""
     query = GetRole(link=AclLink(name=_ROLE_NAME.of(request)))
-    return await answer_one(request, query, role_view, _NO_ROLE)
+    return await respond_with_one(request, query, role_view, _NO_ROLE)
 
 
 @routes.get("/v1/acl/roles", *READ, BY_POLICY)
 async def list_roles(request: ApiRequest) -> ReadResponse[list[RoleObject]]:
     """List the roles."""
-    return await answer(request, ListRoles(policy=BY_POLICY.of(request)), role_view)
+    return await respond(request, ListRoles(policy=BY_POLICY.of(request)), role_view)
 
 
 @routes.delete("/v1/acl/role/", _ROLE_ID, KNOWN_DATACENTER, NO_UUID)

@@ -22,7 +22,7 @@ from registry.http.schemas.views import View
 
 routes = AclRoutes()
 
-_QUESTIONS_MAX: Final = 64
+_REQUESTS_MAX: Final = 64
 
 
 class AuthorizationObject(View, frozen=True, kw_only=True, omit_defaults=True):
@@ -32,16 +32,14 @@ class AuthorizationObject(View, frozen=True, kw_only=True, omit_defaults=True):
     allow: bool
 
 
-_read_questions = many(record(AuthorizationObject, "allow"))
+_read_requests = many(record(AuthorizationObject, "allow"))
 
 _BAD_RULES: Final = ErrorResponse(400, "Bad request: …")
 _NO_RULES: Final = ErrorResponse(500, "The specified token does not have any rules set")
-_TOO_MANY: Final = ErrorResponse(
-    400, f"Bad request: send at most {_QUESTIONS_MAX} requests at once"
-)
+_TOO_MANY: Final = ErrorResponse(400, f"Bad request: send at most {_REQUESTS_MAX} requests at once")
 _BAD_RESOURCE: Final = ErrorResponse(400, 'Bad request: Invalid ACL resource requested: "…"')
 _BAD_ACCESS: Final = ErrorResponse(400, "Bad request: Invalid access level for … resource: …")
-_RULES: Final = Body(TEXT, media=TEXT_MEDIA, required=False, refusals=(_BAD_RULES, TOO_LARGE))
+_RULES: Final = Body(TEXT, media=TEXT_MEDIA, required=False, errors=(_BAD_RULES, TOO_LARGE))
 
 
 @routes.post("/v1/acl/rules/translate", _RULES, PLAIN_TEXT, is_namespaced=True, has_secret_ids=True)
@@ -79,7 +77,7 @@ async def _translation(rules: str) -> ApiResponse:
 
 @routes.post(
     "/v1/internal/acl/authorize",
-    json_body(_read_questions.schema),
+    json_body(_read_requests.schema),
     _TOO_MANY,
     _BAD_RESOURCE,
     _BAD_ACCESS,
@@ -87,20 +85,20 @@ async def _translation(rules: str) -> ApiResponse:
 async def authorize(request: ApiRequest) -> list[AuthorizationObject]:
     """Say for each access whether the request's token allows it in the agent's datacenter."""
     given = await read_json(request) or []
-    if isinstance(given, list) and len(given) > _QUESTIONS_MAX:
+    if isinstance(given, list) and len(given) > _REQUESTS_MAX:
         raise _TOO_MANY.error()
     try:
-        questions = _read_questions(given, "Requests")
+        requests = _read_requests(given, "Requests")
     except BodyError as error:
         raise UNDECODABLE.error(error) from None
     permissions = await request.agent.permissions()
-    return [AuthorizationObject.of(each, allow=_allows(permissions, each)) for each in questions]
+    return [AuthorizationObject.of(each, allow=_allows(permissions, each)) for each in requests]
 
 
-def _allows(permissions: Permissions, question: AuthorizationObject) -> bool:
-    resource, access = question.resource, question.access.lower().replace("-prefix", "-tree")
+def _allows(permissions: Permissions, asked: AuthorizationObject) -> bool:
+    resource, access = asked.resource, asked.access.lower().replace("-prefix", "-tree")
     if resource not in ACCESSES:
         raise _BAD_RESOURCE.error(resource)
     if access not in ACCESSES[resource]:
-        raise _BAD_ACCESS.error(resource, question.access)
-    return permissions.explain(Permission(resource, question.segment, access)).allowed
+        raise _BAD_ACCESS.error(resource, asked.access)
+    return permissions.explain(Permission(resource, asked.segment, access)).allowed

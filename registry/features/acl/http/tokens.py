@@ -11,10 +11,10 @@ from registry.features.acl.http.common import (
     NO_UUID,
     NOT_FOUND,
     AclRoutes,
-    answer_one,
     find_one,
     now_ms,
     object_body,
+    respond_with_one,
 )
 from registry.features.acl.http.policies import BY_POLICY, INVALID_LINKS
 from registry.features.acl.http.views import (
@@ -37,7 +37,7 @@ from registry.features.acl.state.tokens import (
 from registry.http.api import ApiRequest, Parts, ReadResponse
 from registry.http.operations import ErrorResponse, Parameter, QueryFlag, argument, rejections
 from registry.http.params import DATACENTER, KNOWN_DATACENTER, NO_PATH, READ
-from registry.http.reads import answer, read_response
+from registry.http.reads import read_response, respond
 from registry.http.schemas.body_readers import (
     BodyError,
     duration,
@@ -149,7 +149,7 @@ async def get_token(request: ApiRequest) -> ReadResponse[TokenObject]:
     """Return a token. Only acl write shows its secret."""
     if _EXPANDED.of(request):
         return await _expanded(request, ACCESSOR.of(request))
-    return await answer_one(request, GetToken(accessor=ACCESSOR.of(request)), token_view)
+    return await respond_with_one(request, GetToken(accessor=ACCESSOR.of(request)), token_view)
 
 
 @routes.get("/v1/acl/token/self", *READ, _EXPANDED, NOT_FOUND)
@@ -157,7 +157,7 @@ async def get_own_token(request: ApiRequest) -> ReadResponse[TokenObject]:
     """Return the token of the request."""
     query = GetOwnToken(secret=request.token)
     if not _EXPANDED.of(request):
-        return await answer_one(request, query, token_view)
+        return await respond_with_one(request, query, token_view)
     own = (await request.agent.read(query, ReadOptions(mode=request.options.mode))).value
     if own is None:
         raise NOT_FOUND.error()
@@ -184,7 +184,7 @@ async def list_tokens(request: ApiRequest) -> ReadResponse[list[TokenObject]]:
     query = ListTokens(
         at_ms=now_ms(), policy=policy, role=role, auth_method=method, service=service
     )
-    return await answer(request, query, listed_token_view)
+    return await respond(request, query, listed_token_view)
 
 
 @routes.delete("/v1/acl/token/", ACCESSOR, DATACENTER, *_UNDELETABLE)

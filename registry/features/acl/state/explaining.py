@@ -22,7 +22,7 @@ class CallerPermissions(msgspec.Struct, frozen=True):
 
 
 class GetCallerPermissions(AclQuery, tag="acl-caller-rights", frozen=True):
-    """The caller's own permissions. A server without a gate answers that it enforces nothing."""
+    """The caller's own permissions. A server without an authorizer enforces nothing."""
 
     authorize = any_token
 

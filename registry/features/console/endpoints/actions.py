@@ -39,12 +39,12 @@ _NODE: Final = Parameter(
     "node",
     "The name of the node.",
     missing=ErrorResponse(400, "Missing node name"),
-    refusals=(ErrorResponse(404, "there is no node …"),),
+    errors=(ErrorResponse(404, "there is no node …"),),
 )
 _SERVICE: Final = Parameter(
     "service",
     "The id of the service instance; by default the node itself.",
-    refusals=(
+    errors=(
         ErrorResponse(404, "there is no service with the id …"),
         ErrorResponse(409, "the servers keep their own service …"),
     ),

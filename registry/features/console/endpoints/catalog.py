@@ -16,7 +16,7 @@ from registry.http.api import (
 from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import ErrorResponse
 from registry.http.params import FILTER, READ
-from registry.http.reads import answer, apply_filter, ask, ask_filtered, read_response
+from registry.http.reads import apply_filter, ask, ask_filtered, read_response, respond
 from registry.http.schemas.catalog_views import (
     InstanceView,
     instance_view,
@@ -33,7 +33,7 @@ routes = Routes(is_namespaced=True)
 async def nodes(request: ApiRequest) -> ReadResponse[list[UiNodeView]]:
     """List the nodes with their services and checks."""
     request.declare(subjects.of_node(""))
-    return await answer(request, NodeHealth(), node_view, UiNodeView)
+    return await respond(request, NodeHealth(), node_view, UiNodeView)
 
 
 @routes.get("/v1/internal/ui/node/", NODE_NAME, *READ, ErrorResponse(404))
@@ -58,7 +58,7 @@ async def services(request: ApiRequest) -> ApiResponse:
     query = AllHealth()
     meta, fits = await ask_filtered(request, query, InstanceView, takes_pages=True)
 
-    def sum_up_kept(found: Iterable[InstanceHealth]) -> Iterator[ServiceSummary]:
+    def sum_up_matching(found: Iterable[InstanceHealth]) -> Iterator[ServiceSummary]:
         return sum_up(each for each in found if apply_filter(fits, (instance_view(each),)))
 
-    return read_response(query, meta, await encode_summaries(meta, sum_up_kept))
+    return read_response(query, meta, await encode_summaries(meta, sum_up_matching))

@@ -14,7 +14,7 @@ from registry.features.console.state.times import ChangeTimes
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
-from registry.http.operations import OPEN, Answer, ErrorResponse, Parameter
+from registry.http.operations import OPEN, ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.views import View
@@ -160,7 +160,7 @@ async def times(request: ApiRequest) -> ReadResponse[list[list[int]]]:
     return read_response(query, meta, meta.value)
 
 
-@routes.get("/v1/internal/ui/lock-waits", DATACENTER, _SESSION, Answer(list[WaitObject]))
+@routes.get("/v1/internal/ui/lock-waits", DATACENTER, _SESSION, SuccessResponse(list[WaitObject]))
 async def lock_waits(request: ApiRequest) -> ApiResponse:
     """Count the requests that wait for changes of a session's locked keys.
 

@@ -16,7 +16,7 @@ from registry.http.reads import ask, read_response
 
 routes = Routes(is_namespaced=True)
 
-PLACES: Final = ("all", "names", "values")
+SCOPES: Final = ("all", "names", "values")
 HITS_MAX: Final = 1000
 _HITS: Final = 100
 
@@ -37,10 +37,10 @@ def _parse_limit(text: str) -> int:
     return limit
 
 
-_BAD_PLACE = ErrorResponse(400, f"Invalid value for in: it has to be {', '.join(PLACES)}")
+_BAD_SCOPE = ErrorResponse(400, f"Invalid value for in: it has to be {', '.join(SCOPES)}")
 _TEXT = Parameter("text", "The text to find. An empty text finds nothing.")
 _PREFIX = Parameter("prefix", "Search only keys with this prefix.")
-_IN = Parameter("in", "Search names, values or both.", one_of(*PLACES), refusals=(_BAD_PLACE,))
+_IN = Parameter("in", "Search names, values or both.", one_of(*SCOPES), errors=(_BAD_SCOPE,))
 _LIMIT = Parsed(
     "limit",
     f"Most keys to return, by default {_HITS}.",
@@ -57,15 +57,15 @@ async def search(request: ApiRequest) -> ReadResponse[FoundObject]:
     Case does not matter. Names come first, then values. A key comes once, with the text around the
     first hit in its value, if there is one.
     """
-    place = _IN.of(request) or "all"
-    if place not in PLACES:
-        raise _BAD_PLACE.error()
-    request.declare(subjects.of_key(_PREFIX.bytes_of(request), is_prefix=place != "names"))
+    scope = _IN.of(request) or "all"
+    if scope not in SCOPES:
+        raise _BAD_SCOPE.error()
+    request.declare(subjects.of_key(_PREFIX.bytes_of(request), is_prefix=scope != "names"))
     query = KvSearch(
         text=_TEXT.of(request),
         prefix=_PREFIX.bytes_of(request),
-        in_names=place != "values",
-        in_values=place != "names",
+        in_names=scope != "values",
+        in_values=scope != "names",
         limit=_LIMIT.of(request) or _HITS,
     )
     meta = await ask(request, query)

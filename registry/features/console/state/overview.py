@@ -39,7 +39,7 @@ class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
         return kv.table_index(reader), sum(1 for _ in islice(rows, COUNTED_MAX))
 
 
-#: The highest number of changes in one answer.
+#: The highest number of changes in one response.
 LATEST_MAX: Final = 1000
 
 

@@ -37,7 +37,7 @@ async def test_no_operation_serves_a_token_without_permissions(agent: ClosedAgen
     token, asked = await agent.grant(), 0
     tables = (item for routes in TABLES for item in routes.table.items())
     for pattern, method, route in ((path, *item) for path, each in tables for item in each.items()):
-        guard = route.operations[0].guard if route.operations else None
+        guard = route.operations[0].requires if route.operations else None
         if guard is None or not guard.resource:
             continue
         name = ("service:s1" if "/check/" in pattern else "s1") if pattern.endswith("/") else ""

@@ -8,7 +8,12 @@ from collections.abc import Iterator
 
 from registry.acl.permissions import ACCESSES, NO_PERMISSIONS, Permission, Permissions
 from registry.acl.rules import parse_rules
-from registry.acl.usage import NEEDS_MAX, TOKEN_NEEDS_MAX, RecordingPermissions, UsageLog
+from registry.acl.usage import (
+    PERMISSIONS_MAX,
+    TOKEN_PERMISSIONS_MAX,
+    RecordingPermissions,
+    UsageLog,
+)
 from registry.features.acl.suggestion import suggest_rules
 
 NAMES = [
@@ -66,11 +71,11 @@ def test_a_reader_of_all_names_gets_a_prefix_rule() -> None:
 
 def test_the_record_is_bounded_and_says_what_it_lacks() -> None:
     log = UsageLog(itertools.count().__next__)
-    for token in range(NEEDS_MAX // TOKEN_NEEDS_MAX):
+    for token in range(PERMISSIONS_MAX // TOKEN_PERMISSIONS_MAX):
         log.add("busy", Permission("key", "a", "read"))
-        for number in range(TOKEN_NEEDS_MAX + 1):
+        for number in range(TOKEN_PERMISSIONS_MAX + 1):
             log.add(str(token), Permission("key", str(number), "read"))
-    assert (len(log.of("1").needs), log.of("1").is_complete) == (TOKEN_NEEDS_MAX, False)
+    assert (len(log.of("1").needs), log.of("1").is_complete) == (TOKEN_PERMISSIONS_MAX, False)
     assert (log.of("0").needs, log.of("0").since_ms) == (set(), 1)
     assert (log.of("busy").since_ms, log.of("busy").is_complete) == (0, True)
     log.add("busy", Permission("key", "\udcff", "read"))

@@ -53,7 +53,7 @@ async def test_a_cancelled_search_does_not_disturb_the_next_one() -> None:
 async def test_the_text_is_dropped_after_a_time_without_searches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(search_cache, "KEPT_S", 0.0)
+    monkeypatch.setattr(search_cache, "TTL_S", 0.0)
     replica = Replica()
     replica.apply(KvSet(key=b"a"))
     finder = SearchCache(replica.machine)

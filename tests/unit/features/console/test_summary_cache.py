@@ -1,4 +1,4 @@
-"""Kept summaries of services are the same as newly computed ones."""
+"""Cached summaries of services are the same as newly computed ones."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from support.random_commands import RandomCommands
 START_MS = 1_700_000_000_000
 
 
-async def test_kept_summaries_follow_every_change() -> None:
+async def test_cached_summaries_follow_every_change() -> None:
     machine = StateMachine(MemoryStore(), report=log_failure)
     summaries = SummaryCache(machine)
     made = RandomCommands(random.Random(5), START_MS)
@@ -28,8 +28,8 @@ async def test_kept_summaries_follow_every_change() -> None:
         if index % 3:
             continue
         expected = SumUpServices().run(machine.reader)
-        answer_index, pages = await summaries.find(SumUpServices())
-        assert (answer_index, list(pages.rows())) == expected
+        result_index, pages = await summaries.find(SumUpServices())
+        assert (result_index, list(pages.rows())) == expected
         seen.add(str(expected[1]))
     assert len(seen) > 20
 

@@ -14,7 +14,7 @@ from jwt.utils import base64url_encode
 
 from registry.features.jwt import key_sets
 from registry.features.jwt.claims import accepted_claims
-from registry.features.jwt.key_sets import DOCUMENT_BYTES_MAX, KEEP_S, RemoteKeySet
+from registry.features.jwt.key_sets import DOCUMENT_BYTES_MAX, TTL_S, RemoteKeySet
 from registry.features.jwt.login import JwtLogin
 from registry.features.jwt.settings import read_settings
 from registry.hooks import LoginClaims, LoginRefused
@@ -192,10 +192,10 @@ async def test_old_keys_end_while_the_issuer_fails(
     remote = RemoteKeySet(publish(server, ISSUER.jwk)["JWKSURL"], "", lambda: now_s)
     keys = await remote.refreshed()
     server.answers["GET /keys"] = (status, b"x" * length)
-    now_s = KEEP_S - 1
+    now_s = TTL_S - 1
     assert await remote.refreshed() == keys
     assert logged in caplog.text
-    now_s = KEEP_S
+    now_s = TTL_S
     with pytest.raises(LoginRefused, match="no usable keys"):
         await remote.refreshed()
 

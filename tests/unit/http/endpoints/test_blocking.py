@@ -32,8 +32,8 @@ SEED = seed_from("REGISTRY_BLOCKING_SEED")
 HISTORIES = int(os.environ.get("REGISTRY_BLOCKING_HISTORIES", "16" if is_random() else "6"))
 COMMANDS_EACH = 80
 
-#: Turns of the event loop after which a request that does not block has its response.
-TURNS = 20
+#: Iterations of the event loop after which a request that does not block has its response.
+ITERATIONS = 20
 
 #: URLs for each endpoint with `?index=`. A new endpoint needs a line here.
 URLS: dict[str, tuple[str, ...]] = {
@@ -163,7 +163,7 @@ class Client:
 
 
 async def settle() -> None:
-    for _ in range(TURNS):
+    for _ in range(ITERATIONS):
         await asyncio.sleep(0)
 
 

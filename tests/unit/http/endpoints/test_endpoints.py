@@ -28,9 +28,9 @@ from registry.config.values import (
 )
 from registry.errors import ConfigError
 from registry.hooks import Secret, hookimpl
-from registry.http.caching import AnswerCache
+from registry.http.caching import CacheHeaders
 from registry.http.deadlines import Deadlines
-from registry.http.schemas.debug_config import shown_config
+from registry.http.schemas.debug_config import render_config
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
@@ -145,7 +145,7 @@ def test_secrets_are_not_shown() -> None:
         telemetry=Telemetry(circonus_api_token="t"),
         tls=Tls(https=ListenerTls(key_file="/k")),
     )
-    shown = shown_config(config)
+    shown = render_config(config)
     assert set(shown["ACL"]["Tokens"].values()) == {"hidden"}
     assert shown["Encrypt"] == "hidden"
     assert shown["Telemetry"]["CirconusApiToken"] == "hidden"
@@ -706,7 +706,7 @@ async def test_a_cached_read_that_blocks_is_a_miss(serve: Any) -> None:
 async def test_age_of_a_hit_without_background_refresh(serve: Any) -> None:
     now_s = 1000.0
     server = await serve()
-    server.request_pipeline.cache = AnswerCache(lambda: now_s)
+    server.request_pipeline.cache_headers = CacheHeaders(lambda: now_s)
     async with session_of(server) as session:
 
         async def ask(control: str = "") -> tuple[str, str | None]:

@@ -11,9 +11,9 @@ import pytest
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule
-from registry.http import long_answers
+from registry.http import long_responses
 from registry.http.api import empty_response, encode_json
-from registry.http.long_answers import set_list
+from registry.http.long_responses import set_list
 from registry.server.reading import list_cache, long_reads
 from registry.server.reading.list_cache import ListCache
 from registry.server.reading.long_reads import FirstSlice, TakesLong
@@ -174,7 +174,7 @@ def test_a_long_list_is_not_cached_until_it_is_short_again() -> None:
 async def test_an_answer_does_not_change_while_its_encoding_pauses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(long_answers, "TURN_S", -1.0)
+    monkeypatch.setattr(long_responses, "SLICE_S", -1.0)
     replica = filled(100)
     lists, reader = ListCache(replica.machine), CountedSlice(replica.machine.reader)
     async with asyncio.TaskGroup() as group:

@@ -83,7 +83,7 @@ def told(agent: GuardedAgent, line: str, token: str, body: object = None) -> lis
         "event/list",
     ],
 )
-def test_a_filtered_answer_says_so(agents: Agents, weak: str, path: str) -> None:
+def test_a_filtered_response_says_so(agents: Agents, weak: str, path: str) -> None:
     line = f"GET /v1/{path}"
     for agent in agents.values():
         for _ in range(2):  # the second answer may come from the response cache
@@ -94,7 +94,7 @@ def test_a_filtered_answer_says_so(agents: Agents, weak: str, path: str) -> None
 
 
 @pytest.mark.parametrize("path", ["open/?recurse", "open?keys", "open/none?keys", "app/a"])
-def test_a_complete_answer_for_a_weak_token_says_nothing(
+def test_a_complete_response_for_a_weak_token_says_nothing(
     agents: Agents, weak: str, path: str
 ) -> None:
     assert told(agents["client"], f"GET /v1/kv/{path}", weak) == []
@@ -114,7 +114,7 @@ def test_a_transaction_that_reads_says_so(agents: Agents, weak: str) -> None:
     assert told(agents["client"], "PUT /v1/txn", weak, body) == [FILTERED]
 
 
-def test_the_first_hidden_key_changes_cached_and_blocking_answers(agents: Agents) -> None:
+def test_the_first_hidden_key_changes_cached_and_blocking_responses(agents: Agents) -> None:
     server, line = agents["server"], "GET /v1/kv/late/?recurse"
     token = server.token_with(rules(key="late/:read late/hidden:deny"))
     server.do("PUT /v1/kv/late/a", "1")

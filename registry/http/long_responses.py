@@ -1,6 +1,6 @@
 """Encodes the rows of a read as a JSON array without blocking the event loop.
 
-A row that the server keeps (`registry.server.reading.list_cache`) is encoded only once.
+A row that the server caches (`registry.server.reading.list_cache`) is encoded only once.
 
 `Pages` are encoded in parts and in the background. Each part is a JSON array of its own.
 `registry.http.formatting` joins them when it formats and compresses the response.
@@ -24,8 +24,8 @@ T = TypeVar("T")
 #: Approximate size of a part. Escaping and compressing it takes less than a millisecond.
 PIECE_BYTES: Final = 32 * 1024
 
-#: How long a list is encoded before other tasks get their turn.
-TURN_S: Final = 0.003
+#: How long a list is encoded before other tasks may run.
+SLICE_S: Final = 0.003
 
 #: How many rows are encoded between two looks at the clock.
 _ROWS_PER_LOOK: Final = 64
@@ -51,25 +51,25 @@ async def set_list(
             lambda throttle: deque(_arrays(map(encode_json, views(throttle.through(rows.rows())))))
         )
     elif isinstance(rows, SharedRows) and fits is None:
-        response.body = b"[%b]" % b",".join(await _kept_json(rows.cached, show))
+        response.body = b"[%b]" % b",".join(await _cached_json(rows.cached, show))
     else:
-        parts = [encode_json(list(views(some)))[1:-1] async for some in _in_turns(rows)]
+        parts = [encode_json(list(views(some)))[1:-1] async for some in _in_slices(rows)]
         response.body = b"[%b]" % b",".join(filter(None, parts))
 
 
-async def _kept_json(kept: list[CachedRow], show: Callable[[Any], object]) -> list[bytes]:
-    async for some in _in_turns([each for each in kept if each.rendered_by is not show]):
+async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> list[bytes]:
+    async for some in _in_slices([each for each in rows if each.rendered_by is not show]):
         for each in some:
             each.json, each.rendered_by = encode_json(show(each.row)), show
     # During a pause, another request may have encoded a row with another function.
-    return [each.json if each.rendered_by is show else encode_json(show(each.row)) for each in kept]
+    return [each.json if each.rendered_by is show else encode_json(show(each.row)) for each in rows]
 
 
-async def _in_turns(rows: list[T]) -> AsyncIterator[list[T]]:
-    """Yield a few rows at a time, and pause whenever the caller has worked for `TURN_S`."""
+async def _in_slices(rows: list[T]) -> AsyncIterator[list[T]]:
+    """Yield a few rows at a time, and pause whenever the caller has worked for `SLICE_S`."""
     began_s = time.perf_counter()
     for at in range(0, len(rows), _ROWS_PER_LOOK):
-        if at and time.perf_counter() - began_s > TURN_S:
+        if at and time.perf_counter() - began_s > SLICE_S:
             await asyncio.sleep(0)
             began_s = time.perf_counter()
         yield rows[at : at + _ROWS_PER_LOOK]
