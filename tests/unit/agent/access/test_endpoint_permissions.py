@@ -24,11 +24,11 @@ async def agent() -> AsyncIterator[ClosedAgent]:
         yield agent
 
 
-def test_an_endpoint_of_the_agent_cannot_omit_its_guard() -> None:
+def test_an_endpoint_of_the_agent_cannot_omit_its_permission() -> None:
     async def forgetful(request: ApiRequest) -> None:
         """Do something."""
 
-    with pytest.raises(TypeError, match="must declare its right"):
+    with pytest.raises(TypeError, match="must declare its permission"):
         Routes().put("/v1/agent/new")(forgetful)
 
 
