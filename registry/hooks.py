@@ -282,8 +282,9 @@ class ServiceSource(msgspec.Struct, frozen=True, kw_only=True):
     supervised task.
 
     A service is removed when a list lacks it, and when the plugin is removed, disabled or loses its
-    settings. A service that is invalid, or whose id has another owner, is reported and skipped. A
-    file or an HTTP client can take an id from the source.
+    settings. A service that is invalid, or whose id is listed before or has another owner, is
+    reported and skipped; its last valid version stays. A file or an HTTP client can take an id
+    from the source.
 
     With access control on, the agent registers the services with its token
     `config_file_service_registration`, else `default`, else `agent`. Only that token limits
@@ -773,7 +774,7 @@ class FrontEnd(msgspec.Struct, frozen=True, kw_only=True):
     is drained and stopped, in 5 seconds each, before `registry_stop` or when a reload removes the
     plugin's settings. `configure` is called when these change. If `create`, `start` or `run`
     raises, the server is stopped, and a new one is created like a supervised task. The agent checks
-    no permissions of its clients: use `PluginContext.permissions`.
+    no permissions of its clients: act for one with `context.api.using(token=…)`.
 
     A built-in feature's `create` receives the `AgentFacade`, and its failure ends the agent.
     """
@@ -808,6 +809,8 @@ class CallHandler(msgspec.Struct, frozen=True, kw_only=True):
     can decode, and each message may have 256 KiB. `answer(context, request, node)` receives the
     `PluginContext` on the server, the request, and the name of the calling node. It returns the
     response within 10 seconds, or raises `registry.errors.Rejected` with a text for the caller.
+    Any other error, also `PermissionDenied`, and a response of another type are failures of the
+    plugin.
 
     Anyone who reaches the RPC port can send a call. With access control on, its token must have the
     permission `needs`, in which "{node}" is the calling node. Only such a permission proves the

@@ -8,6 +8,9 @@
 It works on servers and client agents, from any event loop, and opens no connection to the agent.
 Cancelling a call ends it; a cancelled write may still take effect.
 
+**Records.** The fields of `Node`, `Service`, `Check` and `InstanceHealth` are in
+`registry.values.catalog`, and those of `Session` in `registry.values.session`.
+
 **Permissions.** `context.api` allows what the plugin has declared in `registry_permissions`, also
 while access control is off. On a server that is enough. On a client agent, and in other
 datacenters, the servers also require the permissions of the agent's token for plugins.
@@ -251,7 +254,14 @@ class Catalog(Protocol):
         *,
         skip_node_update: bool = False,
     ) -> None:
-        """Add or replace these records, all or none. `skip_node_update` keeps an existing node."""
+        """Add or replace these records, all or none. `skip_node_update` keeps an existing node.
+
+        For example, a database that runs no agent:
+
+            node = Node(node="db1", address="10.0.0.1")
+            check = Check(name="up", service_id="db", status="passing")
+            await api.catalog.register(node, Service(name="db", port=5432), [check])
+        """
         ...
 
     async def deregister(self, node: str, *, service_id: str = "", check_id: str = "") -> None:
@@ -298,7 +308,10 @@ class LocalServices(Protocol):
         ...
 
     async def deregister(self, service_id: str) -> bool:
-        """Remove a service and its checks. Returns False if there is none."""
+        """Remove a service and its checks. Returns False if there is none.
+
+        It also removes the service of a `ServiceSource`, until the source lists it again.
+        """
         ...
 
     async def update_ttl(self, check_id: str, status: Status, output: str = "") -> None:
@@ -319,7 +332,7 @@ class Sessions(Protocol):
         checks: Sequence[str] = ("serfHealth",),
     ) -> Session:
         """Create a session on this node. It ends with one of `checks`, or if `ttl_s` is set and
-        passes without a renewal."""
+        passes without a renewal. `lock_delay_s` is from 0 to 60."""
         ...
 
     async def renew(self, session_id: str) -> Session | None:

@@ -12,8 +12,9 @@ from functools import partial
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.agent.api.actor import plugin_token_denial
 from registry.agent.facade import AgentFacade
-from registry.errors import NotFound
+from registry.errors import NotFound, PermissionDenied
 from registry.hooks import CallHandler, RequiredPermission
 from registry.plugins import Plugins
 from registry.plugins.calls import ANSWER_LIMIT_S
@@ -65,11 +66,17 @@ async def send_call(
     agent: AgentFacade, plugin: str, handler: CallHandler, request: bytes, token: str | None
 ) -> bytes:
     """Return the response. A `token` of None stands for the one that the agent's plugins have."""
-    if token is None:
-        token = agent.server_token or agent.tokens.plugins
+    caller = agent.backend.acting_as(
+        (agent.server_token or agent.tokens.plugins) if token is None else token
+    )
     message = PluginMessage(plugin, handler.name, handler.needs, agent.node_name, request)
     kind = PluginLeaderCall if handler.where == "leader" else PluginCall
-    return await agent.backend.acting_as(token).ask(kind(message=message))
+    try:
+        return await caller.ask(kind(message=message))
+    except PermissionDenied as error:
+        if token is None and error.decision:
+            raise plugin_token_denial(error.decision) from error
+        raise
 
 
 def plugin_call_table(plugins: Plugins) -> CallTable:

@@ -48,7 +48,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         drop_output()
         return 1
     except OSError as error:
-        warn(f"Error: {error.strerror or error}")
+        path = f"{error.filename}: " if error.filename else ""
+        warn(f"Error: {path}{error.strerror or error}")
         drop_output()
         return 1
     except KeyboardInterrupt:

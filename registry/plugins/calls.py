@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import asdict
 
-from registry.errors import RegistryError, Rejected, TooLarge, Unavailable
+from registry.errors import PermissionDenied, RegistryError, Rejected, TooLarge, Unavailable
 from registry.hooks import CallHandler, PluginContext
 from registry.plugins.record import PluginRecord
 
@@ -59,15 +59,17 @@ class IsolatedCallHandler(CallHandler, frozen=True, kw_only=True):
         request = decode_message(message, self.request)
         try:
             response = await self.answer(context, request, node)
-        except Rejected as error:
-            raise Rejected(str(error)) from error
         except RegistryError as error:
+            if isinstance(error, Rejected) and not isinstance(error, PermissionDenied):
+                raise Rejected(str(error)) from error
             # Passed on, `NotLeader` or `Unreachable` would make the caller run the handler again.
             raise RuntimeError(f"{type(error).__name__}: {error}") from error
         try:
-            return encode_message(response)
-        except TooLarge as error:
-            raise ValueError(str(error)) from error
+            encoded = encode_message(response)
+            decode_message(encoded, self.response)
+        except Rejected as error:
+            raise ValueError(f"wrong response: {error}") from error
+        return encoded
 
 
 def isolate_call_handler(

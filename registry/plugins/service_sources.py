@@ -8,12 +8,14 @@ from collections.abc import Collection, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.errors import RegistryError, StorageError
 from registry.hooks import PluginContext, ServiceSource, SourcedService
-from registry.plugins.fields import struct_error
+from registry.plugins.fields import field_error
 from registry.plugins.record import PluginRecord
+from registry.values.quote import quote
 
 logger = logging.getLogger("registry.plugins")
 
@@ -24,6 +26,10 @@ HOOK = "registry_service_sources"
 #: The longest list of one source.
 SERVICES_MAX = 4096
 
+#: How many skipped services a report names, and the characters for each.
+REPORTED_MAX = 5
+REPORTED_CHARACTERS_MAX = 200
+
 #: Time limit for a plugin's event loop to start a source.
 START_LIMIT_S = 10.0
 
@@ -32,8 +38,13 @@ class ServiceLists(Protocol):
     """The services of this node by source. Call it on the agent's event loop."""
 
     async def listed(self, source: str) -> list[SourcedService]: ...
-    async def replace(self, source: str, services: Sequence[SourcedService]) -> list[str]:
-        """Apply a new list. Returns a line for each skipped service. Raises `StorageError`."""
+    async def replace(
+        self, source: str, services: Sequence[SourcedService], unchanged: Collection[str]
+    ) -> list[str]:
+        """Apply a new list, but leave the services with the ids `unchanged` as they are.
+
+        Returns a line for each skipped service. Raises `StorageError`.
+        """
         ...
 
     async def keep_only(self, sources: Collection[str]) -> None:
@@ -91,23 +102,48 @@ class SourceRunner:
         """Runs on the plugin's event loop."""
         current = await self._on_agent_loop(self._lists.listed(source.name))
         async for services in source.watch(context, current):
-            await self._on_agent_loop(self._replace(source, _validated(services)))
+            await self._on_agent_loop(self._replace(source, *_validated(services)))
 
-    async def _replace(self, source: IsolatedSource, services: Sequence[SourcedService]) -> None:
-        if errors := await self._lists.replace(source.name, services):
-            source.record.failed(HOOK, f"{len(errors)} skipped, such as {errors[0]}")
+    async def _replace(
+        self,
+        source: IsolatedSource,
+        services: Sequence[SourcedService],
+        invalid: Sequence[tuple[str, str]],
+    ) -> None:
+        errors = [f"service {quote(service_id)}: {error}" for service_id, error in invalid]
+        errors += await self._lists.replace(source.name, services, [each for each, _ in invalid])
+        if errors:
+            named = "; ".join(each[:REPORTED_CHARACTERS_MAX] for each in errors[:REPORTED_MAX])
+            more = "; …" if len(errors) > REPORTED_MAX else ""
+            source.record.failed(HOOK, f"{len(errors)} skipped: {named}{more}")
 
     async def _on_agent_loop(self, work: Coroutine[Any, Any, T]) -> T:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._agent_loop))
 
 
-def _validated(services: object) -> list[SourcedService]:
-    """Return a copy that the plugin cannot change. Raises `TypeError` and `ValueError`."""
+def _validated(services: object) -> tuple[list[SourcedService], list[tuple[str, str]]]:
+    """Return copies of the valid services, and the id and error of each other one.
+
+    Raises `TypeError` and `ValueError` if this is not a list of services.
+    """
     if not isinstance(services, list | tuple):
         raise TypeError(f"gave {type(services).__name__}, expected a list of SourcedService")
     if len(services) > SERVICES_MAX:
         raise ValueError(f"gave {len(services)} services, at most {SERVICES_MAX}")
-    for service in services:
-        if error := struct_error(service, SourcedService):
-            raise TypeError(error)
-    return [replace(each, tags=tuple(each.tags), meta=dict(each.meta)) for each in services]
+    valid, invalid = [], []
+    for each in services:
+        if not isinstance(each, SourcedService):
+            raise TypeError(f"gave {type(each).__name__}, expected SourcedService")
+        if error := field_error(each) or _encoding_error(each):
+            invalid.append((str(each.service_id), error))
+        else:
+            valid.append(replace(each, tags=tuple(each.tags), meta=dict(each.meta)))
+    return valid, invalid
+
+
+def _encoding_error(service: SourcedService) -> str | None:
+    try:
+        msgspec.msgpack.encode(service)
+    except (TypeError, UnicodeEncodeError) as error:
+        return str(error)
+    return None

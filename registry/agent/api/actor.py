@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
@@ -17,10 +18,12 @@ from registry.acl.permissions import (
     Permission,
     Permissions,
 )
+from registry.agent.api.arguments import name_bytes
 from registry.agent.facade import AgentFacade
 from registry.errors import (
     CommandRefused,
     Corrupt,
+    Decision,
     NoPath,
     PermissionDenied,
     Rejected,
@@ -31,6 +34,7 @@ from registry.plugin_api import Read, Result
 from registry.runtime.shares import CallBudget, CallerPath, current_caller
 from registry.state.base import Command, Query, ReadOptions, Refused, WriteOrigin
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
+from registry.values.acl import HIDDEN
 from registry.values.durations import SECOND
 
 T = TypeVar("T")
@@ -89,18 +93,34 @@ class Actor:
 
     def require(self, resource: str, name: str, access: str) -> None:
         """Raise `PermissionDenied` unless the plugin has declared this right."""
-        if not self.declared().allows(resource, name, access):
+        if not self.declared().allows(resource, name_bytes(name), access):
             raise self._undeclared(Permission(resource, name, access))
 
     def require_some(self, resource: str, prefix: str = "") -> None:
         """The same for a list that would always be empty."""
-        if self.declared().hides_all(resource, prefix.encode("utf-8", "surrogateescape")):
+        if self.declared().hides_all(resource, name_bytes(prefix)):
             raise self._undeclared(Permission(resource, prefix, "read"))
 
     def _undeclared(self, need: Permission) -> PermissionDenied:
         right = f"{need.resource}:{need.access} on {need.name!r}"
         text = f"Permission denied: the plugin does not declare {right} in registry_permissions"
         return PermissionDenied(text, self.declared().explain(need))
+
+    @contextmanager
+    def explaining_denials(self) -> Iterator[None]:
+        """Add to a `PermissionDenied` what is missing, in the declaration or in the token."""
+        try:
+            yield
+        except PermissionDenied as error:
+            if (decision := error.decision) is None:
+                raise
+            if decision.permission.name == HIDDEN and decision.accessor:
+                raise  # without the name, it could be either
+            if not self.declared().allows(*decision.permission):
+                raise self._undeclared(decision.permission) from error
+            if self.token is None:
+                raise plugin_token_denial(decision) from error
+            raise
 
     # Calls
 
@@ -114,7 +134,8 @@ class Actor:
     async def _admitted(self, work: Callable[[], Awaitable[T]], blocks: bool) -> T:
         before = current_caller.set(self.caller)
         try:
-            return await (self.budget.run(0, work, blocks=blocks) if self.budget else work())
+            with self.explaining_denials():
+                return await (self.budget.run(0, work, blocks=blocks) if self.budget else work())
         except TokenNotFound as error:
             if self.is_server:
                 raise Unavailable("this server is not in the Raft configuration") from error
@@ -159,6 +180,14 @@ class Actor:
             return replace(result, value=convert(value))
 
         return Read(run)
+
+
+def plugin_token_denial(decision: Decision) -> PermissionDenied:
+    """Return the error for a permission that the agent's token for plugins lacks."""
+    resource, name, access = decision.permission
+    token = "the agent's token for plugins (acl.tokens.plugins)"
+    text = f"Permission denied: {token} lacks {resource}:{access} on {name!r}"
+    return PermissionDenied(text, decision)
 
 
 def _validated(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], T]) -> T:

@@ -9,6 +9,9 @@ from typing import Literal
 
 from registry.acl.filtering import Filtered
 from registry.agent.api.actor import Actor
+from registry.agent.api.arguments import strings
+from registry.config.definition_rules import STATUSES
+from registry.errors import Rejected
 from registry.plugin_api import Read, Result
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceHealth
@@ -109,7 +112,7 @@ class AgentHealth:
         query = ServiceHealth(
             name=name,
             passing_only=passing,
-            tags=tuple(tags) or None,
+            tags=strings("tags", tags) or None,
             node_meta={**(node_meta or {})},
         )
 
@@ -123,7 +126,8 @@ class AgentHealth:
             result = await instances.fetch(index=index, wait_s=wait_s)
             if not result.value and result.filtered is not Filtered.NO:
                 # "No instances" would look like an outage of the service.
-                (await actor.permissions()).validate("service", name, "read")
+                with actor.explaining_denials():
+                    (await actor.permissions()).validate("service", name, "read")
             return result
 
         return Read(run)
@@ -133,6 +137,9 @@ class AgentHealth:
         return self._actor.read(NodeChecks(node=name), validate, list)
 
     def checks(self, status: str = "any") -> Read[Sequence[Check]]:
+        if status not in (*STATUSES, "any"):
+            raise Rejected(f"Invalid check status: {status!r}")
+
         def validate() -> None:
             self._actor.reaches("path", f"/v1/health/state/{status}")
             self._actor.require_some("node")

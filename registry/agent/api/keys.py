@@ -7,14 +7,11 @@ from dataclasses import dataclass
 from functools import partial
 
 from registry.agent.api.actor import Actor
+from registry.agent.api.arguments import name_bytes, value_bytes
 from registry.errors import Rejected, TooLarge, TransactionFailed
 from registry.plugin_api import Entry, KeyOperation, Read
 from registry.state import kv, locks, txn
 from registry.state.key_listings import KvKeys, KvList
-
-
-def _raw(key: str) -> bytes:
-    return key.encode("utf-8", "surrogateescape")
 
 
 def _text(key: bytes) -> str:
@@ -29,13 +26,13 @@ class AgentKeys:
 
     def get(self, key: str) -> Read[Entry | None]:
         return self._actor.read(
-            kv.KvGet(key=_raw(key), reveals=self._reveals(key)),
+            kv.KvGet(key=name_bytes(key), reveals=self._reveals(key)),
             partial(self._require, key, "read"),
             lambda found: None if found is None else self._entry(key, found),
         )
 
     def list(self, prefix: str) -> Read[Sequence[Entry]]:
-        query = KvList(prefix=_raw(prefix), reveals=self._reveals(prefix))
+        query = KvList(prefix=name_bytes(prefix), reveals=self._reveals(prefix))
         return self._actor.read(query, partial(self._require_some, prefix), self._entries)
 
     def keys(self, prefix: str, *, separator: str = "") -> Read[Sequence[str]]:
@@ -49,7 +46,7 @@ class AgentKeys:
                     and not declared.hides_all("key", name))
             ]  # fmt: skip
 
-        query = KvKeys(prefix=_raw(prefix), separator=_raw(separator))
+        query = KvKeys(prefix=name_bytes(prefix), separator=name_bytes(separator))
         return self._actor.read(query, partial(self._require_some, prefix), readable)
 
     async def put(
@@ -65,32 +62,32 @@ class AgentKeys:
         stored = self._value(key, value, secret)
         return bool(
             await self._actor.write(
-                kv.KvSet(key=_raw(key), value=stored, flags=flags)
+                kv.KvSet(key=name_bytes(key), value=stored, flags=flags)
                 if cas is None
-                else kv.KvCas(key=_raw(key), value=stored, flags=flags, index=cas)
+                else kv.KvCas(key=name_bytes(key), value=stored, flags=flags, index=cas)
             )
         )
 
     async def delete(self, key: str, *, cas: int | None = None) -> bool:
         self._require(key, "write")
-        raw = _raw(key)
+        raw = name_bytes(key)
         command = kv.KvDelete(key=raw) if cas is None else kv.KvDeleteCas(key=raw, index=cas)
         return bool(await self._actor.write(command))
 
     async def delete_tree(self, prefix: str) -> None:
         self._require_tree(prefix)
-        await self._actor.write(kv.KvDeleteTree(prefix=_raw(prefix)))
+        await self._actor.write(kv.KvDeleteTree(prefix=name_bytes(prefix)))
 
     async def acquire(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> bool:
         self._require(key, "write")
         stored = self._value(key, value)
-        command = locks.KvLock(key=_raw(key), value=stored, flags=flags, session=session)
+        command = locks.KvLock(key=name_bytes(key), value=stored, flags=flags, session=session)
         return bool(await self._actor.write(command))
 
     async def release(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> bool:
         self._require(key, "write")
         stored = self._value(key, value)
-        command = locks.KvUnlock(key=_raw(key), value=stored, flags=flags, session=session)
+        command = locks.KvUnlock(key=name_bytes(key), value=stored, flags=flags, session=session)
         return bool(await self._actor.write(command))
 
     async def transaction(self, operations: Sequence[KeyOperation]) -> Sequence[Entry]:
@@ -98,7 +95,7 @@ class AgentKeys:
             raise TooLarge(f"{txn.TOO_MANY} ({len(operations)} > {txn.OPERATIONS_MAX})")
         limits = self._actor.agent.config.limits
         limit = max(limits.txn_max_req_len, limits.kv_max_value_size)
-        if (size := sum(len(each.value) for each in operations)) > limit:
+        if (size := sum(len(value_bytes(each.value)) for each in operations)) > limit:
             raise TooLarge(f"the values of the transaction are too large ({size} > {limit} bytes)")
         given = tuple(map(self._operation, operations))
         outcome: txn.TxnOutcome
@@ -121,7 +118,7 @@ class AgentKeys:
             self._require(given.key, "read" if is_read else "write")
         return txn.KvOperation(
             verb=given.verb,
-            key=_raw(given.key),
+            key=name_bytes(given.key),
             value=self._value(given.key, given.value, given.secret),
             flags=given.flags,
             index=given.index,
@@ -129,7 +126,7 @@ class AgentKeys:
         )
 
     def _require(self, key: str, access: str) -> None:
-        if not key:
+        if not name_bytes(key):
             raise Rejected("Missing key name")
         self._actor.reaches("key", key)
         self._actor.require("key", key, access)
@@ -143,6 +140,7 @@ class AgentKeys:
         self._actor.require("key", prefix, "write-tree")
 
     def _value(self, key: str, value: bytes, secret: bool = False) -> kv.KvValue:
+        value = value_bytes(value)
         size, limit = len(value), self._actor.agent.config.limits.kv_max_value_size
         if size > limit:
             raise TooLarge(f"the value for key {key!r} is too large ({size} > {limit} bytes)")
@@ -150,7 +148,7 @@ class AgentKeys:
 
     def _reveals(self, prefix: str) -> bool:
         """Whether the servers need to decrypt secrets for a read of this key or prefix."""
-        return not self._actor.declared().hides_all("secret", _raw(prefix))
+        return not self._actor.declared().hides_all("secret", name_bytes(prefix))
 
     def _entries(self, pairs: Iterable[kv.KvPair]) -> Sequence[Entry]:
         allows = self._actor.declared().allows

@@ -7,16 +7,18 @@ from dataclasses import dataclass
 from functools import partial
 
 from registry.agent.api.actor import Actor
+from registry.agent.api.arguments import duration_ns, strings
 from registry.errors import Rejected
 from registry.plugin_api import Read
 from registry.state.sessions import (
+    LOCK_DELAY_MAX_MS,
     SessionCreate,
     SessionDestroy,
     SessionInfo,
     SessionList,
     SessionRenew,
 )
-from registry.values.durations import SECOND, format_duration
+from registry.values.durations import MILLISECOND, format_duration
 from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, Session
 
 
@@ -38,19 +40,19 @@ class AgentSessions:
         agent = self._actor.agent
         self._actor.reaches("path", "/v1/session/create")
         self._actor.require("session", agent.node_name, "write")
-        ttl_ns, least_ns = round(ttl_s * SECOND), agent.config.session_ttl_min_ns
-        if ttl_ns and not least_ns <= ttl_ns <= TTL_NS_MAX:
-            raise Rejected(f"ttl_s must be from {least_ns / SECOND:g} to {TTL_NS_MAX / SECOND:g}")
+        least_ns = agent.config.session_ttl_min_ns
+        ttl_ns = duration_ns("ttl_s", ttl_s, least_ns, TTL_NS_MAX) if ttl_s else 0
+        delay_ns = duration_ns("lock_delay_s", lock_delay_s, 0, LOCK_DELAY_MAX_MS * MILLISECOND)
         if behavior not in (RELEASE, DELETE):
             raise Rejected(f"behavior must be {RELEASE!r} or {DELETE!r}")
         command = SessionCreate(
             name=name,
             node=agent.node_name,
-            lock_delay_ns=round(lock_delay_s * SECOND),
+            lock_delay_ns=delay_ns,
             behavior=behavior,
             ttl=format_duration(ttl_ns) if ttl_ns else "",
             ttl_ns=ttl_ns,
-            node_checks=tuple(checks),
+            node_checks=strings("checks", checks),
         )
         session: Session = await self._actor.write(command)
         return session

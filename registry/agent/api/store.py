@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor
-from registry.errors import Rejected
+from registry.agent.api.arguments import value_bytes
 from registry.plugin_api import Entry, Read
 from registry.state.plugin_store import StoreEntry, StoreGet, StoreList, StoreWrite
 
@@ -30,10 +30,7 @@ class AgentStore:
         return self._actor.read(query, lambda: None, lambda found: [*map(_entry, found)])
 
     async def put(self, key: str, value: bytes, *, cas: int | None = None) -> bool:
-        given: object = value
-        if given is None:  # to the command, that means a deletion
-            raise Rejected("invalid argument: the value must be bytes")
-        return await self._write(key, value, cas)
+        return await self._write(key, value_bytes(value), cas)
 
     async def delete(self, key: str, *, cas: int | None = None) -> bool:
         return await self._write(key, None, cas)

@@ -34,15 +34,24 @@ class SourcedServices:
     async def listed(self, source: str) -> list[SourcedService]:
         return [each.service for each in self._listings() if each.source == source]
 
-    async def replace(self, source: str, services: Sequence[SourcedService]) -> list[str]:
+    async def replace(
+        self, source: str, services: Sequence[SourcedService], unchanged: Collection[str]
+    ) -> list[str]:
         async with self._lock:
             if source not in self._sources:
                 return []  # the source was removed while this list was on its way
             had = {fold(each.service_id): each for each in await self.listed(source)}
-            wanted = {fold(each.service_id): each for each in services}
+            wanted: dict[str, SourcedService] = {}
+            errors = []
+            for each in services:
+                if (key := fold(each.service_id)) in wanted:
+                    errors.append(f"service {quote(each.service_id)}: this id is listed twice")
+                else:
+                    wanted[key] = each
+            staying = {*wanted, *map(fold, unchanged)}
             changed = (each for key, each in wanted.items() if had.get(key) != each)
-            gone = (each for key, each in had.items() if key not in wanted)
-            errors = await _in_groups(self._add, (Listing(source, each) for each in changed))
+            gone = (each for key, each in had.items() if key not in staying)
+            errors += await _in_groups(self._add, (Listing(source, each) for each in changed))
             await _in_groups(self._remove, (Listing(source, each) for each in gone))
         return errors
 

@@ -52,13 +52,17 @@ class Greeter:
     async def registry_start(self, context: PluginContext) -> None:
         self.context = context
 
-    async def answer(self, context: PluginContext, request: str, node: str) -> Greeting:
+    async def answer(self, context: PluginContext, request: str, node: str) -> object:
         self.received.append(request)
         match request:
             case "refuse":
                 raise Rejected("not today")
             case "deposed":
                 raise NotLeader("")
+            case "undeclared":
+                await context.api.kv.get("a")
+            case "number":
+                return 5
             case "hang":
                 await asyncio.Event().wait()
             case "much":
@@ -76,8 +80,10 @@ async def test_registry_calls(tmp_path: Path) -> None:
         async with guarded_agent({"mine": on_client}, join, tmp_path, acl=acl):
             call, greet, manage = on_client.context.call, on_client.greet, on_client.manage
             assert await call(greet, "hello") == Greeting("hello from client at test-node")
-            with pytest.raises(PermissionDenied):
+            with pytest.raises(PermissionDenied, match=r"acl.tokens.plugins\) lacks acl:write"):
                 await call(manage, "as the agent")
+            with pytest.raises(PermissionDenied, match=r"plugins\) lacks key:write on '_plugins/"):
+                await on_client.context.store.put("a", b"")
             with pytest.raises(PermissionDenied):
                 await call(greet, "anonymous", token="")
             await call(manage, "as an operator", token=ROOT)
@@ -128,7 +134,12 @@ async def test_a_handler_that_refuses_or_fails_runs_once(monkeypatch: pytest.Mon
             await call(plugin.greet, "deposed")
         with pytest.raises(PluginError, match="more than 262144 bytes"):
             await call(plugin.greet, "much")
-        assert plugin.received == ["refuse", "deposed", "much"]
+        with pytest.raises(PluginError, match="does not declare key:read"):
+            await call(plugin.greet, "undeclared")
+        with pytest.raises(PluginError, match="wrong response"):
+            await call(plugin.greet, "number")
+        assert plugin.received == ["refuse", "deposed", "much", "undeclared", "number"]
+        assert agent.report("mine")["ErrorCount"] == 4
         monkeypatch.setattr(calls, "ANSWER_LIMIT_S", 0.01)
         with pytest.raises(PluginError, match="took longer"):
             await call(plugin.greet, "hang")

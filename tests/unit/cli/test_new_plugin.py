@@ -82,6 +82,12 @@ def test_invalid_arguments_are_refused(
     assert list(tmp_path.iterdir()) == []
 
 
+def test_an_error_of_the_file_system_names_the_path(cli: RunCommand, tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    done = cli("plugins", "new", "q", "-dir=file")
+    assert (done.status, done.err) == (1, "Error: file/registry-q: Not a directory\n")
+
+
 def test_help(cli: RunCommand) -> None:
     done = cli("plugins", "new", "-h")
     assert done.status == 0

@@ -86,13 +86,33 @@ async def test_a_source_cannot_take_or_remove_the_services_of_others() -> None:
         await mine.give([*taken, SourcedService(name="invalid", meta={"a b": ""})])
         await shows(agent, web="", db="warning", mine="passing")
         await until(lambda: agent.report("mine")["Errors"])
-        assert agent.report("mine")["Errors"] == [
-            'registry_service_sources: 4 skipped, such as service "WEB": this id is in use'
-        ]
+        (error,) = agent.report("mine")["Errors"]
+        in_use = (f'service "{each}": this id is in use; ' for each in ("WEB", "db", "consul"))
+        assert error.startswith(
+            f'registry_service_sources: 4 skipped: {"".join(in_use)}service "invalid": '
+        )
         await agent.http.put("/v1/agent/service/register", json={"Name": "db"})
         await other.give([SourcedService(name="other")])
         await mine.give([])
         await shows(agent, web="", db="", other="passing")
+
+
+async def test_invalid_services_are_named_and_do_not_block_the_list() -> None:
+    source = Source()
+    wrong: Any = "zap"
+    async with agent_in_process({"mine": source}) as agent:
+        await source.give([WEB])
+        invalid = [
+            SourcedService(name="web", port=70000),
+            SourcedService(name="status", status=wrong),
+            SourcedService(name="text\ud800"),
+        ]
+        await source.give([*invalid, DB, *[SourcedService(name="DB")] * 3])
+        await until(lambda: agent.report("mine")["Errors"])
+        await shows(agent, web="passing", db="warning")
+        _, error = (await agent.http.get("/v1/agent/plugins")).text.split("6 skipped")
+        named = [error.count(each) for each in (".port", ".status", "surrogates", "listed twice")]
+        assert (named, len(source.starts)) == ([1, 1, 1, 2], 1)
 
 
 @pytest.mark.parametrize("failure", [OSError("no answer"), None, [WEB, "db"], [DB] * 4097])

@@ -87,6 +87,28 @@ async def test_invalid_arguments_never_reach_the_log() -> None:
         assert await api.kv.put("a", b"")
 
 
+async def test_wrong_types_and_ranges_are_rejected() -> None:
+    wrong: Any = 5
+    calls: list[tuple[Callable[[Any], Awaitable[object]], str]] = [
+        (lambda api: api.kv.put("a", None), "must be bytes, not NoneType"),
+        (lambda api: api.kv.put("a", "text"), "must be bytes, not str"),
+        (lambda api: api.kv.transaction([KeyOperation("set", "a", wrong)]), "must be bytes"),
+        (lambda api: api.kv.put("a\ud800", b""), "surrogates"),
+        (lambda api: api.kv.get(5), "must be str, not int"),
+        (lambda api: api.kv.delete_tree(None), "must be str"),
+        (lambda api: api.health.node(5), "must be str"),
+        (lambda api: api.health.checks("zap"), "Invalid check status"),
+        (lambda api: api.health.service("web", tags="abc"), "tags must be a list"),
+        (lambda api: api.sessions.create(checks="serfHealth"), "checks must be a list"),
+        (lambda api: api.sessions.create(ttl_s=float("nan")), "ttl_s must be from"),
+        (lambda api: api.sessions.create(lock_delay_s=-5), "lock_delay_s must be from 0 to 60"),
+    ]
+    async with started(*EVERYTHING) as (api, _):
+        for call, text in calls:
+            with pytest.raises(Rejected, match=text):
+                await call(api)
+
+
 async def test_sessions_hold_locks() -> None:
     async with started(Rule("key", "write"), Rule("session", "write", "test-node")) as (api, agent):
         await until(lambda: _has_node_check(agent))
@@ -237,6 +259,7 @@ async def test_what_is_not_declared_is_denied_also_without_access_control() -> N
         )
         kinds = dict(zip(UNDECLARED, map(type, outcomes), strict=True))
         assert kinds == dict.fromkeys(UNDECLARED, PermissionDenied)
+        assert [each for each in outcomes if "does not declare" not in str(each)] == []
         assert "does not declare key:read on 'other'" in str(outcomes[0])
         assert agent.report("mine")["Permissions"] == ['key_prefix "shown/" { policy = "read" }']
 
