@@ -35,6 +35,10 @@ class Schedule:
         self.context = context
         self._changed = asyncio.Event()
         self._is_requested = False
+        #: Whether the cause of a failure may be gone: the settings or the leader are new.
+        self._may_retry = False
+        #: A failure that the store did not take, by the modify index of the status before it.
+        self._unstored: dict[int, Failure] = {}
 
     def request_backup(self) -> None:
         """Make a backup as soon as the current one, if any, has ended."""
@@ -42,6 +46,7 @@ class Schedule:
         self._changed.set()
 
     def settings_changed(self) -> None:
+        self._may_retry = True
         self._changed.set()
 
     async def report(self) -> Report:
@@ -50,7 +55,8 @@ class Schedule:
         return Report(last=status.last, failure=status.failure, next_time_ms=due_ms)
 
     async def lead(self, term: int) -> None:
-        """Make backups until cancelled. Raises if one fails: the agent then calls it again."""
+        """Make backups until cancelled."""
+        self._may_retry = True
         following = self.context.tasks.supervise(self._follow_status, name="follow status")
         try:
             while True:
@@ -67,24 +73,31 @@ class Schedule:
     async def _step(self, term: int) -> None:
         """Make a backup if one is due. Otherwise wait until that may be so."""
         self._changed.clear()
-        settings: Settings = self.context.settings
         status, index = await self._read()
+        settings: Settings = self.context.settings
         self._set_gauges(status.last)
         now_ms = _now_ms()
         left_ms = status.due_ms(settings.interval_s, now_ms) - now_ms
-        if left_ms and not self._is_requested:
+        is_urgent = self._is_requested or (self._may_retry and status.failure is not None)
+        self._is_requested = self._may_retry = False
+        if left_ms and not is_urgent:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), left_ms / 1000)
             return
-        self._is_requested = False
         directory = Directory(Path(settings.directory), self.context.datacenter)
         try:
             backup = await self._save(directory, term)
+            if await self._write(Status(last=backup), index):
+                await self._prune(directory, settings.keep, Path(backup.file))
         except (OSError, RegistryError) as error:
             await self._record_failure(error, status, index)
-            raise
-        if await self._write(Status(last=backup), index):
-            deleted = await asyncio.to_thread(directory.prune, settings.keep, Path(backup.file))
+
+    async def _prune(self, directory: Directory, keep: int, latest: Path) -> None:
+        try:
+            deleted = await asyncio.to_thread(directory.prune, keep, latest)
+        except OSError as error:  # the backup is good, and a retry would only add files
+            self.context.logger.error("cannot delete old snapshots: %s", error)
+        else:
             self.context.metrics.count("deleted", deleted)
 
     async def _save(self, directory: Directory, term: int) -> Backup:
@@ -117,18 +130,20 @@ class Schedule:
         self.context.metrics.count("failed")
         text = f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX]
         failure = Failure(time_ms=_now_ms(), node=self.context.node_name, error=text)
-        with suppress(RegistryError):  # the first error tells more
+        self.context.logger.error("the backup failed: %s", text)
+        try:
             await self._write(replace(status, failure=failure), index)
+        except (OSError, RegistryError):  # the store may be on the same full disk
+            self._unstored = {index: failure}
 
     async def _read(self) -> tuple[Status, int]:
         """Return the status and its modify index."""
         entry = await self.context.store.get(KEY)
-        if entry is None:
-            return Status(), 0
-        try:
-            return msgspec.json.decode(entry.value, type=Status), entry.modify_index
-        except msgspec.DecodeError:  # that must not stop the backups; the next one replaces it
-            return Status(), entry.modify_index
+        status, index = Status(), entry.modify_index if entry else 0
+        if entry:
+            with suppress(msgspec.DecodeError):  # the next backup replaces it
+                status = msgspec.json.decode(entry.value, type=Status)
+        return replace(status, failure=self._unstored.get(index, status.failure)), index
 
     async def _write(self, status: Status, index: int) -> bool:
         return await self.context.store.put(KEY, msgspec.json.encode(status), cas=index)

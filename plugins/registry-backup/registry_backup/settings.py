@@ -21,3 +21,5 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if not Path(self.directory).is_absolute():
             raise ValueError("directory must be an absolute path")
+        if "\0" in self.directory:
+            raise ValueError("directory cannot contain a NUL character")

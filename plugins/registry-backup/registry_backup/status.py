@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+#: The pause after a failure, unless the interval is shorter.
+RETRY_S = 60.0
+
 
 class Backup(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """A verified snapshot. `time_ms` is when it was begun, since 1970."""
@@ -28,11 +31,12 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
 
     def due_ms(self, interval_s: float, now_ms: int) -> int:
         """Return when the next backup is due, which is `now_ms` at the earliest."""
-        interval_ms = round(interval_s * 1000)
+        attempt = self.failure or self.last
+        pause_ms = round(1000 * (min(interval_s, RETRY_S) if self.failure else interval_s))
         # A time far in the future comes from a wrong clock, and must not stop the backups.
-        if self.failure or self.last is None or self.last.time_ms > now_ms + interval_ms:
+        if attempt is None or attempt.time_ms > now_ms + pause_ms:
             return now_ms
-        return max(now_ms, self.last.time_ms + interval_ms)
+        return max(now_ms, attempt.time_ms + pause_ms)
 
 
 class Report(Status, frozen=True, kw_only=True, rename="pascal"):

@@ -10,6 +10,7 @@ import time
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -23,6 +24,7 @@ from registry_backup.directory import Directory
 from registry_backup.settings import Settings
 from registry_backup.status import Backup, Failure, Status
 
+from registry.errors import DiskFull
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.guarded import ACL, Guarded
 from support.waiting import until
@@ -49,6 +51,16 @@ async def next_backup(agent: InProcessAgent, after: Path | None = None) -> Path:
 
     await until(is_saved)
     return Path((await status_of(agent))["Last"]["File"])
+
+
+async def next_failure(agent: InProcessAgent, after: Any = None) -> Any:
+    """Wait until the status has another failure than `after`, and return the status."""
+
+    async def has_failed() -> bool:
+        return (await status_of(agent))["Failure"] not in (None, after)
+
+    await until(has_failed)
+    return await status_of(agent)
 
 
 async def back_up(agent: InProcessAgent, after: Path) -> Path:
@@ -93,14 +105,13 @@ async def test_backups_are_private_can_be_restored_and_old_ones_go(
 async def test_a_damaged_snapshot_does_not_count_and_deletes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("registry.plugins.supervisor.PAUSE_S_FIRST", 0.05)
+    monkeypatch.setattr("registry_backup.status.RETRY_S", 0.05)
     async with agent_with(section(tmp_path, keep=1)) as agent:
         good = await next_backup(agent)
         with monkeypatch.context() as damage:
             damage.setattr(schedule, "sync", lambda file: file.truncate(file.tell() // 2))
             await agent.http.post("/v1/backup")
-            await until(lambda: agent.report("backup")["Errors"])
-            status = await status_of(agent)
+            status = await next_failure(agent)
             assert status["Last"]["File"] == str(good)
             assert status["Failure"]["Error"].startswith("Corrupt: ")
             await until(lambda: list(tmp_path.iterdir()) == [good])
@@ -109,6 +120,43 @@ async def test_a_damaged_snapshot_does_not_count_and_deletes_nothing(
         retried = await next_backup(agent, good)
         assert (await status_of(agent))["Failure"] is None
         await until(lambda: list(tmp_path.iterdir()) == [retried])
+
+
+@pytest.mark.parametrize("is_store_full", [False, True])
+async def test_after_a_failure_a_request_and_new_settings_act_at_once(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    is_store_full: bool,
+) -> None:
+    (tmp_path / "file").touch()
+    async with agent_with({}) as agent:
+        with monkeypatch.context() as full:
+            if is_store_full:
+                full.setattr(schedule.Schedule, "_write", AsyncMock(side_effect=DiskFull("full")))
+            agent.write_config("backup.json", section(tmp_path / "file"))
+            await agent.http.put("/v1/agent/reload")
+            status = await next_failure(agent)
+            assert status["NextTimeMs"] == status["Failure"]["TimeMs"] + 60_000
+            await agent.http.post("/v1/backup")
+            await next_failure(agent, status["Failure"])
+        agent.write_config("backup.json", section(tmp_path))
+        await agent.http.put("/v1/agent/reload")
+        await next_backup(agent)
+        assert (await status_of(agent))["Failure"] is None
+        assert agent.report("backup")["Errors"] == []
+    assert caplog.text.count("the backup failed: FileExistsError") == 2
+    assert "Traceback" not in caplog.text
+
+
+async def test_a_backup_counts_even_if_old_ones_cannot_be_deleted(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "dc1-19700101T000000.000Z-1.snap").mkdir()
+    async with agent_with(section(tmp_path, keep=1)) as agent:
+        await until(lambda: "cannot delete old snapshots" in caplog.text)
+        await back_up(agent, await next_backup(agent))
+        assert agent.report("backup")["Errors"] == []
 
 
 async def test_it_does_nothing_until_a_reload_configures_it(
@@ -151,7 +199,7 @@ def saved_at(time_ms: int) -> Backup:
         pytest.param(Status(last=saved_at(900_000)), 50_000, id="other-clock-far-ahead"),
         pytest.param(
             Status(last=saved_at(45_000), failure=Failure(time_ms=46_000, node="n", error="e")),
-            50_000,
+            56_000,
             id="failed",
         ),
     ],
@@ -191,6 +239,7 @@ def test_a_leader_deletes_partial_files_but_not_those_of_its_successor(tmp_path:
     "given",
     [
         {"directory": "relative"},
+        {"directory": "/a\0b"},
         {"directory": "/a", "keep": 0},
         {"directory": "/a", "interval_s": 0},
     ],
