@@ -30,7 +30,7 @@ from .instances import (
     read_instance,
     service_id,
 )
-from .settings import Settings
+from .settings import SERVERS, Settings
 
 Document = dict[str, Any]
 
@@ -115,6 +115,8 @@ class Endpoints:
             instance = read_instance(body.get("instance") if isinstance(body, dict) else None)
         except (ValueError, msgspec.ValidationError) as error:
             raise HTTPException(400, f"Invalid instance: {error}") from error
+        if "/" in instance.id or instance.id in (".", "..") or not instance.id.isprintable():
+            raise HTTPException(400, f"The id {instance.id!r} cannot be one segment of a URL path")
         before = await api.agent.service(service_id(app, instance.id))
         override = instance_of(before).overridden_status if before else None
         # An override outlasts a new registration, but does not hide that an instance cannot serve.
@@ -156,6 +158,10 @@ class Endpoints:
         app: str = request.path_params["app"].lower()
         if ":" in app:  # it separates the parts of a service's id
             raise HTTPException(400, "The name of an application cannot contain a colon")
+        if app.upper().lower() != app:  # "ß" would be listed as "SS"
+            raise HTTPException(400, f"The name {app!r} would be another one in upper case")
+        if app == SERVERS:
+            raise HTTPException(403, f"The name {app!r} is reserved for the registry's servers")
         if not self.settings.covers(app):
             raise HTTPException(403, "plugins.settings.eureka.services lacks this application")
         return app

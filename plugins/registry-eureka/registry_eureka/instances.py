@@ -13,7 +13,8 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from registry.values.catalog import InstanceHealth, Service
+from registry.errors import TooLarge
+from registry.values.catalog import META_PAIRS_MAX, InstanceHealth, Service
 
 Status = Literal["UP", "DOWN", "STARTING", "OUT_OF_SERVICE", "UNKNOWN"]
 
@@ -75,6 +76,8 @@ _PLAIN_FIELDS = tuple(
     for field in msgspec.structs.fields(Instance)
     if field.name not in ("ip_addr", "port", "secure_port", "lease_info", "metadata")
 )
+#: The pairs that are left beside those fields, two ports, two times of the lease and `_KEYS`.
+_METADATA_PAIRS_MAX = META_PAIRS_MAX - len(_PLAIN_FIELDS) - 5
 
 
 def read_instance(fields: object) -> Instance:
@@ -92,7 +95,7 @@ def lease_check_id(service_id: str) -> str:
 
 
 def definition(app: str, instance: Instance) -> dict[str, Any]:
-    """Return the instance as a body of `/v1/agent/service/register`."""
+    """Return the instance as a body of `/v1/agent/service/register`. Raises `TooLarge`."""
     own_id, lease = service_id(app, instance.id), instance.lease_info or LeaseInfo()
     lease_s = lease.duration_in_secs or _LEASE_S
     given = {"port": instance.port, "securePort": instance.secure_port}
@@ -131,6 +134,11 @@ def _meta(metadata: Mapping[str, object]) -> dict[str, str]:
     }
     meta = {_NOT_IN_KEYS.sub("_", key): value for key, value in own.items()}
     meta = {key: value for key, value in meta.items() if not key.startswith(PREFIX)}
+    if len(meta) > _METADATA_PAIRS_MAX:
+        raise TooLarge(
+            f"An instance can have {_METADATA_PAIRS_MAX} pairs of metadata, not {len(meta)}:"
+            f" the rest of a service's {META_PAIRS_MAX} are reserved for Eureka's fields"
+        )
     changed = " ".join(key for key in own if _NOT_IN_KEYS.search(key))
     return meta | {_KEYS: changed} if changed else meta
 

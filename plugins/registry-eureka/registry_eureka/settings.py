@@ -7,7 +7,7 @@ from fnmatch import fnmatchcase
 import msgspec
 
 #: The servers' own service, which is no application.
-_SERVERS = "consul"
+SERVERS = "consul"
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -16,4 +16,4 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     def covers(self, name: str) -> bool:
         """Whether a pattern matches this name, which is in lower case."""
-        return name != _SERVERS and any(fnmatchcase(name, each.lower()) for each in self.services)
+        return name != SERVERS and any(fnmatchcase(name, each.lower()) for each in self.services)

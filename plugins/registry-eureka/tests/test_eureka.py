@@ -160,6 +160,36 @@ async def test_registrations_in_xml_and_invalid_ones(agent: InProcessAgent) -> N
     assert [each["Port"] for each in await passing(agent)] == [8443]
 
 
+async def test_a_refusal_gives_its_reason(agent: InProcessAgent) -> None:
+    for app, changes, status, reason in (
+        ("SHOP", {"instanceId": "a/b"}, 400, "URL path"),
+        ("SHOP", {"instanceId": "a\nb"}, 400, "URL path"),
+        ("SHOP", {"instanceId": None, "hostName": ".."}, 400, "URL path"),
+        ("Dß", {}, 400, "upper case"),
+        ("CONSUL", {}, 403, "reserved"),
+        ("SHOP", {"metadata": {f"k{n}": "v" for n in range(48)}}, 400, "47 pairs"),
+    ):
+        body = {"instance": INSTANCE | changes}
+        response = await agent.http.post(f"/eureka/apps/{app}", json=body)
+        assert (response.status_code, reason in response.text) == (status, True)
+    assert (await get(agent, "/eureka/apps"))["application"] == []
+
+
+async def test_the_most_metadata_fits_beside_all_fields(agent: InProcessAgent) -> None:
+    texts = ("appGroupName", "statusPageUrl", "healthCheckUrl", "secureHealthCheckUrl")
+    fields: dict[str, Any] = {"securePort": {"$": 443}, **dict.fromkeys(texts, "x")}
+    assert await register(agent, metadata={f"k.{n}": "v" for n in range(47)}, **fields) == 204
+    assert (await agent.http.put(f"{ONE}/status?value=UP")).status_code == 200
+    assert [len(each["Meta"]) for each in await passing(agent)] == [64]
+
+
+async def test_a_name_that_is_unfit_for_dns_gets_a_warning(
+    agent: InProcessAgent, caplog: pytest.LogCaptureFixture
+) -> None:
+    await agent.http.post("/eureka/apps/D_B", json={"instance": INSTANCE})
+    assert "service name 'd_b' may not be found in DNS" in caplog.text
+
+
 async def test_the_permissions_of_the_caller_apply() -> None:
     root = str(uuid.uuid4())
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": root, "agent": root}}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -15,9 +16,12 @@ from registry.agent.api.actor import Actor
 from registry.agent.local.anti_entropy import catalog_service
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
-from registry.config.definition_rules import STATUSES, validate_service
+from registry.config.definition_rules import STATUSES, service_warnings, validate_service
+from registry.config.findings import of_warning, warning_lines
 from registry.errors import CommandRefused, ConfigError, Rejected
 from registry.values.catalog import Service
+
+logger = logging.getLogger("registry.agent")
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +78,8 @@ class AgentServices:
             await agent.local.add_service(
                 service, replace_checks=True, is_stored=False, authorize=authorize
             )
+            for warning in warning_lines(map(of_warning, service_warnings(service))):
+                logger.warning("%s", warning)
             await agent.sync_local()
 
         try:
