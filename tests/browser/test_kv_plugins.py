@@ -133,3 +133,17 @@ def test_the_effective_configuration(
     # Browsers log the response to the wrong reference.
     page.close()
     problems[:] = [each for each in problems if "status of 422" not in each]
+
+
+def test_long_texts_leave_all_columns_of_the_history_panel_in_view(
+    page: Page, agent: AgentProcess
+) -> None:
+    key = "own/" + "k" * 80
+    write(agent, key, "v" * 80)
+    history = partial(agent.client.get, f"/v1/history/{key}")
+    wait_until(lambda: history().json()["Versions"], "the history has the version")
+    page.set_viewport_size({"width": 1200, "height": 1000})
+    page.goto("")
+    panel = page.frame_locator('iframe[title*="Latest changes"]')
+    expect(panel.get_by_text("kkkk")).to_be_visible()
+    expect(panel.get_by_role("columnheader", name="By")).to_be_in_viewport(ratio=0.99)

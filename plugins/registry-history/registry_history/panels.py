@@ -21,6 +21,12 @@ SEARCHED_MAX = 1000
 #: Maximum length of a displayed value, key or reason.
 CHARACTERS_MAX = 60
 
+#: Keys, values and reasons break anywhere, so that none pushes a column out of the frame.
+_STYLE = (
+    "<style>td,td code{overflow-wrap:anywhere}td{min-width:6rem}"
+    "td:nth-child(-n+2){white-space:nowrap;min-width:0}</style>"
+)
+
 
 def panels() -> list[UiPanel]:
     return [
@@ -73,8 +79,8 @@ def table(versions: Iterable[Version], *, with_key: bool) -> str:
         return '<p class="faint">There are no versions.</p>'
     key = "<th>Key</th>" if with_key else ""
     return (
-        f"<table><thead><tr><th>Index</th><th>When (UTC)</th>{key}<th>Value</th><th>By</th></tr>"
-        f"</thead><tbody>{rows}</tbody></table>"
+        f"{_STYLE}<table><thead><tr><th>Index</th><th>When (UTC)</th>{key}<th>Value</th><th>By</th>"
+        f"</tr></thead><tbody>{rows}</tbody></table>"
     )
 
 
@@ -93,7 +99,7 @@ def _row(version: Version, *, with_key: bool) -> str:
     if version.accessor:
         who += f"<br>token <code>{escape(version.accessor[:8])}</code>"
     return (
-        f'<tr><td>{version.index}</td><td style="white-space:nowrap">{when}</td>{key}'
+        f"<tr><td>{version.index}</td><td>{when}</td>{key}"
         f"<td>{value}</td><td>{who}{reason if version.reason else ''}"
         "</td></tr>"
     )
