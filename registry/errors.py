@@ -315,9 +315,10 @@ def closest_name(name: str, known: Iterable[str]) -> str:
         return text.casefold().replace("_", "").replace("-", "")
 
     names = {folded(each): each for each in known}
-    return next(
-        (names[each] for each in difflib.get_close_matches(folded(name), names, 1, 0.7)), ""
-    )
+    close = difflib.get_close_matches(folded(name), names, 1, 0.7)
+    letters = sorted(folded(name))  # difflib misses swapped letters in short names
+    close += [each for each in names if sorted(each) == letters]
+    return names[close[0]] if close else ""
 
 
 def did_you_mean(name: str) -> str:

@@ -143,7 +143,7 @@ class Reloader:
             await self._lifecycle.settings_changed(changed)
         report = replace(report, items=(*report.items, *self._plugins_needing_restart()))
         # Reports compare with the configuration that was read last, so that a change that needs
-        # a restart is reported once.
+        # a restart is an item only once.
         self.loaded = new
         self._watch_files()
         if (pending := self._needing_restart()) != self._facade.pending_restart:
@@ -152,7 +152,9 @@ class Reloader:
         waiting = {item.text() for item in report.items if item.outcome == "needs restart"}
         for line in report.lines():
             logger.log(logging.WARNING if line in waiting else logging.INFO, "reload: %s", line)
-        return report
+        if pending:
+            logger.warning("reload: a restart is pending for: %s", ", ".join(pending))
+        return replace(report, pending_restart=pending)
 
     def _read(self, after_edit: bool) -> LoadedConfig:
         """Read and validate the configuration files.

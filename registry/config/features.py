@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Any
 
 from msgspec.structs import replace
@@ -35,8 +35,13 @@ def without_disabled_features(
         if feature in config.plugins.disable:
             reason = f'plugins.disable has "{feature}"'
             warnings += [Finding(Verdict.NO_EFFECT, key, reason) for key in keys if keys[key]]
-    if "console" in config.plugins.disable:
+    return with_features_off(config, config.plugins.disable)
+
+
+def with_features_off(config: AgentConfig, features: Container[str]) -> AgentConfig:
+    """Return `config` with the values that follow from disabling these features."""
+    if "console" in features:
         config = replace(config, ui_config=replace(config.ui_config, enabled=False, dir=""))
-    if "dns" in config.plugins.disable:
+    if "dns" in features:
         return replace(config, ports=replace(config.ports, dns=-1))
     return config

@@ -159,6 +159,7 @@ def examine_flags(
             text = f"there is no key service {service!r}; known are {', '.join(known)}"
             errors.add(located(sources, InvalidKey("secrets.key_service", text)))
     if plugins:
+        warnings += plugins.selection_warnings(config.plugins.disable)
         warnings += discovery_warnings(
             config, plugins, lambda error: errors.add(located(sources, error))
         )

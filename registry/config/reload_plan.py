@@ -12,6 +12,7 @@ from typing import Any, Literal
 import msgspec
 
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
+from registry.config.features import with_features_off
 from registry.config.finalize import OWN_ADDRESSES
 from registry.config.key_table import KEYS
 from registry.config.loading import LoadedConfig
@@ -49,6 +50,8 @@ class ReloadReport(msgspec.Struct, frozen=True):
 
     items: tuple[ReloadItem, ...] = ()
     warnings: tuple[str, ...] = ()
+    #: The keys and plugins that wait for a restart, also from earlier reloads.
+    pending_restart: tuple[str, ...] = ()
 
     def lines(self) -> list[str]:
         """Return one log line per item, or one that says that nothing has changed."""
@@ -56,7 +59,11 @@ class ReloadReport(msgspec.Struct, frozen=True):
 
     def plain(self) -> dict[str, Any]:
         """Return the report in the API's spelling, for HTTP and the command line."""
-        return {"Items": msgspec.to_builtins(list(self.items)), "Warnings": list(self.warnings)}
+        return {
+            "Items": msgspec.to_builtins(list(self.items)),
+            "Warnings": list(self.warnings),
+            "PendingRestart": list(self.pending_restart),
+        }
 
 
 def plan_reload(old: LoadedConfig, new: LoadedConfig) -> ReloadReport:
@@ -67,7 +74,9 @@ def plan_reload(old: LoadedConfig, new: LoadedConfig) -> ReloadReport:
         *_differences("watch", _watches(old.watches), _watches(new.watches)),
     ]
     if old.config != new.config:
-        items += _keys(_leaves(old.config), _leaves(new.config))
+        # Values that only follow from `plugins.disable` are no changes of their own.
+        off = {*old.config.plugins.disable, *new.config.plugins.disable}
+        items += _keys(*(_leaves(with_features_off(each.config, off)) for each in (old, new)))
     items += _differences("key", old.ignored, new.ignored, "ignored")
     items += _differences("file", old.certificates, new.certificates)
     return ReloadReport(tuple(items), new.warnings)

@@ -261,13 +261,20 @@ class RequestPipeline:
         elif incoming.match is not None:
             return await self._serve(incoming, path, incoming.match)
         elif (target := self.router.redirect(incoming.raw_path)) is None:
-            response = ApiResponse(404)
+            response = self._unknown_path()
         elif incoming.method in READING:
             moved = location(target, incoming.query)
             response = redirection(incoming.method, incoming.headers, incoming.raw_path, moved)
         else:
             response = text_response(NOT_REDIRECTED, 400)
         return self._with_head(response)
+
+    def _unknown_path(self) -> ApiResponse:
+        """Return a 404. It is empty like Consul's, unless the path may be of a disabled feature."""
+        if names := ", ".join(self.agent.plugins.disabled_features()):
+            text = f"Unknown path. This agent's plugins.disable turns off these features: {names}"
+            return text_response(text, 404)
+        return ApiResponse(404)
 
     @contextmanager
     def sending(self, response: ApiResponse) -> Iterator[None]:

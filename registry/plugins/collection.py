@@ -5,7 +5,7 @@ from __future__ import annotations
 import difflib
 import logging
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar, cast
@@ -15,7 +15,7 @@ import pluggy
 
 from registry import hooks
 from registry.acl.permissions import Permissions
-from registry.errors import ConfigError, PluginError, RegistryError
+from registry.errors import ConfigError, PluginError, RegistryError, closest_name, did_you_mean
 from registry.plugin_api import Rule
 from registry.plugins import feature_hooks, isolation
 from registry.plugins.applications import IsolatedRoute
@@ -56,6 +56,8 @@ class Plugins:
         # half-way leaves nothing behind.
         self._managers: dict[str, pluggy.PluginManager] = {}
         self._records: dict[str, PluginRecord] = {}
+        #: Empty records of the features and plugins that the selection leaves out.
+        self._disabled: dict[str, PluginRecord] = {}
         self._contributions: dict[type, list[Any]] = {}
         #: The types that were ever collected. `configure` collects them again.
         self._used_kinds: list[type] = []
@@ -90,18 +92,15 @@ class Plugins:
             if _wants_builtin(wanted, name):
                 plugins.add(name, plugin, source=BUILTIN)
             else:
-                logger.info("feature disabled feature=%s", name)
+                plugins._note_disabled(name, BUILTIN, "")
         found = [*installed(), *in_directories(plugin_dirs)]
         names = [*(builtins.keys() - {BUILTIN}), *(each.name for each in found)]
         _validate_selection(wanted, names)
-        for name in set(wanted.disable) - {*names}:
-            # Not an error: a plugin may be uninstalled before it is removed from the configuration.
-            logger.warning("disabled plugin is not installed plugin=%s", name)
         for each in sorted(found, key=lambda each: wanted.sort_key(each.name)):
             if wanted.wants(each.name):
                 plugins._load(each)
             else:
-                logger.info("plugin disabled plugin=%s", each.name)
+                plugins._note_disabled(each.name, each.source, each.version)
         return plugins
 
     def add(self, name: str, plugin: object, *, source: str = "", version: str = "") -> None:
@@ -138,9 +137,26 @@ class Plugins:
             if selection.wants(name):
                 kept[name] = self._records[name]
             elif name not in kept:
-                logger.info("plugin disabled plugin=%s", name)
+                self._note_disabled(name, self._records[name].source, self._records[name].version)
         self._records = kept
         self._contributions.clear()
+
+    def disabled_features(self) -> list[str]:
+        """The names of the built-in features that are turned off."""
+        return [name for name, record in self._disabled.items() if record.source == BUILTIN]
+
+    def selection_warnings(self, disable: Iterable[str]) -> Iterator[str]:
+        """Yield a configuration warning for each name in `plugins.disable` that turns nothing off.
+
+        It is no error: a plugin may be uninstalled before it is removed from the configuration.
+        """
+        known = sorted({*self._records, *self._disabled} - {BUILTIN})
+        for name in disable:
+            if name == BUILTIN:
+                yield f"plugins.disable: {name!r} is the core and cannot be disabled"
+            elif name not in known:
+                hint = did_you_mean(closest_name(name, known)) or f"; known are {', '.join(known)}"
+                yield f"plugins.disable: there is no feature or plugin {name!r}{hint}"
 
     def close(self) -> None:
         """End the threads of all plugins. Waits at most `CLOSE_LIMIT_S` in total."""
@@ -436,20 +452,22 @@ class Plugins:
     def cli_commands(self) -> list[hooks.CliCommand]:
         return self._collect(hooks.CliCommand)
 
-    def report(self) -> list[dict[str, Any]]:
+    def report(self, *, with_disabled: bool = False) -> list[dict[str, Any]]:
         """All plugins as JSON data for `GET /v1/agent/plugins`, in the order of loading.
 
         `Settings` is null if a plugin has no settings, or if it lacks settings that it needs. In
-        the second case `Configured` is false.
+        the second case `Configured` is false. Disabled plugins come last, if they are wanted.
         """
         redacted = self.redacted_settings()
+        records = self._records | self._disabled if with_disabled else self._records
         return [
             {
                 **record.report(),
                 "Configured": self.is_configured(record),
                 "Settings": redacted.get(record.name),
+                "Disabled": record.name in self._disabled,
             }
-            for record in self._records.values()
+            for record in records.values()
         ]
 
     # -- internals
@@ -511,12 +529,17 @@ class Plugins:
             unique = f"{name} ({number})"
         record = PluginRecord(unique, source, version, on_event=self.events.publish)
         self._records[unique] = record
+        self._disabled.pop(unique, None)
         if number > 1:
             other = self._records[name].source
             logger.warning(
                 "two plugins have the same name plugin=%s sources=%s, %s", name, other, source
             )
         return record
+
+    def _note_disabled(self, name: str, source: str, version: str) -> None:
+        logger.info("plugin disabled plugin=%s", name)
+        self._disabled[name] = PluginRecord(name, source, version, on_event=self.events.publish)
 
     def _load(self, found: FoundPlugin) -> None:
         importing = PluginRecord(

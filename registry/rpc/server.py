@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Any, cast
 from registry.errors import (
     ConfigError,
     LocalProtocolError,
-    NotFound,
     RegistryError,
     Rejected,
     RemoteProtocolError,
@@ -156,6 +155,13 @@ class RpcServer:
         """Raise `Rejected` if an applicant for a certificate calls any other method."""
         if caller.is_applicant and method not in self.settings.applicant_methods:
             raise Rejected("a caller without a certificate can only ask for one")
+
+    def unknown_method(self, method: str) -> Rejected:
+        """Return the error for a method without a handler."""
+        return Rejected(
+            f"unknown RPC method {method!r} on server {self.hello.node}: "
+            "its plugins.disable has the feature, or it runs an older version"
+        )
 
     def bind(self, host: str, port: int) -> int:
         """Bind the port (0: any) and return it. Raises `ConfigError` if it is not available."""
@@ -525,7 +531,7 @@ class _Session(asyncio.Protocol):
             self._server.validate_method(self._caller, request.method)
             handler = self._server.handlers.get(request.method)
             if handler is None:
-                raise NotFound(f"unknown RPC method {request.method!r}")
+                raise self._server.unknown_method(request.method)
             body = await self.calls.run(
                 len(request.body),
                 partial(handler, self._caller, request.body),

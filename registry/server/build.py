@@ -417,7 +417,8 @@ def _write_preparation(core: _Core, extensions: Sequence[ServerExtension]) -> Wr
     more = {kind: prepare for each in extensions for kind, prepare in each.preparations.items()}
     restore = partial(prepare_restore, core.machine, validate_level=core.levels.validate)
     preparations: Preparations = {SwitchState: restore, **more}
-    return WritePreparation(core.driver, core.levels, core.proposer, preparations)
+    node_name = core.network.hello.node
+    return WritePreparation(core.driver, core.levels, core.proposer, preparations, node_name)
 
 
 class _Cluster:

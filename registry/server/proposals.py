@@ -127,6 +127,7 @@ class WritePreparation:
     levels: FeatureLevels
     proposer: Proposer
     preparations: Preparations
+    node_name: str
 
     def __post_init__(self) -> None:
         assert all(kind.needs_preparation for kind in self.preparations), "it would never run"
@@ -147,7 +148,10 @@ class WritePreparation:
         if is_dry_run:
             return self.proposer.dry_run(command)
         if type(command) not in self.preparations:
-            raise Rejected("the feature that checks this write is off on the leader")
+            raise Rejected(
+                f"the feature that checks this write is off on the leader, {self.node_name}: "
+                "remove it from plugins.disable there"
+            )
         prepared = await self.preparations[type(command)](command)
         if isinstance(prepared, Refused):
             return prepared

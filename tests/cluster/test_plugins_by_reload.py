@@ -220,7 +220,8 @@ async def test_a_reload_with_settings_activates_a_plugin(
         assert agent.report("needy")["NeedsRestart"] == ["registry_storage_engines"]
         assert agent.report("sink")["NeedsRestart"] == []
         message = "plugin needy: added, needs restart (registry_storage_engines)"
-        assert (await http.put("/v1/agent/reload")).text == ""
+        again = (await http.put("/v1/agent/reload")).json()
+        assert (again["Items"], again["PendingRestart"]) == ([], ["plugin needy"])
         assert caplog.text.count(message) == 1
 
         # Remove the settings again.

@@ -78,6 +78,8 @@ class AclObjectKind:
             answer = call.client.get(path, accept=(200, 404))
             if answer.status == 200:
                 return dict(answer.json())
+        if "plugins.disable" in answer.text:  # the endpoint is missing, not the object
+            raise CommandError(f'Error reading {self.noun} "{key}": {answer.text}')
         label = "name" if by_name or self.id_field == "Name" else "ID"
         raise CommandError(f'{self.noun.capitalize()} not found with {label} "{key}"')
 

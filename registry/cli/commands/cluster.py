@@ -159,6 +159,8 @@ def reload(call: Invocation) -> None:
         print(f"  {item['Kind']} {item['Name']}: {item['Change']}, {item['Outcome']}{detail}")
     for warning in answer.get("Warnings", []):
         warn(f"Warning! {warning}")
+    if pending := answer.get("PendingRestart"):
+        warn(f"Warning! A restart is pending for: {', '.join(pending)}")
 
 
 @command(

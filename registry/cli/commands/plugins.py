@@ -23,13 +23,14 @@ _PREFIX = "registry_"
 _HOOKS_MIN = 20
 #: Columns and lines if the output is not a terminal: then each plugin is one line, for scripts.
 _NO_TERMINAL = (1 << 16, 24)
+_DISABLED = "disabled: it is in plugins.disable, or missing in plugins.enable"
 
 
 @command("plugins list [options]", http="client", flags_anywhere=True)
 def plugins_list(call: Invocation) -> None:
     """Lists the agent's plugins, built-in ones included, with their hooks and errors."""
     with fails_as("Error listing plugins"):
-        found = call.client.get("/v1/agent/plugins").json()
+        found = call.client.get("/v1/agent/plugins", {"disabled": True}).json()
     print(listing(found, shutil.get_terminal_size(fallback=_NO_TERMINAL).columns))
 
 
@@ -47,7 +48,8 @@ def listing(plugins: Sequence[dict[str, Any]], width: int) -> str:
     used = sum(max(len(row[at]) for row in lines + rows) + 2 for at in range(4))
     for row, plugin in zip(rows, plugins, strict=True):
         text = ", ".join(hook.removeprefix(_PREFIX) for hook in plugin["Hooks"])
-        first, *more = textwrap.wrap(text, max(width - used, _HOOKS_MIN)) or ["-"]
+        none = "(disabled)" if plugin.get("Disabled") else "-"
+        first, *more = textwrap.wrap(text, max(width - used, _HOOKS_MIN)) or [none]
         lines += [[*row, first], *(["", "", "", "", line] for line in more)]
     return table(lines)
 
@@ -57,7 +59,7 @@ def info(call: Invocation) -> None:
     """Shows one plugin of the agent: its source, its hooks and its errors."""
     name = call.only_argument("NAME")
     with fails_as("Error listing plugins"):
-        found = call.client.get("/v1/agent/plugins").json()
+        found = call.client.get("/v1/agent/plugins", {"disabled": True}).json()
     for plugin in found:
         if plugin["Name"] == name:
             _describe(plugin)
@@ -71,6 +73,7 @@ def _describe(plugin: dict[str, Any]) -> None:
         ["Name", plugin["Name"]],
         ["Version", plugin["Version"] or "-"],
         ["Source", plugin["Source"]],
+        *([["State", _DISABLED]] if plugin.get("Disabled") else []),
         ["Calls", f"{plugin['Calls']}, {plugin['TimeMs']} ms in all"],
         *_settings(plugin),
         *(["Permission", rule] for rule in plugin.get("Permissions", ())),

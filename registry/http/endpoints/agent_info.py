@@ -151,6 +151,7 @@ class PluginObject(TypedDict):
     Tasks: list[PluginTaskObject]
     Configured: bool
     Settings: dict[str, Any] | None
+    Disabled: bool
 
 
 class HostObject(TypedDict):
@@ -332,7 +333,7 @@ async def leave(request: ApiRequest) -> None:
 
 @routes.put(
     "/v1/agent/reload",
-    SuccessResponse(about="Nothing changed"),
+    SuccessResponse(about="Nothing changed, and no restart is pending"),
     SuccessResponse(ReloadObject, "The changed items and the outcome for each"),
     ErrorResponse(500, "…"),
     AGENT_WRITE,
@@ -343,13 +344,18 @@ async def reload(request: ApiRequest) -> ApiResponse:
         report = await request.agent.reload()
     except ConfigError as error:
         raise HttpError(500, str(error)) from error
-    return json_response(report.plain()) if report.items else ApiResponse()
+    return (
+        json_response(report.plain()) if report.items or report.pending_restart else ApiResponse()
+    )
 
 
-@routes.get("/v1/agent/plugins", SuccessResponse(list[PluginObject]), AGENT_READ)
+_DISABLED = QueryFlag("disabled", "Also list the features and plugins that are disabled.")
+
+
+@routes.get("/v1/agent/plugins", _DISABLED, SuccessResponse(list[PluginObject]), AGENT_READ)
 async def plugins(request: ApiRequest) -> list[dict[str, Any]]:
     """List the plugins with their statistics and errors."""
-    return request.agent.plugins.report()
+    return request.agent.plugins.report(with_disabled=_DISABLED.of(request))
 
 
 # Tokens

@@ -121,7 +121,7 @@ class ServerCalls:
         sent = calls.decode(body, calls.TokenEnvelope)
         # A relay in an envelope could pass from datacenter to datacenter without end.
         if sent.method not in self._handlers or sent.method == calls.RelayCall.method:
-            raise NotFound(f"unknown RPC method {sent.method!r}")
+            raise self._rpc.unknown_method(sent.method)
         self._rpc.validate_method(caller, sent.method)
         return await self._handlers[sent.method](caller, sent.body, sent.token)
 

@@ -41,3 +41,16 @@ async def test_a_change_that_needs_a_restart_is_a_warning(caplog: pytest.LogCapt
         (await agent.http.put("/v1/agent/reload")).raise_for_status()
     levels = [each.levelname for each in caplog.records if "needs restart" in each.getMessage()]
     assert levels == ["WARNING"]
+
+
+async def test_each_reload_reports_a_pending_restart(caplog: pytest.LogCaptureFixture) -> None:
+    async with agent_in_process() as agent:
+        agent.write_config("dns.json", {"plugins": {"disable": ["dns"]}})
+        await agent.http.put("/v1/agent/reload")
+        caplog.clear()
+        again = (await agent.http.put("/v1/agent/reload")).json()
+        assert (again["Items"], again["PendingRestart"]) == ([], ["plugins.disable"])
+        assert "a restart is pending for: plugins.disable" in caplog.text
+        (agent.config_dir / "dns.json").unlink()
+        await agent.http.put("/v1/agent/reload")
+        assert (await agent.http.put("/v1/agent/reload")).text == ""

@@ -136,6 +136,12 @@ def test_force_leave(cli: RunCommand, stub: Stub) -> None:
     assert cli("force-leave").err.startswith("A single node name must be specified")
 
 
+def test_reload_warns_of_a_pending_restart(cli: RunCommand, stub: Stub) -> None:
+    stub.answer("PUT /v1/agent/reload", b'{"Items": [], "PendingRestart": ["ports.http"]}')
+    warning = "Warning! A restart is pending for: ports.http\n"
+    assert cli("reload") == (0, "Configuration reload triggered\n", warning)
+
+
 def test_reload(registry: RunCommand, agent: AgentProcess) -> None:
     path = agent.write_config("50-web.json", {"service": {"name": "cli-web", "port": 80}})
     wait_until(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ from registry.cli.commands.services import _from_files
 from registry.hooks import DefinitionSource, hookimpl
 from registry.plugins import collection
 from registry.plugins.discovery import FoundPlugin
+from registry.testing.command_line import RunCommand, Stub
 
 
 def plugin(name: str, *hooks: str, **more: Any) -> dict[str, Any]:
@@ -130,3 +132,15 @@ def test_services_from_a_directory_with_a_plugin_format(
     (tmp_path / "b.json").write_text('{"service": {"name": "db"}}')
     (tmp_path / "notes.txt").write_text("nothing")
     assert [body["Name"] for body in _from_files([str(tmp_path)])] == ["web", "api", "db"]
+
+
+def test_a_disabled_plugin_is_shown_as_disabled(cli: RunCommand, stub: Stub) -> None:
+    stub.answer("GET /v1/agent/plugins", json.dumps([plugin("dns", Disabled=True)]).encode())
+    assert cli("plugins", "list").out.endswith("(disabled)\n")
+    assert "disabled: it is in plugins.disable" in cli("plugins", "info", "dns").out
+    assert {each.path for each in stub.requests} == {"/v1/agent/plugins?disabled="}
+
+
+def test_a_disabled_endpoint_is_not_a_missing_object(cli: RunCommand, stub: Stub) -> None:
+    stub.answer("GET /v1/acl/role/name/a", b"plugins.disable turns off acl", status=404)
+    assert cli("acl", "role", "read", "-name=a").err.endswith("plugins.disable turns off acl\n")

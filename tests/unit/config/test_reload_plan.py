@@ -164,6 +164,7 @@ def test_the_formats_of_the_report() -> None:
             },
         ],
         "Warnings": ["careful"],
+        "PendingRestart": [],
     }
     assert ReloadReport().lines() == ["nothing has changed"]
 

@@ -10,8 +10,11 @@ import dns.message
 import pytest
 
 from registry.agent.process.banner import start_banner
+from registry.app.validation import validate_paths
 from registry.builtins import FEATURES
+from registry.config.findings import Verdict
 from registry.config.loading import load_config
+from registry.config.reload_plan import plan_reload
 from registry.errors import ConfigError
 from registry.features.exec.jobs import RemoteExec
 from registry.testing.in_process import agent_in_process
@@ -110,3 +113,40 @@ def test_asking_for_the_ui_without_the_console_is_reported() -> None:
     loaded = load_config(["-ui", "-data-dir=/srv/data", "-bind=127.0.0.1", disable])
     (warning,) = loaded.warnings
     assert warning.endswith('without effect: ui_config.enabled: plugins.disable has "console"')
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("dsn", "'dsn'; did you mean dns?"),
+        ("DNS", "'DNS'; did you mean dns?"),
+        ("builtin", "cannot be disabled"),
+        ("uninstalled", "known are acl, "),
+    ],
+)
+def test_a_name_that_disables_nothing_is_a_warning(tmp_path: Path, name: str, text: str) -> None:
+    path = tmp_path / "a.hcl"
+    path.write_text(f'plugins {{ disable = ["mesh", "{name}"] }}')
+    findings, errors = validate_paths([path])
+    (found,) = [each for each in findings if each.verdict is Verdict.WARNING]
+    assert (found.subject, found.place, errors.found) == ("plugins.disable", f"{path}:1", [])
+    assert text in found.reason
+
+
+async def test_the_api_says_what_is_disabled() -> None:
+    async with agent_in_process(config={"plugins": {"disable": ["dns", "queries"]}}) as agent:
+        response = await agent.http.get("/v1/query")
+        listed = (await agent.http.get("/v1/agent/plugins?disabled")).json()
+        usual = (await agent.http.get("/v1/agent/plugins")).json()
+    assert response.status_code == 404
+    assert response.text.endswith("plugins.disable turns off these features: dns, queries")
+    assert [each["Name"] for each in listed if each["Disabled"]] == ["dns", "queries"]
+    assert not any(each["Disabled"] for each in usual)
+
+
+@pytest.mark.parametrize("feature", FEATURES)
+def test_a_reload_reports_only_the_key_that_was_edited(feature: str) -> None:
+    on = load_config(["-dev"])
+    off = load_config(["-dev", f'-hcl=plugins {{ disable = ["{feature}"] }}'])
+    for report in plan_reload(on, off), plan_reload(off, on):
+        assert [item.name for item in report.items] == ["plugins.disable"]

@@ -532,12 +532,10 @@ def test_a_disabled_plugin_is_not_imported(
         [tmp_path], PluginSelection(disable=("unwanted",)), builtins=builtins.load()
     )
     assert "unwanted" not in [entry["Name"] for entry in plugins.report()]
+    last = plugins.report(with_disabled=True)[-1]
+    assert (last["Name"], last["Disabled"]) == ("unwanted", True)
+    assert plugins.disabled_features() == []
     assert "plugin disabled plugin=unwanted" in caplog.text
-
-
-def test_disabling_an_unknown_plugin_is_only_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    Plugins.load([], PluginSelection(disable=("mistyped",)), builtins=builtins.load()).close()
-    assert "disabled plugin is not installed plugin=mistyped" in caplog.text
 
 
 def test_a_missing_plugin_directory_is_an_error(tmp_path: Path) -> None:

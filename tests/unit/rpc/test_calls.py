@@ -16,10 +16,10 @@ from registry.errors import (
     ConfigError,
     ConnectionLost,
     LocalProtocolError,
-    NotFound,
     NotLeader,
     Overloaded,
     RegistryError,
+    Rejected,
     TooLarge,
     Unreachable,
 )
@@ -148,7 +148,13 @@ async def test_each_call_gets_its_own_answer(connection: Connection) -> None:
     ("method", "body", "kind", "text"),
     [
         ("refuse", b"", NotLeader, "not the leader; the leader is server-2"),
-        ("nothing", b"", NotFound, "unknown RPC method 'nothing'"),
+        (
+            "nothing",
+            b"",
+            Rejected,
+            "unknown RPC method 'nothing' on server server: "
+            "its plugins.disable has the feature, or it runs an older version",
+        ),
         (
             "bug",
             b"",

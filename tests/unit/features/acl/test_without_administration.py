@@ -15,7 +15,8 @@ from registry.config.loading import load_config
 from registry.errors import Rejected
 from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import GetAuthMethod, SetAuthMethod
-from registry.server.access import gate
+from registry.http.errors import to_response
+from registry.server.access import authorizer
 from registry.server.peers.calls import CommandCall, QueryCall, with_token
 from registry.state.acl.replicas import ListAclVersions
 from registry.state.base import Query, ReadOptions
@@ -60,7 +61,7 @@ async def test_tokens_are_enforced_as_before(
         for line in ("GET acl/tokens", "PUT acl/token", "PUT acl/bootstrap", "POST acl/login"):
             assert await status(agent, line, ROOT) == 404
 
-        monkeypatch.setattr(gate, "time", SimpleNamespace(time=lambda: time.time() + 3601))
+        monkeypatch.setattr(authorizer, "time", SimpleNamespace(time=lambda: time.time() + 3601))
         assert await statuses("PUT kv/app/a") == [200, 200, 403, 403, 403]
         assert await is_stored(agent, expiring.accessor)
 
@@ -79,9 +80,19 @@ async def test_the_leader_stores_no_auth_method_that_it_cannot_check() -> None:
     async with guarded_agent(selection=DISABLED) as agent:
         call = CommandCall(command=SetAuthMethod(method=AclAuthMethod(name="a", type="unknown")))
         async with agent.rpc() as server:
-            with pytest.raises(Rejected, match="is off on the leader"):
+            with pytest.raises(Rejected, match=r"is off on the leader, \S+: .*plugins\.disable"):
                 await call.send(with_token(server, ROOT))
         assert await read(agent, GetAuthMethod(name="a")) is None
+
+
+@pytest.mark.parametrize("token", ["", ROOT])
+async def test_a_call_of_the_feature_names_the_server_and_is_no_404(token: str) -> None:
+    async with guarded_agent(selection=DISABLED) as agent, agent.rpc() as server:
+        with pytest.raises(
+            Rejected, match=r"'login' on server \S+: its plugins\.disable"
+        ) as caught:
+            await with_token(server, token).call("login", b"")
+    assert to_response(caught.value).status == 500
 
 
 @pytest.mark.slow
