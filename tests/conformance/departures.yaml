@@ -210,7 +210,7 @@
           -service-identity web -node-identity n:dc1
 
 - what: '`acl token update` keeps the policies, roles and identities for which it has no flag'
-  why: Today's Consul does; a new description must not remove all rights
+  why: Today's Consul does; a new description must not remove all permissions
   cases:
     cla-token:
       5:

@@ -15,7 +15,7 @@ import pytest_asyncio
 from registry.errors import PermissionDenied
 from registry.features.queries.state import ExecuteQuery
 from registry.hooks import KvValidator, KvWrite, hookimpl
-from registry.server.access import gate
+from registry.server.access import authorizer
 from registry.server.peers import calls
 from registry.server.reading import long_reads
 from registry.state.access import any_token
@@ -198,7 +198,7 @@ async def test_a_blocking_read_ends_with_its_permission(
     issued = await server.issue(rules(key=":read"), ExpirationTTL="60s")
     session = (await server.ok("GET kv/open-node/lock"))[0]["Session"]
     if end == "expiry":
-        monkeypatch.setattr(gate, "time", SimpleNamespace(time=lambda: time.time() + 59.7))
+        monkeypatch.setattr(authorizer, "time", SimpleNamespace(time=lambda: time.time() + 59.7))
     async with asyncio.timeout(10), asyncio.TaskGroup() as group:
         read = group.create_task(server.send("GET kv/open-node/lock?index=99999", issued.secret))
         if end != "expiry":

@@ -47,7 +47,7 @@ class LogStatus(msgspec.Struct, frozen=True):
     available: bool = True
     name: str = ""  # of the log in the engine
     epoch: int = 0  # of the latest lease that the server knows
-    error: str = ""
+    problem: str = ""
     failures: int = 0  # failed calls since the server's start
 
     @property

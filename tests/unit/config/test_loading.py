@@ -775,6 +775,9 @@ class FakePlugins:
     def validated_settings(self, given: Any) -> dict[str, msgspec.Struct]:
         return {}
 
+    def selection_warnings(self, selection: Any) -> list[Any]:
+        return []
+
     def service_transforms(self) -> list[Any]:
         return []
 

@@ -186,7 +186,7 @@ def test_only_task_group_catches_exception_groups() -> None:
         for path in SOURCES.rglob("*.py")
         if catches_group.search(path.read_text())
     ]
-    assert found == ["tasks.py"]
+    assert found == ["runtime/tasks.py"]
 
 
 async def test_shielded_work_fails_only_for_the_callers_that_still_wait(

@@ -101,5 +101,5 @@ async def test_only_operators_read_why_an_engine_fails(cluster: LocalCluster) ->
     await leader.server.ask(MigrateCall(to="one"))
     leader.driver.engine_health.failed(EngineUnavailable("one", "db.example refuses"))
     facts = await leader.server.ask(FactsCall())
-    assert facts.log.error == "db.example refuses"
+    assert facts.log.problem == "db.example refuses"
     assert FactsCall().visible(NO_PERMISSIONS, facts).log == LogStatus("one", available=False)
