@@ -237,6 +237,7 @@ def child_of(pid_file: Path) -> int:
 
 
 @pytest.mark.parametrize("ended_by", ["timeout", "deregister", "stop"])
+@pytest.mark.slow
 def test_children_of_a_script_are_killed_with_it(
     agent: AgentProcess, tmp_path: Path, ended_by: str
 ) -> None:

@@ -64,6 +64,7 @@ def assert_serves(agent: AgentProcess) -> None:
 
 
 @pytest.mark.parametrize("files", [1024, pytest.param(256, marks=pytest.mark.slow)])
+@pytest.mark.slow
 def test_silent_connections_leave_files_for_the_store(
     files: int, flood: Flood, tmp_path: Path
 ) -> None:

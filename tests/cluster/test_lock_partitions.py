@@ -84,6 +84,7 @@ class History:
         assert fences == sorted(set(fences))
 
 
+@pytest.mark.slow
 def test_a_paused_holder_ends_its_program_before_the_session(tmp_path: Path) -> None:
     config: dict[str, object] = {"data_dir": "", "session_ttl_min": "1s"}
     with (

@@ -104,7 +104,7 @@ def comparing(folder: Path) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("mode", ["dev", pytest.param("server", marks=pytest.mark.slow)])
 def test_http(mode: str, number: int, tmp_path: Path) -> None:
     folder = tmp_path / "cases"
     write(recordings_of(KIT / "cases") + engine_case(), folder)
@@ -228,6 +228,7 @@ def test_http_with_access_control(number: int, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))
+@pytest.mark.slow
 def test_command_line_with_access_control(number: int, tmp_path: Path) -> None:
     arguments, count = access_control_cases("cli-acl", tmp_path / "cases")
     assert_passed(replay_command_lines(*arguments), count)

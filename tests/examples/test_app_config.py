@@ -8,11 +8,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from registry.testing.process import AgentProcess
 
 APP = Path(__file__).resolve().parents[2] / "examples" / "app_config" / "app.py"
 
 
+@pytest.mark.slow
 def test_the_application_follows_changes_across_a_restart(tmp_path):
     with AgentProcess(tmp_path) as agent:
         agent.client.kv_put("app/greeting", b"hello")

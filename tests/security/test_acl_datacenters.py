@@ -89,6 +89,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
             assert "Traceback" not in log
 
 
+@pytest.mark.slow
 def test_global_writes_go_to_the_primary_and_come_back(world: World) -> None:
     one, two, three = world
     rules = 'key "a" { policy = "write" }'

@@ -41,6 +41,7 @@ async def voters(server: Guarded, count: int) -> None:
     await until(have_settled)
 
 
+@pytest.mark.slow
 async def test_only_a_server_itself_can_ask_for_its_removal(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

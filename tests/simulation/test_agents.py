@@ -37,6 +37,7 @@ def test_agents_survive_200_short_runs() -> None:
     assert [event for event in EVENTS if f" {event}\n" not in output] == []
 
 
+@pytest.mark.slow
 def test_agents_survive_20_short_runs_and_the_last_one_replays() -> None:
     output = simulate("--seeds 200-219 --seconds 2 --digests")
     assert "20 seeds, 0 failed" in output

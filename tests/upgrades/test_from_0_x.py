@@ -66,6 +66,7 @@ def test_a_data_directory_is_refused_untouched(tmp_path: Path, name: str, is_ser
     assert image_of(tmp_path) == before
 
 
+@pytest.mark.slow
 def test_an_agent_prints_the_remedy(tmp_path: Path) -> None:
     agent = AgentProcess(tmp_path)
     VERSIONS["level-7"].write_directory(agent.data_dir)

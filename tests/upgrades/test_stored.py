@@ -74,6 +74,7 @@ def test_each_level_and_format_is_recorded(tmp_path: Path) -> None:
     assert present in [format_of(each.snapshot) for each in recorded], RECORD
 
 
+@pytest.mark.slow
 def test_a_data_directory_of_a_higher_level_is_refused(tmp_path: Path) -> None:
     agent, level = AgentProcess(tmp_path), NEXT_LEVEL
     row = {"sfeature-level%00%00state": "%00" * 7 + f"%{level:02X}"}

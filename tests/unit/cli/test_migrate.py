@@ -14,6 +14,7 @@ from registry.testing.process import wait_until
 from support.switched_engine import agent_with_engine
 
 
+@pytest.mark.slow
 def test_there_and_back_with_an_outage(cli: RunCommand, tmp_path: Path) -> None:
     with agent_with_engine(tmp_path, telemetry={"prometheus_retention_time": "1m"}) as agent:
 

@@ -1181,6 +1181,7 @@ def load_bytes(directory: Path, name: str, content: bytes) -> None:
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(content=st.binary(max_size=80), name=st.sampled_from(["a.json", "a.hcl"]))
+@pytest.mark.slow
 def test_random_bytes_are_read_or_rejected(tmp_path: Path, content: bytes, name: str) -> None:
     load_bytes(tmp_path, name, content)
 
@@ -1194,6 +1195,7 @@ def test_a_key_with_a_line_break_does_not_break_the_message(tmp_path: Path) -> N
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(content=st.dictionaries(known_keys, json_values, max_size=4))
+@pytest.mark.slow
 def test_random_values_are_read_or_rejected(tmp_path: Path, content: dict[str, Any]) -> None:
     load_bytes(tmp_path, "a.json", json.dumps(content).encode(errors="surrogatepass"))
 

@@ -283,6 +283,7 @@ def history(number: int) -> list[Command]:
     return [made.draw(index) for index in range(11, 11 + COMMANDS_EACH)]
 
 
+@pytest.mark.slow
 def test_readers_are_woken_when_their_answer_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

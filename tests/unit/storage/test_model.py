@@ -186,6 +186,7 @@ class RocksModel(StoreModel):
 @pytest.mark.parametrize(
     ("model", "examples"), [(MemoryModel, 150), (RocksModel, 40)], ids=["memory", "rocks"]
 )
+@pytest.mark.slow
 def test_store_behaves_like_a_sorted_dictionary(model: type[StoreModel], examples: int) -> None:
     run_state_machine_as_test(
         model,

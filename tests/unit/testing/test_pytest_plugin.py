@@ -127,6 +127,7 @@ async def test_the_recorder_skips_repeated_changes_and_handles_a_reset() -> None
         recorder.wait_for(lambda changes: len(changes) > 9, "more", seconds=0)
 
 
+@pytest.mark.slow
 def test_a_cluster_of_processes(registry_cluster: StartCluster) -> None:
     cluster = registry_cluster(plugin_dirs=[PLUGIN_DIR])
     assert len(cluster.servers) == 3

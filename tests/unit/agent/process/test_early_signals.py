@@ -47,6 +47,7 @@ def signalled(root: Path, stage: str, names: str) -> AgentProcess:
         ("store", "SIGTERM"),
     ],
 )
+@pytest.mark.slow
 def test_a_stop_is_a_clean_exit(tmp_path: Path, stage: str, name: str) -> None:
     agent = signalled(tmp_path, stage, name).start(wait=False)
     try:
