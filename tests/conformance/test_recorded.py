@@ -104,7 +104,9 @@ def comparing(folder: Path) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))
-@pytest.mark.parametrize("mode", ["dev", pytest.param("server", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "mode", ["dev", pytest.param("server", marks=[pytest.mark.slow, pytest.mark.alone])]
+)
 def test_http(mode: str, number: int, tmp_path: Path) -> None:
     folder = tmp_path / "cases"
     write(recordings_of(KIT / "cases") + engine_case(), folder)
@@ -116,6 +118,7 @@ def test_http(mode: str, number: int, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 @pytest.mark.parametrize("kind", ["cases", "cases-acl"])
 def test_http_through_the_protocol_of_uvicorn(kind: str, tmp_path: Path) -> None:
     """No case is left out: h11 keeps the case of header names, and ignores offers to upgrade."""
@@ -164,6 +167,7 @@ class Replayed:
 
 @pytest.mark.parametrize("number", range(ROUNDS))
 @pytest.mark.slow
+@pytest.mark.alone
 def test_http_of_a_cluster(cluster: AgentCluster, tmp_path: Path, number: int) -> None:
     """A follower and a client agent respond like a single server, at the same time."""
     on_follower = recordings_for(KIT / "cases", IN_A_CLUSTER)
@@ -229,6 +233,7 @@ def test_http_with_access_control(number: int, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("number", range(ROUNDS))
 @pytest.mark.slow
+@pytest.mark.alone
 def test_command_line_with_access_control(number: int, tmp_path: Path) -> None:
     arguments, count = access_control_cases("cli-acl", tmp_path / "cases")
     assert_passed(replay_command_lines(*arguments), count)
