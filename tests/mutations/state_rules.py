@@ -9,34 +9,47 @@ from registry.server.peers.forwarding import Forwarding
 from registry.server.reading.reads import Reads, is_fresh_enough
 from registry.state import kv, locks, sessions
 from registry.state.catalog.commands import set_check
-from registry.state.catalog.lookup import instances_index
+from registry.state.catalog.lookup import instance_topics
 from registry.state.catalog.queries import NodeServices
 from registry.state.machine import StateMachine
 from registry.state.txn import Txn
 
 _CALM = "--servers 1 --engine raft --faults transfer"
 _LEADER = "server/test_leader.py::"
+_WATCHERS = "state/test_watchers.py::test_readers_are_woken_when_their_answer_changes"
 
 STATE_RULES = {
     "node-gone": Rule(
-        "the watchers of a node sleep on when it is deregistered",
-        [(NodeServices.run, "return index, None", "return 0, None")],
-        Seed(2, f"--seconds 1 {_CALM}"),
+        "the index of a node falls when it is deregistered",
+        [(NodeServices.topics, "(node_topic(self.node), *by_id", "(*by_id")],
+        _WATCHERS,
     ),
     "node-by-id": Rule(
         "the watchers of an id prefix wait for a node of that name",
         [(NodeServices.topics, "*by_id, *found", "*found")],
-        Seed(2, f"--seconds 1 {_CALM}"),
+        _WATCHERS,
     ),
     "proxy-gone": Rule(
         "a connect read has only the index of the remaining proxies",
-        [(instances_index, "if connect:", "if False:")],
-        Seed(0, f"--seconds 1 {_CALM}"),
+        [
+            (
+                instance_topics,
+                "(connect_topic(name), *map(topic, proxies))",
+                "(*map(topic, proxies),)",
+            )
+        ],
+        _WATCHERS,
     ),
     "gateway-gone": Rule(
         "an ingress read has only the index of the remaining gateways",
-        [(entries._health_by_entries, "[max_index(", "[0 if found else max_index(")],
-        Seed(1, f"--seconds 1 {_CALM}"),
+        [
+            (
+                entries.IngressHealth.topics,
+                '(_kind_topic("ingress-gateway"), *gateways)',
+                "(*gateways,)",
+            )
+        ],
+        _WATCHERS,
     ),
     "dns-health": Rule(
         "DNS returns instances that are critical in the catalog",
