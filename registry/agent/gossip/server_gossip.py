@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from registry.agent.gossip.events import PREFIX, SYNC
 from registry.agent.gossip.pools import Pools
+from registry.errors import TooLarge
 from registry.server.datacenters import WanPool
 from registry.server.peers.calls import KeysCall
 from registry.values.gossip_keys import PoolKeys
@@ -42,7 +44,8 @@ class ServerGossip:
 
     def request_sync(self, node: str) -> None:
         if self._pools.has_started:
-            self._pools.lan.user_event(SYNC, node.encode())
+            with suppress(TooLarge):  # a name in the catalog may be longer than that of any agent
+                self._pools.lan.user_event(SYNC, node.encode())
 
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         return await self._pools.change_keys(call) if self._pools.has_started else []

@@ -6,7 +6,7 @@ import asyncio
 import ssl
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
@@ -113,9 +113,9 @@ async def test_udp() -> None:
     transport, _ = await loop.create_datagram_endpoint(Echo, ("127.0.0.1", 0))
     address = f"127.0.0.1:{transport.get_extra_info('sockname')[1]}"
     success = CheckResult("passing", f"UDP connect {address}: Success")
-    assert await run(UDP=address, Body="x") == success
-    assert await run(20 * MILLISECOND, UDP=address) == success  # no answer counts as passing
-    transport.close()
+    with closing(transport):
+        assert await run(UDP=address, Body="x") == success
+        assert await run(20 * MILLISECOND, UDP=address) == success  # no answer counts as passing
     refused = f"dial udp {CLOSED}: connect: connection refused"
     assert await run(UDP=CLOSED, Body="x") == CheckResult("critical", refused)
     assert await run(UDP=CLOSED) == CheckResult("critical", refused)
