@@ -177,13 +177,14 @@ class Ours:
 
         return check
 
-    def has_heard(self, kind: str, name: str) -> bool:
-        return any(
-            isinstance(event, MemberEvent)
-            and event.kind.value == kind
-            and event.member.name == name
-            for event in self.heard
-        )
+    async def hears(self, kind: str, name: str) -> None:
+        """Wait for a member event. It reaches listeners after the list of members has changed."""
+
+        def check() -> bool:
+            events = (event for event in self.heard if isinstance(event, MemberEvent))
+            return (kind, name) in ((event.kind.value, event.member.name) for event in events)
+
+        await until(check, f"{kind} of {name}")
 
 
 @asynccontextmanager
@@ -259,8 +260,8 @@ async def test_both_implementations_share_a_pool(tmp_path: Path, key: bytes | No
             await until(agent.sees("gamma", "left"), f"{agent.name} sees gamma left")
         await beta.run("leave")
         await until(delta.sees("beta", MemberStatus.LEFT), "we see beta left")
-        assert delta.has_heard("member-leave", "beta")
-        assert delta.has_heard("member-leave", "gamma")
+        await delta.hears("member-leave", "beta")
+        await delta.hears("member-leave", "gamma")
 
 
 async def events_both_ways(alpha: Agent, beta: Agent, gamma: Ours, delta: Ours) -> None:
@@ -329,7 +330,7 @@ async def test_a_killed_agent_fails_and_can_be_removed(tmp_path: Path, key: byte
 
         beta.process.send_signal(signal.SIGKILL)
         await until(gamma.sees("beta", MemberStatus.FAILED), "we see beta failed")
-        assert gamma.has_heard("member-failed", "beta")
+        await gamma.hears("member-failed", "beta")
         await until(alpha.sees("beta", "failed"), "alpha sees beta failed")
 
         await gamma.pool.force_leave("beta")
@@ -367,7 +368,7 @@ async def test_a_crashed_member_rejoins_with_the_same_name(
         async with our_member("gamma", key=key, files=tmp_path, host=host, port=port) as gamma:
             for agent in (alpha, beta):
                 await until(agent.sees("gamma", "alive"), f"{agent.name} sees gamma again")
-            assert gamma.has_heard("member-join", "alpha")
+            await gamma.hears("member-join", "alpha")
             await gamma.pool.leave()
             for agent in (alpha, beta):
                 await until(agent.sees("gamma", "left"), f"{agent.name} sees gamma left")
