@@ -1,4 +1,8 @@
-"""KV values of the largest size, in a cluster of real agents with raised limits."""
+"""KV values of the largest size, in a cluster of real agents with raised limits.
+
+The tests run alone. On a machine that cannot move such a value within seconds, a write that waits
+for another is refused, and heartbeats that wait behind it come too late (compatibility.md).
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from registry.values.value_room import LARGEST
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(300)]
 
 RAISED = {"kv_max_value_size": LARGEST.value_bytes, "txn_max_req_len": LARGEST.txn_bytes}
 
