@@ -67,7 +67,7 @@ class AllowedHosts:
 
     def __init__(self, config: AgentConfig) -> None:
         allowed = [host.lower().rstrip(".") for host in config.http_config.allowed_hosts]
-        self.is_on = config.has_local_api and "*" not in allowed
+        self._is_on = config.has_local_api and "*" not in allowed
         self._names = frozenset([*allowed, socket.gethostname().lower()])
         domains = (*_PRIVATE_DOMAINS, config.domain, config.alt_domain)
         self._endings = (
@@ -76,7 +76,11 @@ class AllowedHosts:
         )
         self._shared_with = _shared_with(config)
         #: Accepted values of `Host`. A request with one of them and no `Origin` is always valid.
-        self.known: set[str] = {""}  # HTTP/1.0 allows a missing Host; browsers always send one
+        self._known: set[str] = {""}  # HTTP/1.0 allows a missing Host; browsers always send one
+
+    def is_known(self, headers: Mapping[str, str]) -> bool:
+        """Whether a request with these headers is valid without `validate`."""
+        return not self._is_on or (headers.get("host") in self._known and "origin" not in headers)
 
     async def validate(self, method: str, headers: Mapping[str, str], client: str) -> None:
         """Raise `HttpError` 403 if a malicious web page may have sent the request.
@@ -87,7 +91,7 @@ class AllowedHosts:
             return
         host = headers.get("host", "")
         writes = method not in READING
-        if host not in self.known and not await self._is_ours(host):
+        if host not in self._known and not await self._is_ours(host):
             if writes or _is_browser(headers):
                 raise _unknown_host_error("Host", host, _name(host))
             return
@@ -123,8 +127,8 @@ class AllowedHosts:
             or name.endswith(self._endings)
             or name in await asyncio.to_thread(_names_in_hosts_file)
         )
-        if ours and len(self.known) < _KNOWN_MAX and len(host) <= _SHOWN_MAX:
-            self.known.add(host)
+        if ours and len(self._known) < _KNOWN_MAX and len(host) <= _SHOWN_MAX:
+            self._known.add(host)
         return ours
 
     def _may_write(self, origin: str, host: str) -> bool:

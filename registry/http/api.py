@@ -104,10 +104,8 @@ class ApiRequest(msgspec.Struct, frozen=True):
     #: Identity of the client, if an auth method has found one.
     identity: Identity | None = None
     responder: Responder = read_and_render
-    #: The bytes of the request, if the same bytes may later get its response without parsing.
-    packet: bytes = b""
     #: Writes a finished response at once. The handler must still return that response.
-    send_early: Callable[[ApiResponse], None] | None = None
+    send_early: Callable[[ApiResponse], object] | None = None
     #: The path and the query string as the client sent them.
     raw_target: tuple[bytes, bytes] = (b"", b"")
     #: None if no endpoint is blocked and no interceptor asks for them.

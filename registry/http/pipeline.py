@@ -3,6 +3,10 @@
 `RequestPipeline` applies the rules of compatibility.md, section 1.1, in the order that clients can
 observe: unprintable paths, redirects, unknown paths, invalid query strings, blocked endpoints,
 OPTIONS, methods, restricted writers, then the handler.
+
+`RequestPipeline.cached_response` is the short path. A response is only cached after its request has
+passed all rules, and a new configuration drops it. So a request with the same path, parameters and
+token would pass them too, unless a rule looks at one of its headers.
 """
 
 from __future__ import annotations
@@ -34,7 +38,8 @@ from registry.http.api import (
     read_and_render,
     text_response,
 )
-from registry.http.cache.responses import Repetition, ResponseCache
+from registry.http.cache.responses import ResponseCache
+from registry.http.cache.table import cache_key
 from registry.http.caching import CacheHeaders
 from registry.http.errors import to_response
 from registry.http.formatting import encode_head, format_body
@@ -45,7 +50,7 @@ from registry.http.reads import NOTHING_READ
 from registry.http.request_metrics import RequestMetrics
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location, redirection
 from registry.http.subjects import Subject, Subjects
-from registry.http.targets import resolve
+from registry.http.targets import TARGET_HEADERS, resolve
 from registry.membership.addresses import format_address
 from registry.redaction import redact_url
 from registry.runtime.log_limiter import LogLimiter
@@ -88,9 +93,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     client: tuple[str, int] = ("", 0)
     #: The body, if all of it had arrived when the request started. Otherwise `receive` has it.
     body: bytes | None = None
-    #: The bytes of the request, if it arrived alone in one packet.
-    packet: bytes = b""
-    send_early: Callable[[ApiResponse], None] | None = None  # see `ApiRequest`
+    send_early: Callable[[ApiResponse], object] | None = None  # see `ApiRequest`
     #: Set by an interceptor that wants to know the subjects. The handler adds them, in order.
     declared: dict[Subject, None] | None = None
 
@@ -215,7 +218,7 @@ class RequestPipeline:
         limits_reads = config.server and config.limits.request_limits.limits_reads
         if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
             finish = self._finish if self._middleware is None else None
-            self._response_cache = ResponseCache(self.agent, finish, self._timer)
+            self._response_cache = ResponseCache(self.agent, finish)
 
     def _set_gauges(self, metrics: Metrics) -> None:
         if self._response_cache is not None:
@@ -231,18 +234,38 @@ class RequestPipeline:
         for interceptor in reversed(self._interceptors):
             await interceptor.close()
 
-    def repeat(self, packet: bytes, round_began_s: float = 0.0) -> Repetition:
-        """Like `ResponseCache.repeat`. None means that the request needs `respond`."""
-        if self._response_cache is None or logger.isEnabledFor(logging.DEBUG):
+    def cached_response(
+        self, method: str, raw_path: bytes, query: bytes, headers: Mapping[str, str]
+    ) -> ApiResponse | None:
+        """Return the finished response from the cache, or None if the request needs `respond`."""
+        cache = self._response_cache
+        if cache is None or method != "GET" or self._is_observed(headers):
             return None
-        return self._response_cache.repeat(packet, round_began_s)
+        if not TARGET_HEADERS.isdisjoint(headers) or logger.isEnabledFor(logging.DEBUG):
+            return None
+        started_s, token = time.perf_counter(), self.agent.token
+        if self._has_acl:
+            try:
+                token = _token_in(parse_query(query), headers) or self.agent.tokens.default
+            except (TooLarge, ValueError):
+                return None
+        # No key has `index` or `wait`, so a blocking read finds nothing.
+        if (cached := cache.find(cache_key(raw_path, query, token, headers))) is None:
+            return None
+        self._timer(method, cached.pattern)((time.perf_counter() - started_s) * 1000)
+        return cached.response
 
-    async def respond(self, incoming: IncomingRequest) -> ApiResponse:
+    def _is_observed(self, headers: Mapping[str, str]) -> bool:
+        """Whether a plugin, an interceptor or the check of hosts has to see the request."""
+        has_observers = self._middleware is not None or bool(self._interceptors)
+        return has_observers or not self._allowed_hosts.is_known(headers)
+
+    def respond(self, incoming: IncomingRequest) -> Awaitable[ApiResponse]:
         """Return the finished response. Errors of handlers become responses, too."""
         call_next: CallNext = self._apply_rules
         for interceptor in reversed(self._interceptors):
             call_next = partial(self._intercept, interceptor, call_next)
-        return await call_next(incoming)
+        return call_next(incoming)
 
     async def _intercept(
         self, interceptor: Interceptor, call_next: CallNext, incoming: IncomingRequest
@@ -333,8 +356,7 @@ class RequestPipeline:
         if self._has_acl:
             agent = agent.acting_as(sent_token(query, incoming) or agent.tokens.default)
         hosts, headers = self._allowed_hosts, incoming.headers
-        is_foreign = hosts.is_on and (headers.get("host") not in hosts.known or "origin" in headers)
-        is_seen = is_foreign or self._middleware is not None or bool(self._interceptors)
+        is_observed = self._is_observed(headers)
         has_subjects = self._blocked or incoming.declared is not None
         cache = self._response_cache
         request = ApiRequest(
@@ -352,11 +374,10 @@ class RequestPipeline:
             pattern=match.endpoint.pattern,
             shared=self._shared,
             responder=read_and_render if cache is None else cache.respond,
-            packet=incoming.packet if incoming.method == "GET" and not is_seen else b"",
-            send_early=None if is_seen else incoming.send_early,
+            send_early=None if is_observed else incoming.send_early,
         )
         try:
-            if is_foreign:
+            if is_observed and not hosts.is_known(headers):
                 await hosts.validate(incoming.method, headers, incoming.client[0])
             if incoming.method == "POST":
                 hosts.validate_post(headers)
@@ -431,13 +452,17 @@ class RequestPipeline:
 
 def sent_token(query: Parameters, incoming: IncomingRequest) -> str:
     """Return the token in `?token=`, else in `X-Consul-Token`, else in `Authorization`, else ""."""
-    headers, match = incoming.headers, incoming.match
+    takes_basic = incoming.match is not None and incoming.match.endpoint.basic_auth
+    return _token_in(query, incoming.headers, takes_basic)
+
+
+def _token_in(query: Parameters, headers: Mapping[str, str], takes_basic: bool = False) -> str:
     if query is not NO_PARAMETERS and (token := query.get("token")):
         return token
     if token := headers.get("x-consul-token", ""):
         return token
     scheme, _, token = headers.get("authorization", "").partition(" ")
-    if scheme.lower() == "basic" and match is not None and match.endpoint.basic_auth:
+    if scheme.lower() == "basic" and takes_basic:
         with suppress(ValueError):
             return base64.b64decode(token).decode().partition(":")[2]
     return token.strip() if scheme.lower() == "bearer" else ""

@@ -5,7 +5,7 @@
 httptools parses requests as they arrive, and each one joins the queue with its head. The first in
 the queue runs in a task. The others wait, so responses leave in the order of their requests. A
 request to an endpoint of the core goes straight to the pipeline, any other to the Starlette
-application. A packet with a cached response skips all that (`registry.http.cache`).
+application. If the pipeline has a cached response, the request needs no task.
 
 uvicorn's own protocol class serves the same application (`http_config.protocol`), but it is slower,
 and limits neither the number of a client's connections nor their time and memory.
@@ -20,7 +20,7 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, NoReturn, cast
+from typing import Any, NoReturn
 
 import httptools
 import msgspec
@@ -65,10 +65,6 @@ REFUSED_AT_ONCE_MAX = 64
 
 #: How long to discard further input of a rejected client, in seconds.
 LINGER_S = 1.0
-
-#: Longer packets are not looked up in the cached responses. A browser's request has about 700
-#: bytes.
-_PACKET_BYTES_MAX = 2048
 
 #: A longer body is written beside its head instead of being copied behind it.
 _COPIED_BYTES_MAX = 8192
@@ -163,7 +159,6 @@ class _Exchange(msgspec.Struct):
     body_begun_s: float = 0.0
     body_bytes: int = 0
     timed_bytes: int = 0  # `body_bytes` when the deadline was last extended
-    packet: bytes = b""  # see `IncomingRequest`
     has_started: bool = False  # whether the head of the response is written
     is_answered: bool = False
     held_bytes: int = 0  # its part of `ApiProtocol._queued_bytes`
@@ -204,8 +199,7 @@ class ApiProtocol(asyncio.Protocol):
         self._url = b""
         self._headers: list[tuple[str, str]] = []
         self._is_parsing = False
-        self._held = b""  # a packet that waits in `_bursts`, or for `_round`
-        self._round: asyncio.Future[None] | None = None
+        self._held = b""  # a packet that waits in `_bursts`
         self._postponed = b""  # packets with many lines; reading pauses until they are parsed
         self._head_bytes = 0  # received since the end of a head, or the last part of a body
         self._header_bytes = self._header_count = 0  # of this request, with its trailers
@@ -255,25 +249,17 @@ class ApiProtocol(asyncio.Protocol):
         self._abandon_requests()
         del self._parser  # it refers back to this object
 
-    def data_received(self, data: bytes, was_delayed: bool = False) -> None:
+    def data_received(self, data: bytes) -> None:
         if not self._is_counted and b"\r\n\r\n" in data:
             self._count_connection()
         if self._held:
             self._release_held()
-        elif len(self._bursts.waiting) > _BACKLOG_MAX and not (was_delayed or self._is_parsing):
+        elif len(self._bursts.waiting) > _BACKLOG_MAX and not self._is_parsing:
             self._held = data
-            self._bursts.run(self._after_delay)
+            self._bursts.run(self._release_held)
             self._count_requests(len(data))
             return
-        is_alone = self._is_alone(data)
-        found = self._pipeline.repeat(data) if is_alone else None
-        if isinstance(found, ApiResponse):
-            self._write_cached(found, data)
-        elif found is not None:
-            self._held, self._round = data, found
-            found.add_done_callback(partial(self._after_round, time.perf_counter()))
-        else:
-            self._take_packet(data, is_alone)
+        self._take_packet(data)
 
     def _count_connection(self) -> None:
         """Count the connection when the head of its first request has arrived."""
@@ -282,51 +268,16 @@ class ApiProtocol(asyncio.Protocol):
         if not self._over_limit:
             self._accepted.establish()
 
-    def _is_alone(self, data: bytes) -> bool:
-        """Whether the packet starts a short request, and its response could be written at once."""
-        return (
-            not (self._queue or self._is_parsing or self._writing_paused or self._over_limit)
-            and self._is_counted
-            and self._farewell is None
-            and not self._postponed
-            and len(data) <= _PACKET_BYTES_MAX
-        )
-
-    def _write_cached(self, response: ApiResponse, packet: bytes) -> None:
-        if self._needs_slices(response.body):
-            self._take_packet(packet, is_alone=True)
-            return
-        self._memory.begin_response(response)
-        self._write(response.head, response.body)
-        self.deadline_s = self._loop.time() + self._deadlines.idle_s
-        self._url = b"/"  # the next head is not the first
-
-    def _after_delay(self) -> None:
-        if self._held and self._round is None and not self.transport.is_closing():
-            data, self._held = self._held, b""
-            self.data_received(data, was_delayed=True)
-
-    def _after_round(self, began_s: float, quorum: asyncio.Future[None]) -> None:
-        """Answer the consistent read that waited for this round, or else parse it."""
-        is_confirmed = quorum.exception() is None
-        if quorum is not self._round or self.transport.is_closing():
-            return
-        found = self._pipeline.repeat(self._held, began_s) if is_confirmed else None
-        if isinstance(found, ApiResponse):
-            packet, self._held = self._held, b""
-            self._write_cached(found, packet)
-        self._release_held()
-
     def _release_held(self) -> None:
-        data, self._held, self._round = self._held, b"", None
+        data, self._held = self._held, b""
         if data and not self.transport.is_closing():
-            self._take_packet(data, self._is_alone(data))
+            self._take_packet(data)
 
-    def _take_packet(self, data: bytes, is_alone: bool) -> None:
+    def _take_packet(self, data: bytes) -> None:
         if self._postponed:
             self._postponed += data
-        elif is_alone or self._farewell is not None or data.count(b"\n") <= _LINES_MAX:
-            self._parse_packet(data, is_alone)
+        elif self._farewell is not None or data.count(b"\n") <= _LINES_MAX:
+            self._parse_packet(data)
         else:
             self._postponed = data
             call_in_turn(len(data), self._parse_postponed)
@@ -335,9 +286,10 @@ class ApiProtocol(asyncio.Protocol):
     def _parse_postponed(self) -> None:
         data, self._postponed = self._postponed, b""
         if not self.transport.is_closing():
-            self._parse_packet(data, is_alone=False)
+            self._parse_packet(data)
 
-    def _parse_packet(self, data: bytes, is_alone: bool) -> None:
+    def _parse_packet(self, data: bytes) -> None:
+        was_idle = not self._queue
         self._head_bytes += len(data)
         try:
             self._parse(data)
@@ -345,18 +297,16 @@ class ApiProtocol(asyncio.Protocol):
             self._reject(400, "400 Bad Request")
         if self._head_bytes > self._head_limit.maximum:  # the parser still collects one header
             self._reject(431, str(self._head_limit.error()))
-        if is_alone and len(self._queue) == 1 and not self._is_parsing and self._farewell is None:
-            if "/" not in self._queue[0].headers.get("host", ""):  # only valid on a unix socket
-                self._queue[0].packet = data
-        elif (
-            exchange := self._receiving
-        ) is not None and exchange.body_bytes > exchange.timed_bytes:
+        exchange = self._receiving
+        if exchange is not None and exchange.body_bytes > exchange.timed_bytes:
             now_s, exchange.timed_bytes = self._loop.time(), exchange.body_bytes
             begun_s = exchange.body_begun_s = exchange.body_begun_s or now_s
             self.deadline_s = self._deadlines.of_next_part(begun_s, exchange.body_bytes, now_s)
         self._regulate_reading()
         is_in_head = self._is_parsing and self._receiving is None
         self._count_requests(max(self._head_bytes, len(data)) if is_in_head else 0)
+        if was_idle and self._queue:
+            self._bursts.run(self._start)
 
     def _count_requests(self, head_bytes: int) -> None:
         """Count the memory of the queued requests, and of a head that is not complete."""
@@ -474,8 +424,6 @@ class ApiProtocol(asyncio.Protocol):
         self._queued_bytes += self._receiving.held_bytes
         self._head_bytes = 0
         self.deadline_s = self._loop.time() + self._deadlines.body_s
-        if len(self._queue) == 1:
-            self._bursts.run(self._start)
 
     def on_body(self, part: bytes) -> None:
         self._head_bytes = 0
@@ -512,9 +460,24 @@ class ApiProtocol(asyncio.Protocol):
     # Responding
 
     def _start(self) -> None:
-        """Start the first request of the queue. The server cancels its task when it stops."""
-        if self._queue:
-            self._task = self._loop.create_task(self._serve(self._queue[0]))
+        """Answer the first request of the queue, or start its task.
+
+        The server cancels that task when it stops.
+        """
+        if not self._queue:
+            return
+        exchange = self._queue[0]
+        path, query = split_target(exchange.target)
+        cached = None
+        # With more requests in the queue, `_finish` would call this again, to any depth.
+        is_alone = len(self._queue) == 1 and exchange is not self._receiving
+        if is_alone and len(exchange.target) <= _SHORT_URL_BYTES:
+            cached = self._pipeline.cached_response(exchange.method, path, query, exchange.headers)
+        if cached is not None and self._send_early(cached):
+            exchange.is_answered = True
+            self._finish(self._queue.popleft())
+        else:
+            self._task = self._loop.create_task(self._serve(exchange, path, query, cached))
             self._server.tasks.add(self._task)
 
     def _serve_next(self) -> None:
@@ -540,7 +503,6 @@ class ApiProtocol(asyncio.Protocol):
             match,
             self._client,
             body,
-            exchange.packet,
             self._send_early,
         )
 
@@ -562,15 +524,18 @@ class ApiProtocol(asyncio.Protocol):
             "headers": encode_headers(exchange.headers.items()),
         }
 
-    async def _serve(self, exchange: _Exchange) -> None:
+    async def _serve(
+        self, exchange: _Exchange, path: bytes, query: bytes, cached: ApiResponse | None
+    ) -> None:
         if not self._queue:
             return  # abandoned, perhaps for a broken body; the cancellation may come later
         current_caller.set(self._accepted.caller)
-        path, query = split_target(exchange.target)
         try:
             if len(exchange.target) > _SHORT_URL_BYTES:
                 await take_turn(len(exchange.target))
-            if (match := self._pipeline.router.route(exchange.method, path)) is not None:
+            if cached is not None:
+                await self._respond(exchange, cached)
+            elif (match := self._pipeline.router.route(exchange.method, path)) is not None:
                 incoming = self._incoming(exchange, path, query, match)
                 await self._respond(exchange, await self._pipeline.respond(incoming))
             else:
@@ -611,7 +576,7 @@ class ApiProtocol(asyncio.Protocol):
         exchange.is_answered = True
 
     def _finish(self, exchange: _Exchange) -> None:
-        self._server.tasks.discard(cast("asyncio.Task[None]", self._task))
+        self._server.tasks.discard(self._task)
         self._task = None
         self._queued_bytes -= exchange.held_bytes
         self._count_requests(self._head_bytes)
@@ -665,24 +630,26 @@ class ApiProtocol(asyncio.Protocol):
         if exchange.method == "HEAD":
             part = b""
         if head:
-            exchange.has_started = True
-            self._write(head if exchange.keep_alive else head + b"Connection: close\r\n", part)
+            self._write(exchange, head, part)
         else:
             self.transport.write(part)
 
     def _needs_slices(self, body: bytes) -> bool:
         return self._is_tls and len(body) > _TLS_SLICE_BYTES
 
-    def _send_early(self, response: ApiResponse) -> None:
-        """Write the response to the current GET before its task continues, if that is simple."""
+    def _send_early(self, response: ApiResponse) -> bool:
+        """Write the response to the first request, or return False if that has to wait."""
         is_blocked = self._writing_paused or self.transport.is_closing()
-        is_long = response.pieces or self._needs_slices(response.body)
-        if self._queue and self._queue[0].keep_alive and not (is_blocked or is_long):
-            self._queue[0].has_started = True
-            self._memory.begin_response(response)
-            self._write(response.head, response.body)
+        if not self._queue or is_blocked or response.pieces or self._needs_slices(response.body):
+            return False
+        self._memory.begin_response(response)
+        self._write(self._queue[0], response.head, response.body)
+        return True
 
-    def _write(self, head: bytes, body: bytes) -> None:
+    def _write(self, exchange: _Exchange, head: bytes, body: bytes) -> None:
+        exchange.has_started = True
+        if not exchange.keep_alive:
+            head += b"Connection: close\r\n"
         head += b"Date: %b\r\n\r\n" % http_date(time.time() // 1)
         if len(body) > _COPIED_BYTES_MAX:
             self.transport.writelines((head, body))

@@ -68,9 +68,10 @@ def _decode(raw: bytes) -> Parameters:
     limits.PARAMETERS.validate(len(parts))
     for part in parts:
         if part:
-            name, _, value = part.partition(b"=")
-            pairs.append((_unescaped(name).decode("utf-8", "replace"), _unescaped(value)))
-            if name not in (b"index", b"wait"):
+            raw_name, _, value = part.partition(b"=")
+            name = _unescaped(raw_name).decode("utf-8", "replace")
+            pairs.append((name, _unescaped(value)))
+            if name not in ("index", "wait"):
                 unblocked.append(part)
     # `datacenter` is the other name of `dc`, which wins. Handlers and plugins only read `dc`.
     if not any(name == "dc" and value for name, value in pairs):

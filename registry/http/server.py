@@ -265,7 +265,7 @@ def _create_pipeline(agent: AgentFacade) -> RequestPipeline:
 
 
 def _head_limit(max_header_bytes: int) -> limits.Limit:
-    """Like Consul, always allow 4 KiB. So the cached responses to short packets need no check."""
+    """Like Consul, always allow 4 KiB."""
     if max_header_bytes <= 0:
         return limits.HEAD
     return limits.HEAD._replace(maximum=max(max_header_bytes, 4096))

@@ -56,6 +56,9 @@ _ABSENT_HEADERS: Mapping[str, tuple[str, str]] = {
 }
 _ABSENT_NAMES = frozenset(parameter.name for parameter in ABSENT)
 
+#: The headers that `resolve` reads. Without them, path and parameters alone decide the target.
+TARGET_HEADERS = frozenset((*_ABSENT_HEADERS, CACHE_CONTROL.name.lower()))
+
 #: Parameters that choose the target: the flags that have the name of their mode, and all others.
 _MODE_NAMES = frozenset((STALE.name, CONSISTENT.name))
 _TARGET_NAMES = frozenset(each.name for each in (DATACENTER, MAX_STALE, INDEX, WAIT, CACHED))

@@ -21,7 +21,7 @@ WOKEN_AT_ONCE: Final = 50
 @dataclass(slots=True)
 class _Flight:
     #: The future of each caller, with its `on_result`.
-    callers: dict[asyncio.Future[Any], Callable[[Any], None] | None] = field(default_factory=dict)
+    callers: dict[asyncio.Future[Any], Callable[[Any], object] | None] = field(default_factory=dict)
     task: asyncio.Task[None] = field(init=False)
 
 
@@ -40,7 +40,7 @@ class SingleFlight:
         key: Hashable,
         work: Callable[[], Awaitable[T]],
         timeout_s: float | None = None,
-        on_result: Callable[[T], None] | None = None,
+        on_result: Callable[[T], object] | None = None,
     ) -> T:
         """Share work that may have started before this call, such as a blocking read.
 

@@ -175,9 +175,7 @@ def build_server(
         datacenters=core.datacenters,
         authorizer=access.authorizer,
         reads=reads,
-        cache_validator=CacheValidator(
-            machine, core.driver, reads, access.authorizer, core.count_query
-        ),
+        cache_validator=CacheValidator(machine, reads, access.authorizer, core.count_query),
         proposer=core.proposer,
         write_router=write_router,
         read_router=read_router,

@@ -86,7 +86,7 @@ def told(agent: GuardedAgent, line: str, token: str, body: object = None) -> lis
 def test_a_filtered_response_says_so(agents: Agents, weak: str, path: str) -> None:
     line = f"GET /v1/{path}"
     for agent in agents.values():
-        for _ in range(2):  # the second answer may come from the response cache
+        for _ in range(3):  # the third answer may come from the response cache
             assert told(agent, line, weak) == [FILTERED]
             assert told(agent, line, MASTER) == []
             if not path.startswith("agent/health"):  # it refuses

@@ -18,7 +18,7 @@ from registry.http.api import ApiResponse
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 
 _PATHS = (b"/v1/kv/", b"/v1/catalog/", b"/v1/health/")
-_respond, _repeat = RequestPipeline.respond, RequestPipeline.repeat
+_respond, _cached_response = RequestPipeline.respond, RequestPipeline.cached_response
 
 
 def _bytes_of(response: ApiResponse) -> bytes:
@@ -26,14 +26,15 @@ def _bytes_of(response: ApiResponse) -> bytes:
 
 
 async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: TextIO) -> None:
-    """The first two responses were cached by earlier requests, the last two by these."""
+    """The first round may find what earlier requests have cached, the last finds its own."""
     source, plain = pipeline.agent.cache_validator, copy(pipeline)
     assert source is not None, "the agent is a server"
     plain._response_cache = None
     index = source.machine.applied_index
     expected = _bytes_of(await _respond(plain, incoming))
-    for _ in range(2):
-        for response in _repeat(pipeline, incoming.packet), await _respond(pipeline, incoming):
+    request = incoming.method, incoming.raw_path, incoming.query, incoming.headers
+    for _ in range(3):
+        for response in _cached_response(pipeline, *request), await _respond(pipeline, incoming):
             if isinstance(response, ApiResponse) and source.machine.applied_index == index:
                 found = _bytes_of(response)
                 print("same" if found == expected else (incoming, found, expected), file=log)
@@ -48,7 +49,7 @@ def main() -> None:
 
     with (
         Path(sys.argv.pop(1)).open("a", buffering=1) as log,
-        patch.multiple(RequestPipeline, respond=respond, repeat=lambda pipeline, packet: None),
+        patch.multiple(RequestPipeline, respond=respond, cached_response=lambda *_: None),
     ):
         runpy.run_module("registry", run_name="__main__")
 

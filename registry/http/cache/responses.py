@@ -1,9 +1,10 @@
 """Answers a read with the least work that gives the same bytes.
 
-    the same packet as before         `repeat`, before any parsing
-    the same cache key as before      `_current`, after the pipeline's rules and the plugins
-    another server has to answer      `_current`: equal reads of one loop iteration share one call
-    a blocking read                   `_watch`: equal ones share one read
+    a cached response, no rule to apply   `find`, without a task or a handler
+    the first use of a cache key          `respond` reads, and stores nothing
+    a later use                           `_current`, after the pipeline's rules and the plugins
+    another server has to answer          `_current`: equal reads of one iteration share one call
+    a blocking read                       `_watch`: equal ones share one read
 
 One object serves one configuration. The pipeline replaces it after a reload, so a request that
 began before cannot leave an outdated response behind.
@@ -11,7 +12,6 @@ began before cannot leave an outdated response behind.
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -24,22 +24,17 @@ from msgspec.structs import replace
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
 from registry.errors import NotLeader
-from registry.http.api import LAST_CONTACT, ApiRequest, ApiResponse, Render, read_and_render
-from registry.http.cache.table import CachedResponse, CacheKey, ResponseTable
+from registry.http.api import ApiRequest, ApiResponse, Render, read_and_render
+from registry.http.cache.table import CachedResponse, CacheKey, ResponseTable, cache_key
+from registry.http.cache.validity import ReadFromState
 from registry.runtime.single_flight import SingleFlight
 from registry.server.reading.cache_validator import (
     CACHED_QUERIES,
-    CacheValidator,
     invalidation_topics,
 )
 from registry.server.reading.reads import Reads
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
-
-#: A response; or a quorum round, after which there may be one; or None.
-Repetition = ApiResponse | asyncio.Future[None] | None
-
-_CONTACT_LINE = f"\r\n{LAST_CONTACT}: %d\r\n".encode()
 
 #: How long the read of a group of watchers blocks before it starts again.
 _GROUP_WAIT_MS = 300_000
@@ -74,13 +69,9 @@ class ResponseCache:
         self,
         agent: AgentFacade,
         finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]] | None,
-        timer_of: Callable[[str, str], Callable[[float], None]],
     ) -> None:
-        """`finish` gives a response its final bytes. It is None if plugins may change responses.
-
-        `timer_of` returns the metric of a method and a pattern.
-        """
-        self._datacenter, self._finish, self._timer_of = agent.datacenter, finish, timer_of
+        """`finish` gives a response its final bytes. It is None if plugins may change responses."""
+        self._datacenter, self._finish = agent.datacenter, finish
         self._validator = agent.cache_validator
         self._table = ResponseTable(agent.config.performance.response_cache_mb << 20)
         self._shared = SingleFlight()
@@ -105,60 +96,37 @@ class ResponseCache:
         metrics.gauge("http.cache.misses", self._misses)
         metrics.gauge("http.cache.hit_rate", self._hits / (self._hits + self._misses or 1))
 
-    def repeat(self, packet: bytes, round_began_s: float = 0.0) -> Repetition:
-        """Return the finished response to a packet without parsing it, or None.
+    def find(self, key: CacheKey) -> CachedResponse | None:
+        """Return the entry of a key if its response may be sent now. That counts as a use."""
+        cached = self._table.by_key.get(key)
+        return cached if cached and not cached.needs_quorum and self._use(cached) else None
 
-        For a consistent read, return a new quorum round. If that succeeds, call this again with the
-        `time.perf_counter` of its start.
-        """
-        cached, validator = self._table.by_packet.get(packet), self._validator
-        if cached is None or validator is None:
-            return None
-        started_s = round_began_s or time.perf_counter()
-        if cached.options.mode == "consistent" and not round_began_s:
-            return validator.begin_round() if validator.reads.may_answer(cached.options) else None
-        if not self._use(validator, cached):
-            return None
-        self._timer_of("GET", cached.pattern)((time.perf_counter() - started_s) * 1000)
-        return cached.response
-
-    def _use(self, validator: CacheValidator, cached: CachedResponse) -> bool:
-        """Whether a cached response may be sent now. If so, update and count it."""
-        contact_ms = validator.last_contact_ms(cached.options)
-        if (
-            contact_ms is None
-            or cached.response is None
-            or validator.permissions_of(cached.key[2]) is not cached.permissions
-            or not (
-                cached.applied_index is None
-                or cached.applied_index == validator.machine.applied_index
-            )
-        ):
+    def _use(self, cached: CachedResponse) -> bool:
+        if cached.validity is None or not cached.validity.use(_response_of(cached)):
             return False
-        if contact_ms != cached.contact_ms:
-            _update_contact(cached.response, cached.contact_ms, contact_ms)
-            cached.contact_ms = contact_ms
-        validator.count(1)
         self._hits += 1
         return True
 
-    async def respond(
+    def respond(
         self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
-    ) -> ApiResponse:
+    ) -> Awaitable[ApiResponse]:
         """The `Responder` of the cache: return `render` of the query's result."""
         agent = request.agent
         if type(query) not in CACHED_QUERIES or agent.datacenter != self._datacenter:
-            return await read_and_render(request, query, options, render)
-        encoding = request.headers.get("accept-encoding")
-        key = request.path, request.query.unblocked, agent.token, encoding
-        read = _Read(request, query, render, key)
+            return read_and_render(request, query, options, render)
+        path, _ = request.raw_target
+        key = cache_key(path, request.query.unblocked, agent.token, request.headers)
+        if not options.min_index and self._table.is_first_use(key):
+            self._misses += 1
+            return read_and_render(request, query, options, render)
+        return self._share(_Read(request, query, render, key), options)
+
+    async def _share(self, read: _Read, options: ReadOptions) -> ApiResponse:
+        """Return a response that other requests may get too."""
         if options.min_index:
             response = await self._watch(read, options)
         else:
-            cached = await self._current(read, options)
-            response = _response_of(cached)
-            if request.packet and response.pieces is None:
-                self._table.link(request.packet, cached)
+            response = _response_of(await self._current(read, options))
         return response if self._finish is not None else _copy_for_plugins(response)
 
     async def _current(self, read: _Read, options: ReadOptions) -> CachedResponse:
@@ -181,11 +149,7 @@ class ResponseCache:
 
     async def _cached_or_read(self, read: _Read, options: ReadOptions) -> CachedResponse:
         cached = self._table.by_key.get(read.key)
-        if (
-            cached is not None
-            and self._validator is not None
-            and self._use(self._validator, cached)
-        ):
+        if cached is not None and self._use(cached):
             return cached
         return await self._read_and_store(read, options)
 
@@ -195,9 +159,11 @@ class ResponseCache:
         if validator is None or (permissions := validator.permissions_of(agent.token)) is None:
             return await self._read_uncached(read, options)
         self._misses += 1
-        pattern, index = read.request.pattern, validator.machine.applied_index
+        index: int | None = validator.machine.applied_index
         topics = invalidation_topics(read.query, validator.machine.reader)
-        cached = CachedResponse(read.key, pattern, options, topics, permissions, index)
+        cached = CachedResponse(
+            read.key, read.request.pattern, topics, needs_quorum=options.mode == "consistent"
+        )
         self._table.add(cached)
         try:
             result = await agent.read(read.query, options)
@@ -205,11 +171,14 @@ class ResponseCache:
             if not is_usual or validator.may_show_secret(read.query, result.value):
                 self._table.drop(cached)
             elif topics and result.value:  # an empty result has the index of its whole table
-                cached.applied_index = None
+                index = None
             await self._fill(cached, read, result)
         except BaseException:
             self._table.drop(cached)
             raise
+        cached.validity = ReadFromState(
+            validator, options, agent.token, permissions, index, result.last_contact_ms
+        )
         if self._finish is not None:
             _response_of(cached).headers.clear()  # saves memory: `head` has them
         self._table.complete(cached)
@@ -217,15 +186,12 @@ class ResponseCache:
 
     async def _read_uncached(self, read: _Read, options: ReadOptions) -> CachedResponse:
         result = await read.request.agent.read(read.query, options)
-        return await self._fill(
-            CachedResponse(read.key, read.request.pattern, options), read, result
-        )
+        return await self._fill(CachedResponse(read.key, read.request.pattern), read, result)
 
     async def _fill(
         self, cached: CachedResponse, read: _Read, result: ReadResult
     ) -> CachedResponse:
-        cached.index, cached.contact_ms = result.index, result.last_contact_ms
-        cached.is_empty = not result.value
+        cached.index, cached.is_empty = result.index, not result.value
         cached.is_lock = type(result.value) is KvEntry and bool(result.value.session)
         response = await read.render(result)
         if self._finish is not None:
@@ -296,11 +262,3 @@ def _copy_for_plugins(shared: ApiResponse) -> ApiResponse:
     response.headers = shared.headers.copy()
     response.pieces = None if shared.pieces is None else deque(shared.pieces)
     return response
-
-
-def _update_contact(response: ApiResponse, old_ms: int, new_ms: int) -> None:
-    """Update `X-Consul-LastContact` in the head, or in the headers of an unfinished response."""
-    response.head = response.head.replace(_CONTACT_LINE % old_ms, _CONTACT_LINE % new_ms)
-    if response.headers:
-        at = response.headers.index((LAST_CONTACT, str(old_ms)))
-        response.headers[at] = LAST_CONTACT, str(new_ms)

@@ -1,24 +1,27 @@
-"""A server's cached responses: found by key and by packet, dropped by topic and by age."""
+"""The cached responses: found by key, dropped by topic and by age."""
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Final
+from collections.abc import Mapping
 
 import msgspec
 
 from registry.http.api import ApiResponse
-from registry.state.base import ReadOptions
+from registry.http.cache.validity import Validity
+from registry.http.formatting import accepts_gzip
 from registry.state.topics import Topic, TopicIndex
 
-#: What determines a response: path, parameters but `index` and `wait`, token, `Accept-Encoding`.
-CacheKey = tuple[str, bytes, str, str | None]
+#: What determines the response to a GET: the path and the parameters as they were sent, but without
+#: `index` and `wait`; the token; and whether the client accepts gzip.
+CacheKey = tuple[bytes, bytes, str, bool]
 
-#: Packets that lead to one response. A client that sends a new trace id each time uses them up.
-PACKETS_MAX: Final = 16
+#: Measured memory of the objects around a response.
+_RESPONSE_BYTES = 1100
 
-#: Measured memory of the objects around a response and around a packet.
-_RESPONSE_BYTES, _PACKET_BYTES = 1000, 100
+
+def cache_key(path: bytes, parameters: bytes, token: str, headers: Mapping[str, str]) -> CacheKey:
+    return path, parameters, token, accepts_gzip(headers.get("accept-encoding", ""))
 
 
 def _text_bytes(text: str) -> int:
@@ -30,17 +33,13 @@ class CachedResponse(msgspec.Struct, eq=False, gc=False):
 
     key: CacheKey
     pattern: str  # of the route, for its metrics
-    options: ReadOptions
-    topics: tuple[Topic, ...] = ()
-    permissions: object = None  # see `CacheValidator.permissions_of`
-    #: If set, it is valid only while this is the applied index: its topics are not enough.
-    applied_index: int | None = None
+    topics: tuple[Topic, ...] = ()  # a change of one of these drops the entry
+    needs_quorum: bool = False  # whether each use has to wait for a quorum round first
     response: ApiResponse | None = None  # None until it is read and encoded
+    validity: Validity | None = None  # likewise
     index: int = 0  # X-Consul-Index
-    contact_ms: int = 0  # X-Consul-LastContact in `response`
     is_empty: bool = False
     is_lock: bool = False  # whether it shows a key that a session holds
-    packets: tuple[bytes, ...] = ()
     size_bytes: int = 0
 
 
@@ -54,9 +53,23 @@ class ResponseTable:
         self._bytes_max = bytes_max
         self.size_bytes = 0
         self.by_key: OrderedDict[CacheKey, CachedResponse] = OrderedDict()
-        #: By the exact bytes of a request.
-        self.by_packet: dict[bytes, CachedResponse] = {}
         self.by_topic = TopicIndex[CachedResponse](self.drop, self.clear)
+        #: Hashes of recent keys, at most as many as the table has room for responses.
+        self._seen: set[int] = set()
+
+    def is_first_use(self, key: CacheKey) -> bool:
+        """Note a use of the key, and return whether it is the first in recent times.
+
+        Most responses that are asked for once are never asked for again. Storing them would cost
+        time, and displace the popular ones.
+        """
+        digest = hash(key)
+        if digest in self._seen or key in self.by_key:
+            return False
+        if len(self._seen) * _RESPONSE_BYTES >= self._bytes_max:
+            self._seen.clear()
+        self._seen.add(digest)
+        return True
 
     def add(self, cached: CachedResponse) -> None:
         """Add an entry that has no response yet."""
@@ -67,46 +80,27 @@ class ResponseTable:
 
     def complete(self, cached: CachedResponse) -> None:
         """Count the size of an entry that has got its response, unless it was dropped before."""
-        response, (path, parameters, token, encoding) = cached.response, cached.key
+        response, (path, parameters, token, _) = cached.response, cached.key
         assert response is not None, "the caller has set it"
-        texts = path, path, path, token, encoding or ""  # the topics repeat the path
-        size = _RESPONSE_BYTES + len(parameters) + sum(map(_text_bytes, texts))
+        size = _RESPONSE_BYTES + len(parameters) + _text_bytes(token)
+        size += 3 * len(path)  # the topics repeat it
         size += len(response.head) + len(response.body) + sum(map(len, response.pieces or ()))
         if size > self._bytes_max // 4:
             self.drop(cached)
         elif self.by_key.get(cached.key) is cached:
-            self._grow(cached, size)
-
-    def link(self, packet: bytes, cached: CachedResponse) -> None:
-        """Let a packet lead to a response, unless that was dropped."""
-        if packet in self.by_packet or self.by_key.get(cached.key) is not cached:
-            return
-        size = _PACKET_BYTES + len(packet)
-        if len(cached.packets) >= PACKETS_MAX:
-            oldest, cached.packets = cached.packets[0], cached.packets[1:]
-            del self.by_packet[oldest]
-            size -= _PACKET_BYTES + len(oldest)
-        cached.packets += (packet,)
-        self.by_packet[packet] = cached
-        self._grow(cached, size)
-
-    def _grow(self, cached: CachedResponse, size_bytes: int) -> None:
-        cached.size_bytes += size_bytes
-        self.size_bytes += size_bytes
-        while self.size_bytes > self._bytes_max:
-            self.drop(next(iter(self.by_key.values())))
+            cached.size_bytes = size
+            self.size_bytes += size
+            while self.size_bytes > self._bytes_max:
+                self.drop(next(iter(self.by_key.values())))
 
     def drop(self, cached: CachedResponse) -> None:
         """Remove a response, if it is still here."""
         if self.by_key.get(cached.key) is cached:
             del self.by_key[cached.key]
             self.by_topic.remove(cached, cached.topics)
-            for packet in cached.packets:
-                del self.by_packet[packet]
             self.size_bytes -= cached.size_bytes
 
     def clear(self) -> None:
         self.by_key.clear()
-        self.by_packet.clear()
         self.by_topic.clear()
         self.size_bytes = 0

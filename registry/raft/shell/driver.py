@@ -203,10 +203,6 @@ class RaftDriver:
         `NotLeader`."""
         if not consistent and self.try_lease_read():
             return
-        await self.begin_read(consistent)
-
-    def begin_read(self, consistent: bool = True) -> asyncio.Future[None]:
-        """Like `read_barrier`, for a caller without a task."""
         if not self._state.is_serving:
             raise NotLeader(None)
         self._inbox.wake()
@@ -214,7 +210,7 @@ class RaftDriver:
         if consistent:
             began_s, sample = time.perf_counter(), self._metrics.time_consistent_read
             read.add_done_callback(lambda _: sample(elapsed_ms(began_s)))
-        return read
+        await read
 
     async def change_configuration(self, change: ConfigChange | Seal) -> None:
         """Make one membership change; returns once it is committed (R-41, R-42).

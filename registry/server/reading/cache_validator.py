@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from registry.errors import TokenNotFound
 from registry.server.access.authorizer import Authorizer
-from registry.server.consensus import ClusterConsensus
 from registry.server.reading.reads import Reads
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
@@ -59,14 +58,12 @@ class CacheValidator:
     def __init__(
         self,
         machine: StateMachine,
-        consensus: ClusterConsensus,
         reads: Reads,
         authorizer: Authorizer | None,
         count: Callable[[int], None],
     ) -> None:
         self.machine, self.reads, self.count = machine, reads, count
         self._authorizer = authorizer
-        self.begin_round = consensus.begin_read
 
     def last_contact_ms(self, options: ReadOptions) -> int | None:
         """`X-Consul-LastContact` for a cached response, or None if none may be sent now."""

@@ -18,7 +18,8 @@ import pytest
 from registry.config.values import AgentConfig, Performance
 from registry.errors import OutcomeUnknown
 from registry.hooks import HttpCall, HttpMiddleware, hookimpl
-from registry.http.cache.table import PACKETS_MAX, ResponseTable
+from registry.http.cache.table import ResponseTable
+from registry.http.pipeline import RequestPipeline
 from registry.http.server import HttpServer
 from registry.runtime.single_flight import WOKEN_AT_ONCE, SingleFlight
 from registry.server.reading.cache_validator import PREFIX_BYTES_MAX
@@ -83,6 +84,17 @@ def counted_reads() -> Any:
     return patch.object(KvGet, "run", autospec=True, side_effect=KvGet.run)
 
 
+async def warm(wire: Wire, packet: bytes) -> WireResponse:
+    """Send a request often enough for its response to be cached."""
+    await wire.request(packet)
+    return await wire.request(packet)
+
+
+def counted_long_paths() -> Any:
+    respond = RequestPipeline.respond
+    return patch.object(RequestPipeline, "respond", autospec=True, side_effect=respond)
+
+
 @pytest.mark.parametrize("number", range(3))
 async def test_cached_responses_equal_plain_ones_while_data_changes(
     single: Server, number: int
@@ -102,23 +114,88 @@ async def test_cached_responses_equal_plain_ones_while_data_changes(
         assert api.request_pipeline._response_cache._hits > 100
 
 
-@pytest.mark.parametrize(("cache_mb", "reads"), [(0, 3), (1, 1)])
+@pytest.mark.parametrize(("cache_mb", "reads"), [(0, 4), (1, 2)])
 async def test_a_repeated_request_runs_no_query(single: Server, cache_mb: int, reads: int) -> None:
     async with api_of(single, cache_mb) as (api, wire):
         with counted_reads() as run:
-            for header in ("A: b", "A: b", "A: c"):
+            for header in ("A: b", "A: b", "A: b", "A: c"):
                 response = await wire.request(get("kv/a?raw", header))
                 await single.write(KvSet(key=b"other", value=header.encode()))
         assert (response.body, run.call_count) == (b"1", reads)
         assert (datetime.now(UTC) - parsedate_to_datetime(response.header("Date"))).seconds < 60
-        assert api.agent.metrics.cumulative()[2]["consul.http.GET.v1.kv._", ()].count == 3
+        assert api.agent.metrics.cumulative()[2]["consul.http.GET.v1.kv._", ()].count == 4
+
+
+async def test_a_response_is_stored_at_its_second_use(single: Server) -> None:
+    async with api_of(single) as (api, wire):
+        for stored in (0, 1):
+            await wire.request(get("kv/a"))
+            assert len(table_of(api).by_key) == stored
+
+
+def test_the_memory_of_first_uses_is_bounded() -> None:
+    table = ResponseTable(100_000)
+    assert all(table.is_first_use((b"%d" % number, b"", "", False)) for number in range(1000))
+    assert len(table._seen) <= 100
+
+
+async def test_headers_that_do_not_matter_keep_the_short_path(single: Server) -> None:
+    headers = ("gzip", "br, gzip", "gzip;q=0.5\r\nTraceparent: 1", "gzip\r\nConnection: close")
+    async with api_of(single) as (_, wire):
+        expected = await warm(wire, get("kv/a", "Accept-Encoding: gzip"))
+        with counted_long_paths() as respond:
+            for header in headers:
+                found = await wire.request(get("kv/a", f"Accept-Encoding: {header}"))
+                assert found.body == expected.body
+        assert (respond.call_count, found.header("Connection")) == (0, "close")
+
+
+@pytest.mark.parametrize(
+    ("packet", "status"),
+    [
+        (get("kv/a", "X-Consul-Namespace: other"), 400),
+        (get("kv/a", "X-Consul-Partition: other"), 400),
+        (get("kv/a", "Cache-Control: max-age=x"), 400),
+        (get("kv/a", "Accept-Language: en").replace(b"Host: x", b"Host: evil.example"), 403),
+        (get("kv/a?wait=x"), 400),
+        (get("kv/a").replace(b"GET", b"PATCH"), 405),
+    ],
+)
+async def test_a_cached_response_skips_no_rule(single: Server, packet: bytes, status: int) -> None:
+    async with api_of(single) as (_, wire):
+        await warm(wire, get("kv/a"))
+        assert (await wire.request(packet)).status == status
+
+
+@pytest.mark.parametrize("name", ["index", "%69ndex"])
+async def test_a_blocking_read_never_takes_the_short_path(single: Server, name: str) -> None:
+    async with api_of(single) as (api, wire), AsyncExitStack() as stack:
+        await warm(wire, get("kv/a"))
+        for count in (1, 2, 3):
+            watcher = await stack.enter_async_context(connect(api.port))
+            await watcher.send(get(f"kv/a?{name}=999999"))
+            await until(lambda count=count: single.reads.blocking == count)
+
+
+async def test_the_short_path_finds_the_token_wherever_it_is_sent() -> None:
+    async with guarded_agent() as api:
+        await api.ok("PUT kv/a", body=1)
+        secret = await api.token(key=":read")
+        async with connect((await api.send("GET status/leader", "")).url.port) as wire:
+            header = f"X-Consul-Token: {secret}"
+            await warm(wire, get("kv/a", header))
+            with counted_long_paths() as respond:
+                found = await wire.request(get("kv/a", f"Authorization: Bearer {secret}"))
+            assert (found.status, respond.call_count) == (200, 0)
+            for packet in get("kv/a"), get("kv/a?token=other", header):
+                assert (await wire.request(packet)).status == 403
 
 
 async def test_a_removed_tombstone_lowers_the_index_of_a_cached_list(single: Server) -> None:
     await single.write(KvSet(key=b"ab"))
     await single.write(KvDelete(key=b"ab"))
     async with api_of(single) as (_, wire):
-        before = (await wire.request(get("kv/a?keys"))).header("X-Consul-Index")
+        before = (await warm(wire, get("kv/a?keys"))).header("X-Consul-Index")
         later_ms = int(datetime.now(UTC).timestamp() * 1000) + 2 * TOMBSTONE_TTL_MS
         await single.driver.propose(encode_command(KvReap(now_ms=later_ms)))
         assert int((await wire.request(get("kv/a?keys"))).header("X-Consul-Index")) < int(before)
@@ -129,6 +206,7 @@ async def test_a_write_during_the_encoding_drops_the_response(single: Server) ->
         await single.write(KvSet(key=b"a", value=b"2"))
 
     async with api_of(single) as (_, wire):
+        await wire.request(get("kv/a?raw"))
         with patch("registry.http.pipeline.format_body", write):
             assert (await wire.request(get("kv/a?raw"))).body == b"1"
         assert (await wire.request(get("kv/a?raw"))).body == b"2"
@@ -137,8 +215,7 @@ async def test_a_write_during_the_encoding_drops_the_response(single: Server) ->
 async def test_a_known_packet_inside_another_request_is_data(single: Server) -> None:
     packet = get("kv/a?raw")
     async with api_of(single) as (api, wire):
-        await wire.request(packet)
-        assert packet in table_of(api).by_packet
+        await warm(wire, packet)
         # This answer comes before the body, so no request is in progress when the body arrives.
         early = get("status/leader", f"Content-Length: {len(packet)}")
         await wire.request(early)
@@ -199,7 +276,7 @@ async def test_a_repeated_write_needs_its_permission_and_obeys_the_limit() -> No
 
 
 async def test_a_cached_key_does_not_open_other_keys() -> None:
-    keys = ("app/a", "app/a", "app/b", "other")
+    keys = ("app/a", "app/a", "app/a", "app/b", "other")
 
     async def statuses(api: Guarded) -> list[int]:
         token = await api.token(key="app/:read")
@@ -208,12 +285,12 @@ async def test_a_cached_key_does_not_open_other_keys() -> None:
     async with guarded_agent() as api:
         await api.ok("PUT txn", body=[{"KV": {"Verb": "set", "Key": key}} for key in keys])
         saved = (await api.send("GET snapshot")).content
-        assert await statuses(api) == [200, 200, 200, 403]
+        assert await statuses(api) == [200, 200, 200, 200, 403]
     async with guarded_agent(http_config={"block_endpoints": ["/v1/kv/app/b"]}) as api:
         # A blocked key cannot be written either.
         restored = await api.agent.http.put("/v1/snapshot", content=saved, params={"token": ROOT})
         assert restored.status_code == 200
-        assert await statuses(api) == [200, 200, 403, 403]
+        assert await statuses(api) == [200, 200, 200, 403, 403]
 
 
 async def test_a_request_stays_behind_one_that_waits_for_its_round(single: Server) -> None:
@@ -243,14 +320,11 @@ async def test_the_table_is_bounded(single: Server) -> None:
     await single.write(KvSet(key=b"a", value=bytes(100_000)))
     async with api_of(single) as (api, wire):
         table = table_of(api)
-        for number in range(2 * PACKETS_MAX):
-            await wire.request(get("kv/a?raw", f"Trace: {number}"))
-        assert len(table.by_packet) == PACKETS_MAX
         for number in range(30):
-            await wire.request(get(f"kv/a?raw&{number}"))
-        assert len(table.by_key) == len(table.by_packet) == 10
+            await warm(wire, get(f"kv/a?raw&{number}"))
+        assert len(table.by_key) == 10
         await single.write(KvDelete(key=b"a"))
-        assert (table.size_bytes, table.by_packet, table.by_topic.items) == (0, {}, {})
+        assert (table.size_bytes, table.by_key, table.by_topic.items) == (0, {}, {})
 
 
 async def test_prefixes_of_many_lengths_add_little_work_to_a_write(single: Server) -> None:
@@ -258,7 +332,7 @@ async def test_prefixes_of_many_lengths_add_little_work_to_a_write(single: Serve
     await single.write(KvSet(key=key.encode()))
     async with api_of(single) as (api, wire):
         for length in range(PREFIX_BYTES_MAX, len(key) + 1):
-            await wire.request(get(f"kv/{key[:length]}?keys"))
+            await warm(wire, get(f"kv/{key[:length]}?keys"))
         assert len(table_of(api).by_topic._prefix_lengths) == 1
         await single.write(KvDelete(key=key.encode()))
         assert (await wire.request(get(f"kv/{key}?keys"))).status == 404
@@ -269,7 +343,7 @@ async def test_a_restore_drops_all_responses() -> None:
         await agent.http.put("/v1/kv/a", content=b"1")
         archive = (await agent.http.get("/v1/snapshot")).content
         await agent.http.put("/v1/kv/a", content=b"2")
-        assert (await agent.http.get("/v1/kv/a?raw")).text == "2"
+        assert [(await agent.http.get("/v1/kv/a?raw")).text for _ in range(2)] == ["2", "2"]
         await agent.http.put("/v1/snapshot", content=archive)
         assert (await agent.http.get("/v1/kv/a?raw")).text == "1"
 
@@ -283,10 +357,10 @@ async def test_a_secret_is_never_cached(tmp_path: Path) -> None:
         with patch.object(
             ResponseTable, "add", autospec=True, side_effect=ResponseTable.add
         ) as add:
-            for target in ("plain", "vault/a", "vault/?recurse"):
+            for target in ("plain", "vault/a", "vault/?recurse") * 2:
                 assert (await api.ok(f"GET kv/{target}", reader.secret))[0]["Value"] == "Nw=="
-        paths = [path for path, *_ in add.call_args.args[0].by_key if "/kv/" in path]
-        assert paths == ["/v1/kv/plain"]
+        paths = [path for path, *_ in add.call_args.args[0].by_key if b"/kv/" in path]
+        assert paths == [b"/v1/kv/plain"]
 
 
 async def test_the_audit_log_sees_each_request(tmp_path: Path) -> None:
@@ -299,7 +373,7 @@ async def test_the_audit_log_sees_each_request(tmp_path: Path) -> None:
 
 async def test_the_debug_log_sees_each_request(single: Server, caplog: Any) -> None:
     async with api_of(single) as (_, wire):
-        await wire.request(get("kv/a"))
+        await warm(wire, get("kv/a"))
         with caplog.at_level(logging.DEBUG, "registry.http"):
             await wire.request(get("kv/a"))
     assert "url=/v1/kv/a" in caplog.text
@@ -311,7 +385,7 @@ async def test_a_leader_without_a_quorum_repeats_nothing() -> None:
         await leader.server.write(KvSet(key=b"a"))
         async with api_of(leader.server) as (_, wire):
             for target in ("kv/a", "kv/a?consistent"):
-                assert (await wire.request(get(target))).status == 200
+                assert (await warm(wire, get(target))).status == 200
             for other in [each for each in cluster.alive if each is not leader]:
                 await cluster.kill(other)
             assert (await wire.request(get("kv/a?consistent"))).status == 500
@@ -325,9 +399,9 @@ async def test_a_follower_updates_the_last_contact_and_forwards_default_reads() 
         async with api_of(follower) as (_, wire):
             for value in (b"1", b"2"):
                 await leader.write(KvSet(key=b"a", value=value))
-                assert (await wire.request(get("kv/a?raw"))).body == value
+                assert (await warm(wire, get("kv/a?raw"))).body == value
             await until(lambda: follower.machine.index >= leader.machine.index)
-            for contact_ms, shown in ((7, "7"), (812, "812"), (3, "3"), (5000, "0")):
+            for contact_ms, shown in ((1, "1"), (7, "7"), (812, "812"), (3, "3"), (5000, "0")):
                 with patch.object(follower.driver, "last_contact_ms", return_value=contact_ms):
                     response = await wire.request(get("kv/a?max_stale=1s"))
                 assert response.header("X-Consul-LastContact") == shown
@@ -437,5 +511,5 @@ async def test_middleware_sees_each_request() -> None:
         with counted_reads() as run:
             answers = [await agent.http.get("/v1/kv/a?raw") for _ in range(3)]
         assert {(each.text, each.headers["Vary"]) for each in answers} == {("1", "Accept-Encoding")}
-        assert (len(seen), run.call_count) == (4, 1)
+        assert (len(seen), run.call_count) == (4, 2)
         assert "http.cache.hit_rate" in (await agent.http.get("/v1/agent/metrics")).text
