@@ -200,6 +200,7 @@ class AgentParts:
             node_id=node_id,
             datacenter=config.datacenter,
             backend=role.backend_of_requests(config),
+            views=role.views,
             local=self.local,
             sync_local=self.sync.flush,
             membership=pools,
@@ -248,7 +249,7 @@ class AgentParts:
 
     def core_tasks(self) -> Iterator[Coroutine[None, None, None]]:
         """Yield the work that must run before the front ends start."""
-        for part in (self._role.pools, self.local, self.sync, self.watches):
+        for part in (self._role.pools, self._role.views, self.local, self.sync, self.watches):
             yield part.run()
         if self.facade.resolver is not None:
             yield self.facade.resolver.run()

@@ -18,6 +18,7 @@ from registry.agent.local.state import LocalState
 from registry.agent.process.logs import LogTap
 from registry.agent.protocols import Backend, Datacenters, Membership, PermissionsSource
 from registry.agent.telemetry.metrics import Metrics
+from registry.agent.views.view import Views
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.plugins import Plugins
@@ -40,6 +41,8 @@ class AgentFacade:
     node_id: str
     datacenter: str
     backend: Backend
+    #: Results that the agent keeps current. Those of other datacenters are not kept.
+    views: Views
     local: LocalState
     #: Writes the changes of `local` to the catalog now, if possible.
     sync_local: Callable[[], Awaitable[None]]
@@ -120,4 +123,5 @@ class AgentFacade:
     def through(self, name: str, backend: Backend) -> AgentFacade:
         """Return a facade for requests to the datacenter that has this backend."""
         events = EventsElsewhere(self.events, backend)
-        return replace(self, datacenter=name, backend=backend, events=events)
+        views = self.views if name == self.datacenter else Views(backend)
+        return replace(self, datacenter=name, backend=backend, views=views, events=events)

@@ -28,6 +28,8 @@ from registry.agent.protocols import Backend, Datacenters
 from registry.agent.rate_limit import LimitedBackend, RateLimit, RequestLimits
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
+from registry.agent.views.local import LocalViews
+from registry.agent.views.view import Views
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError
 from registry.hooks import ExternalLog
@@ -89,6 +91,7 @@ class AgentRole:
     """
 
     backend: Backend
+    views: Views
     datacenters: Datacenters
     security: RpcSecurity
     pools: Pools
@@ -162,6 +165,7 @@ class ClientRole(AgentRole):
             burst=config.limits.rpc_max_burst,
             count=metrics.count,
         )
+        self.views = Views(self.backend)
         self.pools = Pools(
             lan, None, datacenter=config.datacenter, ask_server_for_keys=self.backend.ask
         )
@@ -303,6 +307,13 @@ class ServerRole(AgentRole):
             self._store.close()
             raise
         self.backend, self.datacenters = self.server, self.server.datacenters
+        self.views = views = LocalViews(
+            self.backend_of_requests(config),
+            self.server.cache_validator,
+            config.performance.view_cache_mb << 20,
+            metrics,
+        )
+        metrics.collectors.append(views.set_gauges)
         self.pools.member_changes.subscribe(self.server.member_changed)
         ServerGauges(self.server, metrics, plugins.from_features("registry_state_gauges"))
         self._plugins = plugins
@@ -345,7 +356,7 @@ class ServerRole(AgentRole):
     def configure(self, agent: AgentFacade) -> None:
         super().configure(agent)
         self._limits.configure(agent.config.limits.request_limits)
-        agent.backend = self.backend_of_requests(agent.config)
+        agent.backend = self.views.backend = self.backend_of_requests(agent.config)
         agent.fields_changed()
         if self._issuer is not None:
             self._issuer.configure(agent.config)

@@ -240,6 +240,8 @@ class Performance(Struct, frozen=True):
     leave_drain_time_ns: Annotated[int, flat("LeaveDrainTime")] = 5 * SECOND
     #: Memory for answers that the HTTP API sends again, in MiB; 0: each request runs its query.
     response_cache_mb: Annotated[Unsigned, RELOADS] = 32
+    #: Memory for the views that serve `?cached`, DNS and watches, in MiB; 0: none are kept.
+    view_cache_mb: Unsigned = 128
     raft_multiplier: int = 5
     rpc_hold_timeout_ns: Annotated[int, flat("RPCHoldTimeout")] = 7 * SECOND
 

@@ -11,6 +11,7 @@ from registry import builtins
 from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress
 from registry.agent.protocols import Backend
+from registry.agent.views.view import Views
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.errors import NotFound, Unavailable
@@ -102,12 +103,14 @@ def make_facade(
     **more: Any,
 ) -> AgentFacade:
     """Return a facade of agent "node1" in dc1. Missing parts get the simplest implementation."""
+    backend = backend or InstantBackend()
     return AgentFacade(
         config=config or AgentConfig(node_name="node1"),
         node_name="node1",
         node_id=NODE_ID,
         datacenter="dc1",
-        backend=backend or InstantBackend(),
+        backend=backend,
+        views=more.pop("views", None) or Views(backend),
         local=local,
         sync_local=more.pop("sync_local", _nothing),
         membership=more.pop("membership", None) or OneMember(),

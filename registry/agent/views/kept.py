@@ -1,0 +1,108 @@
+"""What the views of servers and of client agents share: the table, and the first read."""
+
+from __future__ import annotations
+
+import time
+from typing import Final, Generic, TypeVar
+
+from registry.agent.protocols import Backend
+from registry.agent.views.table import ViewKey, ViewTable
+from registry.agent.views.view import View, Views
+from registry.runtime.single_flight import SingleFlight
+from registry.server.views.rows import VIEWED_QUERIES, NotViewable, Version, content_of
+from registry.state.base import Query, ReadResult
+from registry.state.machine import encode_query
+from registry.values import limits
+from registry.values.bounded_dict import BoundedDict
+from registry.values.recorder import Recorder
+
+#: A view that is not used for this long is dropped.
+IDLE_S: Final = 3600.0
+
+#: A result that could not be kept is not examined again for this long.
+REFUSED_S: Final = 60.0
+_REFUSED_BYTES_MAX: Final = 1 << 20
+
+#: Any client can send any text as a token. With access control, a longer one is never valid.
+_TOKEN_LENGTH_MAX: Final = 1024
+
+#: An age below this counts as 0. A change of servers takes less, and so does a leader's heartbeat.
+AGE_S_MIN: Final = 1.0
+
+
+class KeptView(View):
+    """A view that is in the table, or was."""
+
+    def __init__(self, views: Views, query: Query, key: ViewKey, result: ReadResult) -> None:
+        super().__init__(views, query, key[1], result)
+        self.key = key
+        self.is_dropped = False
+        #: Callers of `changed`. Their view is not idle.
+        self.waiters = 0
+
+
+V = TypeVar("V", bound=KeptView)
+
+
+class KeptViews(Views, Generic[V]):
+    """Views in a table. A subclass loads them, and keeps them current."""
+
+    def __init__(self, backend: Backend, bytes_max: int, recorder: Recorder) -> None:
+        super().__init__(backend)
+        self.table = ViewTable[V](bytes_max, self._dropped)
+        self._is_enabled = bytes_max > 0
+        self._recorder = recorder
+        self._loads = SingleFlight()
+        #: The time until which each key is not kept.
+        self._refused = BoundedDict[ViewKey, float](_REFUSED_BYTES_MAX)
+
+    def covers(self, query: Query) -> bool:
+        return self._is_enabled and type(query) in VIEWED_QUERIES
+
+    def find(self, query: Query, token: str) -> V | None:
+        view = self.table.get((encode_query(query), token))
+        return view if view is not None and view.use(view.result) else None
+
+    async def open(self, query: Query, token: str) -> View:
+        if (view := self.find(query, token)) is not None:
+            return view
+        key = encode_query(query), token
+        is_small = len(key[0]) <= limits.BLOCKING_READ.maximum and len(token) <= _TOKEN_LENGTH_MAX
+        if not (self.covers(query) and is_small) or self._refused.get(key, 0) > time.monotonic():
+            return await super().open(query, token)
+        self._recorder.count("views.load")
+        return await self._load_once(query, key)
+
+    def set_gauges(self, recorder: Recorder) -> None:
+        recorder.gauge("views.count", len(self.table))
+        recorder.gauge("views.bytes", self.table.bytes)
+
+    async def _load_once(self, query: Query, key: ViewKey) -> View:
+        """Return the view of a key after a read, which concurrent callers share."""
+        raise NotImplementedError
+
+    def _dropped(self, view: V) -> None:
+        view.is_dropped = True
+
+    async def _version_of(self, key: ViewKey, result: ReadResult) -> Version | None:
+        """Return the version of a result, or None if it must not be kept."""
+        try:
+            return (await content_of(result, self.table.result_bytes_max)).version
+        except NotViewable:
+            self._refuse(key)
+            return None
+
+    def _refuse(self, key: ViewKey) -> None:
+        self._recorder.count("views.refused")
+        self._refused.put(key, time.monotonic() + REFUSED_S, 256 + sum(map(len, key)))
+
+    def _put(self, view: V, size: int) -> None:
+        self.table.put(view.key, view, size, time.monotonic(), is_empty=not view.result.value)
+
+    def _drop_idle(self) -> None:
+        now_s = time.monotonic()
+        while (view := self.table.oldest_unused(now_s - IDLE_S)) is not None:
+            if view.waiters:
+                self.table.use(view.key, now_s)
+            else:
+                self.table.drop(view.key)

@@ -1,0 +1,103 @@
+"""The views of a server, from its own state.
+
+A write marks views as outdated by their topics, before any client can learn of it. The next `open`
+reads the query again. So a view is never behind the state, and one that is not used costs nothing.
+"""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from typing import Final
+
+from registry.agent.protocols import Backend
+from registry.agent.views.kept import AGE_S_MIN, KeptView, KeptViews
+from registry.agent.views.table import ViewKey
+from registry.agent.views.view import View
+from registry.server.reading.cache_validator import CacheValidator
+from registry.server.views.rows import view_topics
+from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.topics import Topic, TopicIndex
+from registry.values.recorder import Recorder
+
+_STALE: Final = ReadOptions(mode="stale")
+
+
+class LocalView(KeptView):
+    _views: LocalViews
+
+    def __init__(self, views: LocalViews, query: Query, key: ViewKey, result: ReadResult) -> None:
+        super().__init__(views, query, key, result)
+        self.topics: tuple[Topic, ...] = ()
+        #: The permissions with which `result` was read; None if it is outdated.
+        self.permissions: object | None = None
+
+    @property
+    def age_s(self) -> float:
+        age_s = self._views.server.reads.leader_contact("stale")[1] / 1000
+        return age_s if age_s >= AGE_S_MIN else 0.0
+
+    def use(self, result: ReadResult) -> bool:
+        server = self._views.server
+        if result is not self.result or self.permissions is None:
+            return False
+        if server.permissions_of(self.token) is not self.permissions:
+            return False
+        self._views.table.use(self.key, time.monotonic())
+        return server.reads.may_answer(_STALE)
+
+    def outdate(self) -> None:
+        self.permissions = None
+
+    async def changed(self, min_index: int) -> None:
+        await self._views.read(self.query, self.token, min_index)
+        newer = await self._views.open(self.query, self.token)
+        if self.is_dropped:
+            self.result = newer.result
+
+
+class LocalViews(KeptViews[LocalView]):
+    """Implements `Views` on a server. `backend` is the one of its front ends."""
+
+    def __init__(
+        self, backend: Backend, server: CacheValidator, bytes_max: int, recorder: Recorder
+    ) -> None:
+        super().__init__(backend, bytes_max, recorder)
+        self.server = server
+        self._by_topic = TopicIndex(LocalView.outdate)
+        server.machine.topics.indexes.append(self._by_topic)
+
+    async def _load_once(self, query: Query, key: ViewKey) -> View:
+        # A read that has begun may lack a write that the caller knows of.
+        return await self._loads.queued(key, partial(self._load, query, key))
+
+    async def _load(self, query: Query, key: ViewKey) -> View:
+        token, machine = key[1], self.server.machine
+        if (view := self.find(query, token)) is not None:
+            return view
+        permissions, topics = self.server.permissions_of(token), view_topics(query, machine.reader)
+        with machine.topics.waiting(topics) as writes:
+            result = await self.read(query, token)
+            version = None if permissions is None else await self._version_of(key, result)
+        view = self.table.get(key)
+        if version is None:
+            if view is not None:
+                self.table.drop(key)
+            return View(self, query, token, result)
+        view = view or LocalView(self, query, key, result)
+        self._by_topic.remove(view, view.topics)
+        self._by_topic.add(view, topics)
+        view.result, view.topics = result, topics
+        # The leader answers if this server's state is too old or lacks the token.
+        is_current = result.mode == "stale" and not writes.event.is_set()
+        view.permissions = permissions if is_current else None
+        self._put(view, version.size)
+        if not view.is_dropped:
+            self.table.use(key, time.monotonic())
+        self._drop_idle()
+        return view
+
+    def _dropped(self, view: LocalView) -> None:
+        super()._dropped(view)
+        view.outdate()
+        self._by_topic.remove(view, view.topics)

@@ -1,0 +1,113 @@
+"""The views that an agent keeps, within a limit of memory. It has no clock and no network."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final, Generic, TypeVar
+
+from registry.server.views.rows import RESULT_BYTES_MAX
+
+V = TypeVar("V")
+
+#: The encoded query, and the token.
+ViewKey = tuple[bytes, str]
+
+#: Views of one agent, whatever its memory allows. A server accepts no more from one connection.
+VIEWS_MAX: Final = 8192
+
+#: Decoded rows need this many times the memory of their bytes.
+_OBJECT_FACTOR: Final = 6
+#: The memory of a view without rows.
+_VIEW_BYTES: Final = 2048
+#: Empty results share one part in this many of the memory.
+_EMPTY_SHARE: Final = 8
+
+
+@dataclass(slots=True)
+class _Entry(Generic[V]):
+    view: V
+    segment: _Segment
+    cost: int
+    used_at_s: float
+
+
+class _Segment:
+    """Keys, the least recently used first."""
+
+    def __init__(self, cost_max: int) -> None:
+        self.keys: OrderedDict[ViewKey, None] = OrderedDict()
+        self.cost, self.cost_max = 0, cost_max
+
+
+class ViewTable(Generic[V]):
+    """Views by key. If it is full, the least recently used view is dropped.
+
+    Any client can ask for endless names that do not exist. So empty results have a segment of their
+    own, where they only displace each other.
+    """
+
+    def __init__(self, bytes_max: int, on_drop: Callable[[V], None]) -> None:
+        """`on_drop` is called for each view that leaves the table."""
+        self._on_drop = on_drop
+        self._entries: dict[ViewKey, _Entry[V]] = {}
+        self._empty = _Segment(bytes_max // _EMPTY_SHARE)
+        self._filled = _Segment(bytes_max - self._empty.cost_max)
+        self._cost_min = -(-bytes_max // VIEWS_MAX)
+        #: The largest result, in encoded bytes. One view may take half of the memory.
+        self.result_bytes_max = min(RESULT_BYTES_MAX, bytes_max // 2 // _OBJECT_FACTOR)
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __iter__(self) -> Iterator[V]:
+        return (entry.view for entry in self._entries.values())
+
+    @property
+    def bytes(self) -> int:
+        """The estimated memory of all views."""
+        return self._empty.cost + self._filled.cost
+
+    def get(self, key: ViewKey) -> V | None:
+        entry = self._entries.get(key)
+        return None if entry is None else entry.view
+
+    def use(self, key: ViewKey, now_s: float) -> None:
+        entry = self._entries[key]
+        entry.used_at_s = now_s
+        entry.segment.keys.move_to_end(key)
+
+    def put(self, key: ViewKey, view: V, size: int, now_s: float, *, is_empty: bool) -> None:
+        """Add a view, or note the new encoded size of one. That may drop any view, also this one.
+
+        A change is no use: otherwise a busy service would never leave.
+        """
+        segment = self._empty if is_empty else self._filled
+        cost = max(self._cost_min, _VIEW_BYTES + _OBJECT_FACTOR * (size + sum(map(len, key))))
+        entry = self._entries.setdefault(key, _Entry(view, segment, 0, now_s))
+        assert entry.view is view, "a key has one view"
+        entry.segment.cost -= entry.cost
+        if entry.segment is not segment:
+            del entry.segment.keys[key]
+        entry.segment, entry.cost = segment, cost
+        segment.keys[key] = None
+        segment.cost += cost
+        if size > self.result_bytes_max or cost > segment.cost_max:
+            self.drop(key)
+        while segment.cost > segment.cost_max:
+            self.drop(next(iter(segment.keys)))
+
+    def drop(self, key: ViewKey) -> None:
+        entry = self._entries.pop(key)
+        del entry.segment.keys[key]
+        entry.segment.cost -= entry.cost
+        self._on_drop(entry.view)
+
+    def oldest_unused(self, since_s: float) -> V | None:
+        """Return the oldest view of a segment, if it was last used before this time."""
+        for segment in (self._empty, self._filled):
+            key = next(iter(segment.keys), None)
+            if key is not None and self._entries[key].used_at_s < since_s:
+                return self._entries[key].view
+        return None

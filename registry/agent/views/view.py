@@ -1,0 +1,84 @@
+"""The contract of views. These base classes keep nothing: each `open` is a stale read."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from msgspec.structs import replace
+
+from registry.agent.protocols import Backend
+from registry.runtime.background import in_background
+from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.pages import Pages
+
+#: The longest wait of one blocking read.
+WAIT_MS: Final = 300_000
+
+
+class View:
+    """The result of one query for one token.
+
+    `result` equals a stale read with that token. It is replaced and never changed, so its identity
+    is its version, and callers must not change it either. Its `known_leader` and `last_contact_ms`
+    are those of the moment when it was read; `age_s` tells the present.
+    """
+
+    def __init__(self, views: Views, query: Query, token: str, result: ReadResult) -> None:
+        self.query, self.token, self.result = query, token, result
+        self._views = views
+        self._current_at_s = time.monotonic() - result.last_contact_ms / 1000
+
+    @property
+    def age_s(self) -> float:
+        """0 while a server that has a leader keeps the view current, else the time since then."""
+        return time.monotonic() - self._current_at_s
+
+    def use(self, result: ReadResult) -> bool:
+        """Whether `result`, or anything derived from it, may be served. This counts as a use.
+
+        False if the result was replaced, the view is not kept, or its token is no longer valid.
+        """
+        return False
+
+    async def changed(self, min_index: int) -> None:
+        """Wait until the index of `result` is above `min_index`. Raises what a read raises.
+
+        It may return earlier, for example if the view is dropped. So callers loop, and `find` or
+        `open` the view again in each round.
+        """
+        self.result = await self._views.read(self.query, self.token, min_index)
+
+
+class Views:
+    """The views of one agent. Tokens must be "" while access control is off."""
+
+    def __init__(self, backend: Backend) -> None:
+        self.backend = backend
+
+    def covers(self, query: Query) -> bool:
+        """Whether views of this query are kept. If not, an ordinary read is cheaper."""
+        return False
+
+    def find(self, query: Query, token: str) -> View | None:
+        """Return the view if its result may be served now. This counts as a use."""
+        return None
+
+    async def open(self, query: Query, token: str) -> View:
+        """Return the view, after a read if `find` has none. Raises what a read raises.
+
+        Concurrent callers share the read. The result may be served once in any case. But one that
+        is too large or has a secret is not kept: `View.use` is then false from the start.
+        """
+        return View(self, query, token, await self.read(query, token))
+
+    async def run(self) -> None:
+        """Keep the views current until cancelled, if that needs a task."""
+
+    async def read(self, query: Query, token: str, min_index: int = 0) -> ReadResult:
+        """A stale read for a view. It blocks if `min_index` is set."""
+        options = ReadOptions(mode="stale", min_index=min_index, wait_ms=WAIT_MS, takes_pages=True)
+        result = await self.backend.acting_as(token).read(query, options)
+        if isinstance(result.value, Pages):
+            return replace(result, value=await in_background(result.value.read_all))
+        return result

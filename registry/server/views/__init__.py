@@ -1,0 +1,1 @@
+"""The server's side of views: it keeps the results of queries current for client agents."""

@@ -1,0 +1,153 @@
+"""The result of a query as encoded rows, and the difference between two such results.
+
+The rows of a list are its items, and those of a dictionary its pairs. Any other value is one row.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import typing
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from registry.acl.filtering import Filtered
+from registry.errors import RegistryError
+from registry.runtime.background import in_background
+from registry.server.reading.cache_validator import CACHED_QUERIES, invalidation_topics
+from registry.state.base import Query, ReadResult
+from registry.state.catalog.queries import NodeServices
+from registry.state.kv import KvEntry, SecretValue
+from registry.state.pages import Pages
+from registry.state.results import result_type
+from registry.state.topics import Topic
+from registry.storage.store import Reader
+
+#: The queries that can have a view. Their `authorize` must not depend on the state.
+VIEWED_QUERIES: Final = CACHED_QUERIES | {NodeServices}
+
+#: The largest result of a view, in encoded bytes.
+RESULT_BYTES_MAX: Final = 8 << 20
+
+#: More rows are encoded in the background. These take about two milliseconds.
+ROWS_ON_LOOP_MAX: Final = 512
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class NotViewable(RegistryError):
+    """A result must not be kept, because it is too large or has a secret."""
+
+
+class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Describes one result. Equal results have the same `digest` on all servers and agents."""
+
+    digest: bytes
+    index: int
+    filtered: Filtered
+    size: int  # of the encoded rows, in bytes
+
+
+class Content(NamedTuple):
+    """One result with its rows encoded."""
+
+    version: Version
+    rows: list[bytes]
+
+
+def view_topics(query: Query, reader: Reader) -> tuple[Topic, ...]:
+    """The topics after which a view of the query must be read again, each once."""
+    return tuple(dict.fromkeys(invalidation_topics(query, reader) or query.topics(reader)))
+
+
+def rows_of(value: Any) -> Iterable[Any]:
+    if isinstance(value, Pages):
+        return value.rows()
+    if isinstance(value, dict):
+        return value.items()
+    return value if isinstance(value, list) else (value,)
+
+
+def value_of(kind: type[Query], rows: list[Any]) -> Any:
+    """The inverse of `rows_of`."""
+    container = _shape(kind)[0]
+    if container is dict:
+        return dict(rows)
+    return rows if container is list else rows[0]
+
+
+def row_decoder(kind: type[Query]) -> Callable[[bytes], Any]:
+    return _shape(kind)[1]
+
+
+@functools.cache
+def _shape(kind: type[Query]) -> tuple[object, Callable[[bytes], Any]]:
+    row = result_type(kind)
+    container, arguments = typing.get_origin(row), typing.get_args(row)
+    if container is list:
+        row = arguments[0]
+    elif container is dict:
+        row = tuple[arguments]  # type: ignore[valid-type]
+    return container, msgspec.msgpack.Decoder(row).decode
+
+
+async def content_of(result: ReadResult, bytes_max: int = RESULT_BYTES_MAX) -> Content:
+    """Encode a result, a long one in the background. Uses up `Pages`. Raises `NotViewable`."""
+    value = result.value
+    rows = rows_of(value)
+    is_long = isinstance(value, list | dict) and len(value) > ROWS_ON_LOOP_MAX
+    if is_long or isinstance(value, Pages):
+        return await in_background(lambda pace: _encoded(result, pace.through(rows), bytes_max))
+    return _encoded(result, rows, bytes_max)
+
+
+def _encoded(result: ReadResult, rows: Iterable[Any], bytes_max: int) -> Content:
+    encoded, size = [], 0
+    digest = hashlib.sha256(_encode((result.index, result.filtered)))
+    for row in rows:
+        if _is_secret(row):
+            raise NotViewable("the result has a secret value")
+        encoded.append(raw := _encode(row))
+        size += len(raw)
+        if size > bytes_max:
+            raise NotViewable(f"the result has more than {bytes_max} bytes")
+        digest.update(raw)
+    return Content(Version(digest.digest()[:16], result.index, result.filtered, size), encoded)
+
+
+def _is_secret(row: Any) -> bool:
+    entry = row[1] if type(row) is tuple else row
+    return type(entry) is KvEntry and type(entry.value) is SecretValue
+
+
+class Run(msgspec.Struct, array_like=True, gc=False):
+    """Consecutive rows that a result has kept from the previous one."""
+
+    start: int
+    count: int
+
+
+#: One step in building a result from the previous one: kept rows, or one new row.
+Edit = Run | bytes
+
+
+def edits(old: Iterable[bytes], new: Iterable[bytes]) -> Iterator[Edit]:
+    """Yield the steps that build `new` from `old`, in linear time."""
+    places = {row: place for place, row in enumerate(old)}
+    run = None
+    for row in new:
+        place = places.get(row)
+        if run is not None:
+            if place == run.start + run.count:
+                run.count += 1
+                continue
+            yield run
+        if place is None:
+            run = None
+            yield row
+        else:
+            run = Run(place, 1)
+    if run is not None:
+        yield run
