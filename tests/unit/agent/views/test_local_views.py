@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from registry.agent.agent.node.role.views.local import LocalViews
+from registry.agent.views.local import LocalViews
 from registry.config.values import Performance
 from registry.server.server import Server
 from registry.state.key_listings import KvList
@@ -45,9 +45,9 @@ async def test_a_write_outdates_a_view_before_it_returns(server: Server) -> None
 
 async def test_changed_waits_for_a_newer_result(server: Server) -> None:
     view = await views_of(server).open(KvList(prefix=b"a"), "")
-    waiting = asyncio.create_task(view.changed(view.result.index))
-    await server.write(KvSet(key=b"ab", value=b"2"))
-    await waiting
+    await asyncio.gather(
+        view.changed(view.result.index), server.write(KvSet(key=b"ab", value=b"2"))
+    )
     assert [key for key, _ in view.result.value] == [b"a", b"ab"]
 
 
