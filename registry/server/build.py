@@ -57,7 +57,7 @@ from registry.server.peers.forwarding import Forwarding
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peer_verifier import PeerVerifier
 from registry.server.peers.peers import Peers
-from registry.server.proposals import Preparations, Proposer, WritePreparation
+from registry.server.proposals import Executors, Preparations, Proposer, WritePreparation
 from registry.server.readiness import ReadinessProbe
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.query_cache import QueryCache
@@ -88,6 +88,7 @@ from registry.state.cluster import cluster_identity
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.recent import LEADERSHIP
+from registry.state.sessions import SessionRenew
 from registry.storage.store import Store
 
 
@@ -123,7 +124,8 @@ def build_server(
         **{kind: answer for each in extensions for kind, answer in each.calls.items()},
         **{kind: partial(answer, state) for kind, answer in (calls or {}).items()},
     }
-    preparation = _write_preparation(core, extensions)
+    sessions = SessionExpiry(core.driver, machine, core.proposer, host.recorder)
+    preparation = _write_preparation(core, extensions, {SessionRenew: sessions.renew})
     write_router = WriteRouter(access.local_writes(preparation), core.forwarding)
     read_router = ReadRouter(access.local_reads, core.forwarding, core.driver, core.count_query)
     call_router = CallRouter(access.local_calls(handlers, read_router), core.forwarding)
@@ -131,7 +133,6 @@ def build_server(
     endpoint = ServerCalls(rpc, core.admit, write_router, read_router, call_router, handlers)
     rpc.serve(endpoint.handlers())
 
-    sessions = SessionExpiry(core.driver, machine, core.proposer, host.recorder)
     housekeeping = Housekeeping(machine, state.propose, settings.facts.feature_level)
     of_plugins = PluginLeaderTasks(state, host.plugins)
     leader = LeaderTasks(
@@ -411,12 +412,16 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
     )
 
 
-def _write_preparation(core: _Core, extensions: Sequence[ServerExtension]) -> WritePreparation:
+def _write_preparation(
+    core: _Core, extensions: Sequence[ServerExtension], executors: Executors
+) -> WritePreparation:
     more = {kind: prepare for each in extensions for kind, prepare in each.preparations.items()}
     restore = partial(prepare_restore, core.machine, validate_level=core.levels.validate)
     preparations: Preparations = {SwitchState: restore, **more}
     node_name = core.network.hello.node
-    return WritePreparation(core.driver, core.levels, core.proposer, preparations, node_name)
+    return WritePreparation(
+        core.driver, core.levels, core.proposer, preparations, executors, node_name
+    )
 
 
 class _Cluster:

@@ -1,11 +1,16 @@
-"""Session expiry: the leader keeps the timers, and ends sessions through the Raft log (R-38).
+"""Session expiry: the leader keeps the timers, and ends sessions through the log (R-38).
 
-A session is destroyed by a command if it was not renewed for twice its TTL. A new leader gives each
-session one TTL: its clock may differ from the old leader's, so it does not calculate with the times
-of earlier renewals. Most sessions then still end within twice their TTL. All timers are in one
-heap, so a tick costs only as much as the sessions that expire in it. A renewal just changes the
-deadline; the outdated heap entry is skipped when it comes up.
+A session is destroyed by a command if it was not renewed for twice its TTL. A renewal only moves a
+deadline in the leader's memory. Three rules keep the session alive for a TTL after that:
 
+* The leader has its lease, so no successor has started its own timers yet.
+* A new leader gives each session a whole TTL, because it knows nothing of earlier renewals.
+* No expiry of the session is in the log, where it could still be committed.
+
+Without the lease, or after an expiry was proposed, the renewal is proposed too. The log then
+decides whether this server still leads and whether the session still exists.
+
+All timers are in one heap, with one entry for each session however often it is renewed.
 Sessions that are due together are proposed in groups, so that they share the syncs of the log.
 """
 
@@ -23,7 +28,7 @@ from registry.errors import RegistryError
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import Consensus
 from registry.server.proposals import Proposer
-from registry.state.base import Command
+from registry.state.base import Command, Refused
 from registry.state.kv import RELEASED_MAX, held_keys
 from registry.state.machine import StateMachine
 from registry.state.sessions import (
@@ -43,6 +48,13 @@ logger = logging.getLogger("registry.server.expiry")
 #: A session ends after its TTL times this factor: clients renew late when the network or the leader
 #: is slow, and the API promises at most twice the TTL.
 GRACE_FACTOR = 2.0
+
+#: What a new leader adds to each TTL: the longest lease. If a log engine has ended the lease of the
+#: old leader too early, that one may still acknowledge renewals.
+HANDOVER_SECONDS = 2.0
+
+#: How many heap entries are looked at in one iteration of the event loop: about a millisecond.
+_ENTRIES_MAX = 1024
 
 #: How many sessions are ended together: a small part of the log's queue, to leave room for others.
 GROUP_MAX = 64
@@ -84,14 +96,17 @@ class SessionTimers:
         self.end_after(session_id, ttl * GRACE_FACTOR)
 
     def end_after(self, session_id: str, seconds: float) -> None:
-        """End the session after this time, unless it is renewed."""
+        """End the session after this time, unless it is renewed. Never shortens its timer."""
         deadline = self.clock() + seconds
-        self._deadlines[session_id] = deadline
-        heapq.heappush(self._heap, (deadline, session_id))
-        self._changed.set()
+        if session_id not in self._deadlines:
+            self._deadlines[session_id] = deadline
+            heapq.heappush(self._heap, (deadline, session_id))
+            self._changed.set()
+        elif deadline > self._deadlines[session_id]:
+            self._deadlines[session_id] = deadline  # its heap entry moves when it comes up
 
     def forget(self, session_id: str) -> None:
-        """Stop the timer of an ended session. Its heap entries are skipped when they come up."""
+        """Stop the timer of an ended session. Its heap entry is skipped when it comes up."""
         self._deadlines.pop(session_id, None)
 
     async def run(self) -> None:
@@ -108,11 +123,16 @@ class SessionTimers:
         now = self.clock()
         due: list[str] = []
         locks = 0
-        while self._heap and self._heap[0][0] <= now:
-            if len(due) >= GROUP_MAX or locks >= GROUP_LOCKS_MAX:
+        for _ in range(_ENTRIES_MAX):
+            is_full = len(due) >= GROUP_MAX or locks >= GROUP_LOCKS_MAX
+            if is_full or not self._heap or self._heap[0][0] > now:
                 break
-            deadline, session_id = heapq.heappop(self._heap)
-            if self._deadlines.get(session_id) == deadline:
+            _, session_id = heapq.heappop(self._heap)
+            if (deadline := self._deadlines.get(session_id)) is None:
+                continue
+            if deadline > now:
+                heapq.heappush(self._heap, (deadline, session_id))
+            else:
                 del self._deadlines[session_id]
                 due.append(session_id)
                 locks += self.count_locks(session_id)
@@ -126,6 +146,8 @@ class SessionTimers:
             logger.warning(text, len(errors), errors[0])
 
     async def _end(self, session_id: str) -> RegistryError | None:
+        if session_id in self._deadlines:
+            return None  # renewed before this task started
         try:
             await self.destroy(session_id)
         except RegistryError as error:
@@ -149,14 +171,28 @@ class SessionExpiry:
             time.monotonic,
             lambda session_id: len(held_keys(machine.reader, session_id, RELEASED_MAX)),
         )
+        #: The sessions whose expiry was proposed, and has no outcome yet.
+        self._expiring: set[str] = set()
+        self._time_renewal = recorder.timer(SessionRenew.timer).add
         proposer.subscribe((SessionCreate, SessionRenew, SessionDestroy), self.observe)
+
+    async def renew(self, command: SessionRenew) -> Any:
+        """Renew a session, in memory if that is safe. Returns and raises as its proposal would."""
+        began_s = time.perf_counter()
+        has_lease = self._consensus.try_lease_read()
+        session = find_session(self._machine.reader, command.id)
+        if not has_lease or (isinstance(session, Session) and session.id in self._expiring):
+            return await self._proposer.propose(command)
+        self._restart_timer(session)
+        self._time_renewal((time.perf_counter() - began_s) * 1000)
+        return session
 
     async def keep_timers(self) -> None:
         """Start the timers of all sessions, now and after each restore of the state."""
         while True:
             with self._machine.topics.waiting((ALL,)) as restored:
                 _, sessions = SessionsWithTtl().run(self._machine.reader)
-                self.timers.reset({s.id: s.ttl_ns / SECOND for s in sessions})
+                self.timers.reset({s.id: s.ttl_ns / SECOND + HANDOVER_SECONDS for s in sessions})
                 await restored.event.wait()
 
     def observe(self, command: Command, applied: asyncio.Future[Any]) -> None:
@@ -164,7 +200,10 @@ class SessionExpiry:
         if isinstance(command, SessionRenew) and self._consensus.is_leader:
             # No expiry may follow this renewal into the log. The state would refuse it by their
             # timestamps, but not if the wall clock has jumped between the two.
-            self._restart_timer(command.id)
+            self._restart_timer(find_session(self._machine.reader, command.id))
+        elif isinstance(command, SessionDestroy) and command.reason == "ttl":
+            self._expiring.add(command.id)
+            applied.add_done_callback(lambda _: self._expiring.discard(command.id))
         applied.add_done_callback(lambda _: self._update_timers(command, applied))
 
     def _update_timers(self, command: Command, applied: asyncio.Future[Any]) -> None:
@@ -172,11 +211,10 @@ class SessionExpiry:
             return  # the next leader starts all timers
         result = applied.result()
         if isinstance(command, SessionCreate | SessionRenew):
-            if isinstance(result, Session) and result.ttl_ns:
-                self.timers.renew(result.id, result.ttl_ns / SECOND)
+            self._restart_timer(result)
         elif isinstance(command, SessionDestroy):
             if result is False:  # renewed just before it expired
-                self._restart_timer(command.id)
+                self._restart_timer(find_session(self._machine.reader, command.id))
             else:
                 self.timers.forget(command.id)
 
@@ -184,7 +222,6 @@ class SessionExpiry:
         with timed(self._recorder, "session_ttl.invalidate"):
             return await self._proposer.propose(SessionDestroy(id=session_id, reason="ttl"))
 
-    def _restart_timer(self, session_id: str) -> None:
-        session = find_session(self._machine.reader, session_id)
+    def _restart_timer(self, session: Session | Refused | None) -> None:
         if isinstance(session, Session) and session.ttl_ns:
             self.timers.renew(session.id, session.ttl_ns / SECOND)

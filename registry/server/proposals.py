@@ -44,6 +44,9 @@ Observer = Callable[[Any, asyncio.Future[Any]], None]
 #: The function that returns what to propose in place of each type of command, or a refusal.
 Preparations = Mapping[type[Command], Callable[[Any], Awaitable[Command | Refused]]]
 
+#: The function that executes each type of command which the leader need not always propose.
+Executors = Mapping[type[Command], Callable[[Any], Awaitable[Any]]]
+
 
 class Proposer:
     """Proposes the commands of one server."""
@@ -127,16 +130,20 @@ class WritePreparation:
     levels: FeatureLevels
     proposer: Proposer
     preparations: Preparations
+    executors: Executors
     node_name: str
 
     def __post_init__(self) -> None:
         assert all(kind.needs_preparation for kind in self.preparations), "it would never run"
+        assert not any(kind.is_contested for kind in self.executors), "it needs `Rechecked`"
 
     def propose(self, command: Command, checked: set[str] | None = None) -> Awaitable[Any]:
         """Like `Proposer.propose`. A dry run proposes nothing."""
         is_dry_run = command.origin is not None and command.origin.is_dry_run
         if is_dry_run or command.needs_preparation:
             return self._prepare(command, checked, is_dry_run=is_dry_run)
+        if (execute := self.executors.get(type(command))) is not None:
+            return execute(command)
         return self.proposer.propose(command, checked)
 
     async def _prepare(

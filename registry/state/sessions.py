@@ -5,14 +5,14 @@ are released or deleted. They cannot be locked again during the lock delay, so t
 that does not know yet has time to stop. The delay is measured by the leader's clock, from the
 command that ended the session.
 
-Renewals are also commands. They change nothing that clients see, but store the time of the last
-renewal. So an expiry that was proposed just before does not end a session whose renewal was
-acknowledged. The leader runs the timers (`registry.server.expiry`).
+The leader runs the timers, and keeps most renewals in its memory (`registry.server.expiry`). A
+renewal in the log changes nothing that clients see, but stores its time. So an expiry that follows
+it closely does not end the session.
 
     sessions          id              -> Session
     session-nodes     node, id        -> nothing
     session-checks    node, check, id -> nothing
-    session-renewals  id              -> u64, ms of the last renewal
+    session-renewals  id              -> u64, ms of the last renewal in the log
 
 Ids are UUIDs; lookups ignore their case and dashes. Lookups by node or check ignore case, as in the
 catalog.
@@ -257,7 +257,8 @@ def _was_renewed(tx: Transaction, session: Session) -> bool:
 class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):
     """Store the time of a renewal. Returns the `Session`, or None if it does not exist.
 
-    This raises no index and wakes no readers.
+    This raises no index and wakes no readers. A leader with its lease answers the command without
+    the log.
     """
 
     id: str

@@ -96,8 +96,23 @@ STATE_RULES = {
     ),
     "pending-renewal": Rule(
         "an expiry follows an uncommitted renewal into the log",
-        [(SessionExpiry.observe, "self._restart_timer(command.id)", "pass")],
+        [(SessionExpiry.observe, "isinstance(command, SessionRenew)", "False")],
         _LEADER + "test_a_session_is_not_due_while_its_renewal_waits_for_the_commit",
+    ),
+    "renewal-lease": Rule(
+        "a deposed leader acknowledges a renewal",
+        [(SessionExpiry.renew, "try_lease_read()", "is_leader")],
+        Seed(0, "--seconds 1 --servers 3 --faults transfer deposed_renewal"),
+    ),
+    "pending-expiry": Rule(
+        "a renewal does not wait for a proposed expiry",
+        [(SessionExpiry.renew, "session.id in self._expiring", "False")],
+        Seed(9, f"--seconds 1 {_CALM} last_moment_renewal"),
+    ),
+    "inherited-ttl": Rule(
+        "a new leader gives a session less than its TTL",
+        [(SessionExpiry.keep_timers, "+ HANDOVER_SECONDS", "/ 4")],
+        Seed(0, "--seconds 1 --servers 3 --faults transfer deposed_renewal"),
     ),
     "refused-expiry": Rule(
         "a session has no timer after the state has refused its expiry",

@@ -58,6 +58,16 @@ def test_a_missing_rule_is_noticed(rule: str, found_as: str) -> None:
     assert re.search(rf"seed (\d+) FAILED {found_as}: .*\n.* --seeds \1 {options} --logs", output)
 
 
+@pytest.mark.parametrize(
+    ("rule", "drill"),
+    [("renewal-lease", "deposed_renewal"), ("pending-expiry", "last_moment_renewal")],
+)
+@pytest.mark.slow
+def test_a_renewal_that_is_not_honoured_is_noticed(rule: str, drill: str) -> None:
+    options = f"--seeds 0-20 --seconds 1 --servers 3 --faults transfer {drill}"
+    assert "FAILED session" in simulate(options, "--without", rule, status=1)
+
+
 @pytest.mark.slow
 def test_a_deadlock_after_a_missed_seal_is_noticed() -> None:
     options = "--seeds 0-20 --seconds 1 --servers 3 --faults transfer missed_seal"

@@ -17,6 +17,7 @@ from simulation.faults import (
     long_cuts,
     operators,
     processes,
+    renewals,
     upgrades,
 )
 
@@ -97,6 +98,8 @@ DRILLS = (
     long_cuts.cut_off_server,
     long_cuts.unseen_move,
     missed_seal,
+    renewals.deposed_renewal,
+    renewals.last_moment_renewal,
     restore,
     upgrades.second_failure,
     upgrades.slow_upgrade,

@@ -9,22 +9,28 @@ import asyncio
 import itertools
 import json
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 
+from registry.raft.messages import Entry, EntryKind
+from registry.state.machine import decode_command
+from registry.state.sessions import SessionDestroy, find_session
+from simulation.checks.base import Check
+from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.http import Reply
 from simulation.workloads.base import Workload
 
 #: The TTL of 10 s on a fast clock.
-_LIFE_MIN_S = 8.5
+LIFE_MIN_S = 8.5
 
 #: Twice the TTL on a slow clock, within one term. The leader starts that time a second time if the
 #: wall clock was ahead at the last renewal.
 _LIFE_MAX_S = 46
 
 #: No agent has this node, so no failure of an agent ends its sessions.
-_NODE = json.dumps({"Node": "holder", "Address": "10.9.9.8"})
-_SESSION = {"Node": "holder", "TTL": "10s", "Checks": []}
+NODE = json.dumps({"Node": "holder", "Address": "10.9.9.8"})
+SESSION = {"Node": "holder", "TTL": "10s", "Checks": []}
 
 
 @dataclass
@@ -39,7 +45,29 @@ class _Life:
 
     @property
     def held_until_s(self) -> float:
-        return min(self.released_s, self.renewed_s + _LIFE_MIN_S)
+        return min(self.released_s, self.renewed_s + LIFE_MIN_S)
+
+
+class ExpiryTimes(Check):
+    """Notes when the first server applies the expiry of each session, which no client can see."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
+        self._ended_s: dict[str, float] = {}
+        cluster.checks.append(self)
+
+    def of(self, session: str) -> float:
+        return self._ended_s.get(session, math.inf)
+
+    def applied(self, server: Agent, entries: Sequence[Entry]) -> None:
+        for entry in entries:
+            if entry.kind is EntryKind.COMMAND and b"session-destroy" in entry.data[:32]:
+                command = decode_command(entry.data)
+                if not isinstance(command, SessionDestroy) or command.reason != "ttl":
+                    continue
+                if not find_session(server.server.machine.reader, command.id):
+                    self._ended_s.setdefault(command.id, self.cluster.scheduler.now_s)
+                    self.cluster.scheduler.counts["expiries timed"] += 1
 
 
 class SessionLives(Workload):
@@ -49,6 +77,7 @@ class SessionLives(Workload):
         super().__init__(cluster)
         self._has_node = False
         self._lives: list[_Life] = []
+        self._expiries = ExpiryTimes(cluster)
 
     @property
     def _now_s(self) -> float:
@@ -62,8 +91,8 @@ class SessionLives(Workload):
 
     async def _create(self, lock_delay: str = "0s") -> str:
         if not self._has_node:
-            self._has_node = (await self._put("catalog/register", _NODE)).status == 200
-        reply = await self._put("session/create", json.dumps(_SESSION | {"LockDelay": lock_delay}))
+            self._has_node = (await self._put("catalog/register", NODE)).status == 200
+        reply = await self._put("session/create", json.dumps(SESSION | {"LockDelay": lock_delay}))
         return str(reply.json()["ID"]) if reply.status == 200 else ""
 
     async def step(self) -> None:
@@ -77,7 +106,7 @@ class SessionLives(Workload):
             life.released_s = self._now_s
             await self._put(f"kv/lock?release={life.id}")
         if self.rng.random() < 0.5:
-            await asyncio.sleep(began_s + _LIFE_MIN_S - 0.5 - self._now_s)
+            await asyncio.sleep(began_s + LIFE_MIN_S - 0.5 - self._now_s)
             path = f"/v1/session/info/{life.id}?consistent"
             if (reply := await cluster.http(cluster.any_agent(), "GET", path)).status == 200:
                 cluster.note("session lives checked")
@@ -103,7 +132,7 @@ class SessionLives(Workload):
 
     def _verify_lives(self) -> None:
         for life in self._lives:
-            if life.missed_s < life.renewed_s + _LIFE_MIN_S:
+            if min(life.missed_s, self._expiries.of(life.id)) < life.renewed_s + LIFE_MIN_S:
                 self.cluster.fail("session", f"{life} ended before its TTL")
         holders = [each for each in self._lives if each.acquired_s < each.held_until_s]
         for first, second in itertools.pairwise(sorted(holders, key=lambda each: each.acquired_s)):

@@ -10,6 +10,7 @@ import pytest
 
 from registry.errors import Overloaded
 from registry.server.expiry import GROUP_LOCKS_MAX, GROUP_MAX, RETRY_SECONDS, SessionTimers
+from support.waiting import until
 
 TTL = 10.0
 #: How many iterations of the event loop are enough to propose everything that can be proposed.
@@ -39,6 +40,7 @@ class Log:
 
     async def advance(self, seconds: float) -> None:
         self.now += seconds
+        self.timers.forget("awake")
         self.timers.renew("awake", 1e9)  # makes the timers look at the clock again
         await self.settle()
 
@@ -113,6 +115,51 @@ async def test_a_renewal_wins_while_earlier_groups_are_written() -> None:
         await log.commit()
         await log.advance(2 * TTL)
         assert list(log.under_way) == [late]
+
+
+async def test_renewals_take_no_memory() -> None:
+    log = Log()
+    for _ in range(100):
+        log.now += 1
+        log.timers.renew("busy", TTL)
+    assert len(log.timers._heap) == 1
+
+
+async def test_a_session_is_found_behind_many_renewed_ones() -> None:
+    log = Log()
+    log.timers.reset(dict.fromkeys(names(3000), TTL))
+    *renewed, silent = names(3000)
+    for name in renewed:
+        log.timers.renew(name, TTL)
+    log.now += TTL
+    assert log.timers._take_due() == [], "one iteration looks at a part of them"
+    async with running(log):
+        await until(lambda: log.under_way)
+        assert list(log.under_way) == [silent]
+
+
+async def test_a_renewal_wins_until_the_expiry_is_proposed() -> None:
+    log = Log()
+    log.timers.reset({"late": 0, "silent": 0})
+    due = log.timers._take_due()
+    log.timers.renew("late", TTL)
+    async with asyncio.TaskGroup() as group:
+        group.create_task(log.timers._expire(due))
+        await log.settle()
+        await log.commit()
+    assert log.ended == ["silent"]
+
+
+async def test_the_retry_of_an_expiry_does_not_undo_a_renewal() -> None:
+    log = Log()
+    log.timers.reset({"late": 0})
+    async with running(log):
+        await log.settle()
+        log.under_way.pop("late").set_exception(Overloaded("not appended"))
+        log.timers.renew("late", TTL)
+        await log.settle()
+        await log.advance(TTL)
+        assert not log.under_way
 
 
 async def test_a_session_that_could_not_be_destroyed_is_tried_again(

@@ -17,7 +17,7 @@ from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.settings import RaftSettings
 from registry.server.peers.calls import AutopilotCall, DumpCall, FactsCall, PeersCall
 from registry.server.server import Server
-from registry.state.base import ReadOptions
+from registry.state.base import ReadOptions, Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
@@ -138,11 +138,38 @@ async def test_a_session_is_not_due_while_its_renewal_waits_for_the_commit() -> 
     async with one_server() as server:
         await until(lambda: status(server, "a") == "passing")
         session = await server.write(SessionCreate(node="a", ttl_ns=60 * 10**9))
-        server.sessions.timers.end_after(session.id, 0)
+        server.sessions.timers.reset({session.id: 0})
         renewal: asyncio.Future[Any] = asyncio.Future()
         server.sessions.observe(SessionRenew(id=session.id), renewal)
         assert server.sessions.timers._take_due() == []
         renewal.cancel()
+
+
+@pytest.mark.parametrize("has_lease", [True, False])
+async def test_a_renewal_enters_the_log_only_without_the_lease(has_lease: bool) -> None:
+    async with one_server() as server:
+        await until(lambda: status(server, "a") == "passing")
+        session = await server.write(SessionCreate(node="a", ttl_ns=60 * 10**9))
+        proposed: list[SessionRenew] = []
+        server.proposer.subscribe([SessionRenew], lambda command, _: proposed.append(command))
+        server.driver.try_lease_read = lambda: has_lease
+        server.sessions.timers.forget(session.id)
+        assert await server.write(SessionRenew(id=session.id.upper())) == session
+        assert len(server.sessions.timers) == 1
+        assert await server.write(SessionRenew(id=ME)) is None
+        assert isinstance(await server.write(SessionRenew(id="x")), Refused)
+        assert len(proposed) == (0 if has_lease else 3)
+
+
+async def test_a_renewal_waits_for_the_outcome_of_a_proposed_expiry() -> None:
+    async with one_server() as server, asyncio.TaskGroup() as group:
+        await until(lambda: status(server, "a") == "passing")
+        created = SessionCreate(id=ME, node="a", ttl_ns=60 * 10**9, now_ms=1)
+        session = await server.driver.submit(encode_command(created))
+        server.driver.try_lease_read = lambda: True
+        group.create_task(server.sessions.timers.destroy(session.id))
+        renewal = group.create_task(server.write(SessionRenew(id=session.id.upper())))
+        assert await renewal is None
 
 
 async def test_a_session_keeps_a_timer_if_its_expiry_is_refused() -> None:
