@@ -15,6 +15,7 @@ from typing import Literal
 
 from registry.config.error_collector import InvalidKey
 from registry.config.values import AgentConfig, ListenerTls, Tls
+from registry.rpc.security import BOUND_KEY_PROTOCOL
 
 Listener = Literal["https", "internal_rpc"]
 LISTENERS: tuple[Listener, ...] = ("internal_rpc", "https")
@@ -86,6 +87,8 @@ def accepting_context(
         # A resumed session shows no certificate, so it would outlive a removed authority.
         context.options |= ssl.OP_NO_TICKET
         context.num_tickets = 0
+        if listener == "internal_rpc":
+            context.set_alpn_protocols([BOUND_KEY_PROTOCOL])
     return context
 
 
@@ -93,6 +96,7 @@ def dialling_context(config: AgentConfig) -> ssl.SSLContext:
     """Return the context for connections to the server port. The caller checks the peer's name."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
+    context.set_alpn_protocols([BOUND_KEY_PROTOCOL])
     return _context(context, config, "internal_rpc")
 
 

@@ -24,7 +24,7 @@ class Caller:
     has_server_certificate: bool = False
     #: False if this port tells servers by their certificates, and the caller has no such proof.
     may_be_server: bool = True
-    #: Whether it proved the gossip key, which then encrypts the connection.
+    #: Whether it proved the gossip key. The connection is then encrypted, by that key or by TLS.
     has_gossip_key: bool = False
     #: Whether it has no certificate, and may only ask for one.
     is_applicant: bool = False

@@ -15,7 +15,7 @@ from registry.rpc.stream import AnyFrame, ConnectionLimits, Hello, Side, Stream,
 from registry.values.source_address import source_address
 
 if TYPE_CHECKING:
-    from registry.rpc.encryption.channel import Channel
+    from registry.rpc.encryption.channel import DiallingChannel
 
 logger = logging.getLogger("registry.rpc")
 
@@ -54,7 +54,7 @@ class Connection(asyncio.Protocol):
         address: str,
         hello: Hello,
         limits: ConnectionLimits | None = None,
-        channel: Channel | None = None,
+        channel: DiallingChannel | None = None,
     ) -> None:
         self.address = address
         self._channel = channel

@@ -8,6 +8,10 @@ import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+#: The name (ALPN, RFC 7301) with which both sides of a TLS handshake agree that the gossip key is
+#: only proved, and does not encrypt. An acceptor offers it if it verifies the caller's certificate.
+BOUND_KEY_PROTOCOL = "registry-bound-key"
+
 
 class TlsPurpose(enum.Enum):
     """The certificate that a dialler shows. The value is the first byte of the connection."""

@@ -7,11 +7,12 @@ if a required layer is missing. So no byte of an unauthenticated caller reaches 
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from registry.errors import RemoteProtocolError
 from registry.rpc.caller import Caller
 from registry.rpc.encryption.key_layer import MARK, KeyLayer
+from registry.rpc.encryption.key_proof import PROOF_MARK, KeyProof
 from registry.rpc.encryption.tls_layer import TlsLayer
 from registry.rpc.security import RpcSecurity, TlsPurpose
 from registry.rpc.stream import Hello, Side
@@ -21,38 +22,55 @@ _PURPOSES = {purpose.value: purpose for purpose in TlsPurpose}
 
 
 class Channel:
-    """The layers of one connection. `prefix` is sent before them."""
+    """The layers of one connection, as far as they are chosen."""
 
-    def __init__(
-        self, tls: TlsLayer | None = None, keyed: KeyLayer | None = None, prefix: bytes = b""
-    ) -> None:
-        self._tls, self._keyed, self._prefix = tls, keyed, prefix
-
-    @property
-    def is_encrypted(self) -> bool:
-        return self._tls is not None or self._keyed is not None
-
-    @property
-    def has_gossip_key(self) -> bool:
-        return self._keyed is not None
+    def __init__(self, tls: TlsLayer | None = None) -> None:
+        self._tls = tls
+        self._keyed: KeyLayer | KeyProof | None = None
 
     def send(self, data: bytes) -> bytes:
         """Return the bytes to write for `data`, including those of the handshakes."""
-        for layer in (self._keyed, self._tls):
-            if layer is not None:
-                data = layer.send(data)
+        if self._keyed is not None:
+            data = self._keyed.send(data)
+        return data if self._tls is None else self._tls.send(data)
+
+
+class DiallingChannel(Channel):
+    """The layers of a dialler. `prefix` is sent before them.
+
+    With `keys`, both sides must prove the first of them. The TLS handshake decides how.
+    """
+
+    def __init__(self, tls: TlsLayer | None, keys: Sequence[bytes], prefix: bytes) -> None:
+        super().__init__(tls)
+        self._keys, self._prefix = keys, prefix
+        self.has_gossip_key = bool(keys)
+        self.is_encrypted = tls is not None or self.has_gossip_key
+        self._held = b""  # until the layer of the key is chosen
+        if keys and tls is None:
+            self._keyed = KeyLayer(Side.DIALLER, keys)
+
+    def send(self, data: bytes) -> bytes:
+        data, self._held = self._held + data, b""
+        if self._keys and self._keyed is None:
+            data, self._held = b"", data
         prefix, self._prefix = self._prefix, b""
-        return prefix + data
+        return prefix + super().send(data)
 
     def receive(self, data: bytes) -> bytes:
         """Return the plain text that `data` completes. Raises `RemoteProtocolError`."""
-        for layer in (self._tls, self._keyed):
-            if layer is not None:
-                data = layer.receive(data)
-        return data
+        if (tls := self._tls) is not None:
+            data = tls.receive(data)
+            if self._keys and self._keyed is None and tls.is_open:
+                self._keyed = (
+                    KeyProof(Side.DIALLER, self._keys, tls.binding)
+                    if tls.binding
+                    else KeyLayer(Side.DIALLER, self._keys)
+                )
+        return data if self._keyed is None else self._keyed.receive(data)
 
 
-def dialling_channels(security: RpcSecurity, datacenter: str) -> Iterator[Channel]:
+def dialling_channels(security: RpcSecurity, datacenter: str) -> Iterator[DiallingChannel]:
     """Yield the channels to try for a server of `datacenter`, the best one first.
 
     There are several only while a layer is configured but not required yet.
@@ -64,8 +82,7 @@ def dialling_channels(security: RpcSecurity, datacenter: str) -> Iterator[Channe
     for with_tls in _choices(rules.dialling is not None, rules.dials_only_tls):
         for with_key in _choices(bool(keys), rules.dials_only_with_key):
             tls = TlsLayer(rules.dialling, name) if with_tls and rules.dialling else None
-            keyed = KeyLayer(Side.DIALLER, keys) if with_key else None
-            yield Channel(tls, keyed, prefix if tls else b"")
+            yield DiallingChannel(tls, keys if with_key else (), prefix if tls else b"")
 
 
 def _choices(is_available: bool, is_required: bool) -> Iterator[bool]:
@@ -99,7 +116,7 @@ class AcceptingChannel(Channel):
             host,
             has_server_certificate=is_server,
             may_be_server=is_server or not (is_client or rules.tells_servers),
-            has_gossip_key=self.has_gossip_key,
+            has_gossip_key=self._keyed is not None,
             is_applicant=self._purpose is TlsPurpose.APPLYING,
         )
 
@@ -108,6 +125,7 @@ class AcceptingChannel(Channel):
         return super().send(data if self._knows_key else b"")
 
     def receive(self, data: bytes) -> bytes:
+        """Return the plain text that `data` completes. Raises `RemoteProtocolError`."""
         if data and not self._knows_tls:
             data = self._choose_tls(data)
             self._knows_tls = True
@@ -146,14 +164,16 @@ class AcceptingChannel(Channel):
         return data if is_configured else data[1:]
 
     def _choose_key(self, data: bytes) -> bytes:
-        if data.startswith(MARK):
+        if data.startswith(PROOF_MARK) and self._tls is not None and self._tls.binding:
+            self._keyed = KeyProof(Side.ACCEPTOR, self._keys(), self._tls.binding)
+        elif data.startswith(MARK):
             self._keyed = KeyLayer(Side.ACCEPTOR, self._keys())
         elif self._security.rules.accepts_only_with_key:
             raise RemoteProtocolError(
                 "it does not prove the gossip key; set encrypt_verify_rpc = false until all"
                 " agents have one"
             )
-        return data.removeprefix(MARK)
+        return data if self._keyed is None else data[1:]
 
     def _context(self) -> ssl.SSLContext | None:
         if self._purpose is TlsPurpose.ISSUED:

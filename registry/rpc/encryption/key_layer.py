@@ -52,7 +52,7 @@ class KeyLayer:
         #: The gossip key that both sides have; empty until the peer's proof has arrived.
         self.key = b""
         if side is Side.DIALLER:
-            self._opening = MARK + self._public + _derive(keys[0], b"opening", self._public)
+            self._opening = MARK + self._public + derive(keys[0], b"opening", self._public)
 
     def send(self, plain: bytes) -> bytes:
         """Return the bytes to write. `plain` is held back until the peer has proved the key."""
@@ -78,9 +78,9 @@ class KeyLayer:
 
     def _handle_opening(self, public: bytes, proof: bytes) -> None:
         for key in self._keys:
-            if hmac.compare_digest(proof, _derive(key, b"opening", public)):
+            if hmac.compare_digest(proof, derive(key, b"opening", public)):
                 shared = public + self._public + self._secret(public)
-                self._opening = self._public + _derive(key, b"answer", shared)
+                self._opening = self._public + derive(key, b"answer", shared)
                 self._receiving, self._sending = _ciphers(key, shared)
                 self.key = key
                 return
@@ -88,7 +88,7 @@ class KeyLayer:
 
     def _handle_answer(self, public: bytes, proof: bytes) -> None:
         key, shared = self._keys[0], self._public + public + self._secret(public)
-        if not hmac.compare_digest(proof, _derive(key, b"answer", shared)):
+        if not hmac.compare_digest(proof, derive(key, b"answer", shared)):
             raise RemoteProtocolError("it does not have the gossip key")
         self._sending, self._receiving = _ciphers(key, shared)
         self.key = key
@@ -122,8 +122,9 @@ class KeyLayer:
 
 def _ciphers(key: bytes, shared: bytes) -> tuple[AESGCM, AESGCM]:
     """Return the ciphers for the records of the dialler and of the acceptor."""
-    return AESGCM(_derive(key, b"dialler", shared)), AESGCM(_derive(key, b"acceptor", shared))
+    return AESGCM(derive(key, b"dialler", shared)), AESGCM(derive(key, b"acceptor", shared))
 
 
-def _derive(key: bytes, label: bytes, content: bytes) -> bytes:
+def derive(key: bytes, label: bytes, content: bytes) -> bytes:
+    """Return 32 bytes that only a holder of `key` can compute. Each use has its own label."""
     return hmac.digest(key, b"registry-rpc 1 " + label + b"\0" + content, "sha256")

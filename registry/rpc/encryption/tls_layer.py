@@ -7,6 +7,7 @@ import ssl
 from typing import Any
 
 from registry.errors import RemoteProtocolError
+from registry.rpc.security import BOUND_KEY_PROTOCOL
 from registry.values.certificate_names import covers
 
 #: The most plain text in one record of TLS.
@@ -22,12 +23,15 @@ class TlsLayer:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         is_acceptor = context.protocol is ssl.PROTOCOL_TLS_SERVER
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_acceptor)
-        self._is_open = False
+        self.is_open = False
         self._has_failed = False
         self._held = b""
         #: The DNS names in the peer's verified certificate, and its end as a Unix time.
         self.peer_names: frozenset[str] = frozenset()
         self.expires_at = math.inf
+        #: A value that only the two ends of this connection have; empty unless both have agreed to
+        #: bind the proof of the gossip key to it.
+        self.binding = b""
         self.receive(b"")  # a dialler speaks first
 
     def send(self, plain: bytes) -> bytes:
@@ -38,7 +42,7 @@ class TlsLayer:
         if self._has_failed:
             return b""
         self._held += plain
-        if self._is_open and self._held:
+        if self.is_open and self._held:
             rest, self._held = memoryview(self._held), b""
             try:
                 while rest:
@@ -54,7 +58,7 @@ class TlsLayer:
         self._incoming.write(data)
         parts = []
         try:
-            if not self._is_open:
+            if not self.is_open:
                 self._tls.do_handshake()
                 self._open()
             while self._incoming.pending or self._tls.pending():
@@ -64,7 +68,7 @@ class TlsLayer:
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
-            self._is_open = False
+            self.is_open = False
             raise RemoteProtocolError(f"TLS failed: {_reason(error)}") from error
         return b"".join(parts)
 
@@ -76,7 +80,13 @@ class TlsLayer:
             self.expires_at = ssl.cert_time_to_seconds(certificate["notAfter"])
         if self._expected_name and not covers(self.peer_names, self._expected_name):
             raise RemoteProtocolError(f"its certificate is not for {self._expected_name}")
-        self._is_open = True
+        # This is the dialler's Finished message, a keyed hash of the whole handshake. Python has no
+        # exporter (RFC 9266). Before TLS 1.3 it has only 96 bits, and an attacker can make it equal
+        # on two connections (RFC 7627; Bhargavan and Leurent, "Transcript Collision Attacks").
+        is_agreed = self._tls.selected_alpn_protocol() == BOUND_KEY_PROTOCOL
+        if is_agreed and self._tls.version() == "TLSv1.3":
+            self.binding = self._tls.get_channel_binding("tls-unique") or b""
+        self.is_open = True
 
 
 def _reason(error: ssl.SSLError) -> str:
