@@ -199,9 +199,6 @@ no effect: a client that is too slow to send or to read is disconnected, whateve
 no effect: the cache of this agent has no such limits
     cache.entry_fetch_max_burst  int
     cache.entry_fetch_rate  float
-no effect: DNS answers are never cached
-    dns_config.cache_max_age  duration
-    dns_config.use_cache  bool
 no effect: names of keys in the KV store are not restricted
     disable_kv_key_validation  bool  true
 no effect: no update check is ever made

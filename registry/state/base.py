@@ -361,7 +361,7 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     takes_pages: bool = False
 
 
-class ReadResult(msgspec.Struct, frozen=True, kw_only=True):
+class ReadResult(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     """An answer, and the values for its response headers."""
 
     index: int

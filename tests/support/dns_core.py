@@ -15,15 +15,13 @@ import dns.name
 import dns.rdata
 import dns.rdatatype
 import msgspec
-from dns.name import Name
 from dns.rcode import Rcode
-from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
 from registry.agent.lookups import InstanceLookup, LookupResult
 from registry.config.values import AgentConfig, DnsConfig
 from registry.errors import NoPath
-from registry.features.dns.records import AnswerRecord, Record
+from registry.features.dns.records import RECORD_FIELDS, AnswerRecord, Record, WireName
 from registry.features.dns.resolver import (
     Choose,
     Find,
@@ -32,6 +30,7 @@ from registry.features.dns.resolver import (
     Recurse,
     Reply,
     Step,
+    draw,
     resolve,
 )
 from registry.features.dns.rules import Rules
@@ -94,7 +93,8 @@ class DnsCore:
         rules = Rules.from_config(config, filtering=self.chosen is not None)
         wanted = dns.rdatatype.from_text(rdtype)
         question = Question(dns.name.from_text(name), wanted, **more)
-        steps = resolve(question, rules, random.Random(self.seed), NOW_S)
+        rng = random.Random(self.seed)
+        steps = resolve(question, rules, rng, NOW_S)
         try:
             step = next(steps)
             while True:
@@ -106,7 +106,7 @@ class DnsCore:
                     step = steps.send(result)
         except StopIteration as end:
             reply: Reply | None = end.value
-            return reply
+            return reply and draw(reply, question.records_max, rng)
 
     def _done(self, step: Step) -> Any:
         if isinstance(step, Recurse):
@@ -131,18 +131,18 @@ class DnsCore:
         if reply.rcode != Rcode.NOERROR:
             assert not reply.answers
             return [Rcode(reply.rcode).name]
-        return [shown(each.record) for each in reply.answers]
+        return [shown(each.record, name) for each in reply.answers]
 
     def additional(self, name: str, rdtype: str = "A", **more: Any) -> list[str]:
         reply = self.reply(name, rdtype, **more)
         assert reply is not None, "a name of ours"
         records = [record for each in reply.answers for record in each.additional]
-        return [shown(each) for each in (*records, *reply.additional)]
+        return [shown(each, name) for each in (*records, *reply.additional)]
 
     def authority(self, name: str, rdtype: str = "A", **more: Any) -> list[str]:
         reply = self.reply(name, rdtype, **more)
         assert reply is not None, "a name of ours"
-        return [shown(each) for each in reply.authority]
+        return [shown(each, name) for each in reply.authority]
 
     def configured(self, **changes: Any) -> DnsCore:
         """Change keys of `dns_config`, and return this object."""
@@ -150,14 +150,17 @@ class DnsCore:
         return self
 
 
-def shown(record: Record) -> str:
-    owner, kind = Name(record.owner).to_text(), RdataType.make(record.rdtype).name
-    return f"{owner} {record.ttl} {kind} {data_of(record)}"
+def wire(name: str) -> WireName:
+    return dns.name.from_text(name).to_wire() or b""
+
+
+def shown(record: Record, asked: str) -> str:
+    owner, _ = dns.name.from_wire(record.owner or wire(asked), 0)
+    rdtype, _, ttl, _ = RECORD_FIELDS.unpack_from(record.body)
+    return f"{owner} {ttl} {RdataType.make(rdtype).name} {data_of(record)}"
 
 
 def data_of(record: Record) -> str:
     """Return the data of a record as text."""
-    data = dns.rdata.from_wire(
-        RdataClass.IN, RdataType.make(record.rdtype), record.data, 0, len(record.data)
-    )
-    return data.to_text()
+    rdtype, rdclass, _, size = RECORD_FIELDS.unpack_from(record.body)
+    return dns.rdata.from_wire(rdclass, rdtype, record.body, RECORD_FIELDS.size, size).to_text()

@@ -8,9 +8,10 @@ results, and returns the reply. The other modules:
     names        parses the name in a question                         (pure)
     records      makes records from nodes and service instances        (pure)
     messages     decodes questions; encodes replies and truncates them (pure)
+    reply_cache  keeps replies until their views change
     names_below  the query behind negative answers
     recursors    forwards other names to upstream DNS servers
-    answering    runs the core's steps: reads, recursors, plugins, metrics
+    answering    runs the core's steps: views and reads, recursors, plugins, metrics
     server       UDP and TCP listeners
     plugin       adds the server to an agent, as a front end
 

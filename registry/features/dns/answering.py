@@ -1,4 +1,7 @@
-"""Runs the steps of the resolver: reads of the state, recursors and plugin filters.
+"""Runs the steps of the resolver: views and reads of the state, recursors and plugin filters.
+
+A reply that depends only on one view is kept until that view changes, and `answer` uses it without
+a task. Other questions need `look_up`. In both cases, `_encode` makes the response from the reply.
 
 Each read must finish within `LIMIT_S`, because clients time out after about that long. An error in
 one question does not affect others.
@@ -11,11 +14,11 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
 import dns.flags
+import dns.message
 from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
@@ -25,6 +28,7 @@ from registry.agent.lookups import InstanceLookup, LookupResult
 from registry.errors import ConfigError, NoPath, RegistryError, Unavailable
 from registry.features.dns import messages, recursors
 from registry.features.dns.messages import DnsRequest, encode_error
+from registry.features.dns.reply_cache import ReplyCache, Source
 from registry.features.dns.resolver import (
     Choose,
     Read,
@@ -32,6 +36,7 @@ from registry.features.dns.resolver import (
     Reply,
     Step,
     Steps,
+    draw,
     resolve,
     resolve_unknown,
 )
@@ -40,7 +45,7 @@ from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
 from registry.membership.addresses import format_address
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.shares import Budget, current_caller
-from registry.state.base import ReadOptions, ReadResult
+from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.queries import NodeServices
 from registry.values.catalog import InstanceHealth
 from registry.values.durations import MILLISECOND, format_duration
@@ -56,7 +61,9 @@ RECURSING_MAX = 1024
 LIMIT_S = 5.0
 
 #: Answers older than this are counted in the metric `dns.stale_queries`.
-STALE_MS = 5000
+STALE_S = 5.0
+
+_CLASSES = (RdataClass.IN, RdataClass.ANY)
 
 
 class Answerer:
@@ -78,74 +85,103 @@ class Answerer:
             rules = Rules.from_config(agent.config, filtering=bool(filters))
         except ValueError as error:
             raise ConfigError(str(error), field="domain") from error
-        # `use_cache` has no effect: every read returns data at least as fresh as a cache.
-        given = agent.config.dns_config
         self.agent, self.rules = agent, rules
+        self._replies = ReplyCache()
         self._filters: Sequence[DnsFilter] = filters
         self._lookups: dict[str, InstanceLookup] = dict(
             agent.plugins.from_features("registry_instance_lookups")
             if agent.plugins is not None
             else ()
         )
-        self._options = ReadOptions(
-            mode="stale" if given.allow_stale else "default",
-            max_stale_ms=given.max_stale_ns // MILLISECOND if given.allow_stale else None,
+        self._options = (
+            ReadOptions()
+            if rules.age_max_s is None
+            else ReadOptions(mode="stale", max_stale_ms=round(rules.age_max_s * 1000))
         )
         labels = {"node": agent.node_name}
         self._domain_timer = agent.metrics.timer("dns.domain_query", **labels)
         self._ptr_timer = agent.metrics.timer("dns.ptr_query", **labels)
 
-    async def answer(
+    def answer(
         self, packet: bytes, client: tuple[str, int], *, over_tcp: bool
-    ) -> bytes | None:
-        """Return the response, or None to drop the question. Raises only `CancelledError`."""
+    ) -> bytes | DnsRequest | None:
+        """Return the response, a request for `look_up`, or None to drop the question."""
         started = time.perf_counter_ns()
         try:
-            request = messages.read_question(packet, client[0], over_tcp=over_tcp)
+            request = messages.read_question(packet, client, over_tcp=over_tcp)
         except messages.Unanswerable:
             return None
         except messages.Malformed as error:
             return error.answer
-        rules = self.rules
+        if request.edns and request.edns.version:
+            answer = encode_error(request, Rcode.BADVERS, self.rules)
+        elif request.rdclass not in _CLASSES:
+            answer = encode_error(request, Rcode.REFUSED, self.rules)
+        else:
+            kept = self._replies.get(request, self.agent.tokens.dns)
+            if kept is None or not self._accepts_age(kept[1]):
+                return request
+            answer = self._encode(request, kept[0], self.rules)
+        self._record(request, started)
+        return answer
+
+    async def look_up(self, request: DnsRequest) -> bytes:
+        """Return the response to a request from `answer`. Raises only `CancelledError`."""
+        started, rules = time.perf_counter_ns(), self.rules
         try:
             answer = await self._resolve(request, rules)
         except (RegistryError, TimeoutError) as error:
             self._log_failure(request, str(error) or "no answer in time")
             answer = encode_error(request, Rcode.SERVFAIL, rules)
         except Exception:
-            logger.exception("question failed: name=%s", request.question.name.to_text())
+            logger.exception("question failed: name=%s", request.domain_name)
             answer = encode_error(request, Rcode.SERVFAIL, rules)
-        took_ns = time.perf_counter_ns() - started
-        is_ptr = request.question.rdtype == RdataType.PTR
+        self._record(request, started)
+        return answer
+
+    def _record(self, request: DnsRequest, started_ns: int) -> None:
+        took_ns = time.perf_counter_ns() - started_ns
+        is_ptr = request.rdtype == RdataType.PTR
         (self._ptr_timer if is_ptr else self._domain_timer).add(took_ns / MILLISECOND)
         if logger.isEnabledFor(logging.DEBUG):
-            _log(request, client, took_ns)
-        return answer
+            _log(request, took_ns)
 
     def _log_failure(self, request: DnsRequest, reason: str) -> None:
         """Log at ERROR at most once a second: without a leader, every question may fail."""
         level = logging.ERROR if self._log_limiter.admits() else logging.DEBUG
-        logger.log(level, 'rpc error: name=%s error="%s"', request.question.name.to_text(), reason)
+        logger.log(level, 'rpc error: name=%s error="%s"', request.domain_name, reason)
+
+    def _encode(self, request: DnsRequest, reply: Reply, rules: Rules) -> bytes:
+        drawn = draw(reply, messages.records_max(request, rules), self._rng)
+        return messages.encode_reply(request, drawn, rules)
 
     async def _resolve(self, request: DnsRequest, rules: Rules) -> bytes:
-        if request.message.edns > 0:
-            return encode_error(request, Rcode.BADVERS, rules)
-        if request.rdclass not in (RdataClass.IN, RdataClass.ANY):
-            return encode_error(request, Rcode.REFUSED, rules)
-        question = replace(request.question, records_max=messages.records_max(request, rules))
-        steps = resolve(question, rules, self._rng, int(time.time()))
-        reply = await self._run_steps(steps, rules)
-        if reply is not None:
-            return messages.encode_reply(request, reply, rules)
+        replies = self._replies  # a reload replaces them together with the rules
+        now_s, sources = int(time.time()), list[Source | None]()
+        steps = resolve(request.question(rules), rules, self._rng, now_s)
+        reply = await self._run_steps(steps, rules, sources)
+        if reply is None:
+            return await self._forward(request, rules)
+        if reply.is_reusable and len(sources) == 1 and sources[0] is not None:
+            replies.put(request, reply, sources[0], now_s)
+        return self._encode(request, reply, rules)
+
+    async def _forward(self, request: DnsRequest, rules: Rules) -> bytes:
+        """Return the response for a name that is not ours."""
+        try:
+            message = dns.message.from_wire(request.packet, keyring=False, ignore_trailing=True)
+        except Exception:  # every decoding error is caused by the client's packet
+            return encode_error(request, Rcode.FORMERR, rules)
+        question = request.question(rules)
         # `LIMIT_S` does not apply here: each recursor has its own time limit.
         forwarded = await self._recurse(
-            partial(recursors.forward, request.message, rules, over_tcp=request.over_tcp)
+            partial(recursors.forward, message, rules, over_tcp=request.over_tcp)
         )
         is_denied = forwarded and forwarded.rcode() == Rcode.NXDOMAIN and not forwarded.answer
         if is_denied or not rules.recursors:
             steps = resolve_unknown(question, rules, int(time.time()))
-            if (reply := await self._run_steps(steps, rules)) is not None:
-                return messages.encode_reply(request, reply, rules)
+            if (reply := await self._run_steps(steps, rules, [])) is not None:
+                return self._encode(request, reply, rules)
         if forwarded is None:
             return encode_error(request, Rcode.SERVFAIL, rules)
         if is_denied and any(domain.is_subdomain(question.name) for domain in rules.domains):
@@ -156,12 +192,15 @@ class Answerer:
     async def _recurse(self, ask: Callable[[], Awaitable[T]]) -> T:
         return await self._recursing.run(current_caller.get(), 1, ask)
 
-    async def _run_steps(self, steps: Steps[Reply | None], rules: Rules) -> Reply | None:
+    async def _run_steps(
+        self, steps: Steps[Reply | None], rules: Rules, sources: list[Source | None]
+    ) -> Reply | None:
+        """Return the reply. Adds to `sources` the view that answered each read, or None."""
         try:
             step = next(steps)
             while True:
                 try:
-                    result = await self._perform(step, rules)
+                    result = await self._perform(step, rules, sources)
                 except NoPath as error:
                     if getattr(step, "datacenter", "") == self.agent.config.primary_datacenter:
                         raise Unavailable("no server of the primary datacenter is known") from error
@@ -174,7 +213,7 @@ class Answerer:
         finally:
             steps.close()
 
-    async def _perform(self, step: Step, rules: Rules) -> Any:
+    async def _perform(self, step: Step, rules: Rules, sources: list[Source | None]) -> Any:
         if isinstance(step, Recurse):
             return await self._recurse(
                 partial(recursors.resolve_alias, step.name, step.rdtype, rules)
@@ -188,12 +227,13 @@ class Answerer:
             raise NoPath
         async with asyncio.timeout(LIMIT_S):
             if isinstance(step, Read):
-                read = await agent.read(step.query, self._options)
+                source = await self._view(step.query) if is_local else None
+                read = source[1] if source else await self._read(agent, step.query)
                 if read.value is None and is_local and self._is_own_node(step.query):
                     # An agent serves before its first sync, and resolvers would cache NXDOMAIN.
                     await self.agent.sync_local()
-                    read = await agent.read(step.query, ReadOptions())
-                self._count_stale(read)
+                    source, read = None, await agent.read(step.query, ReadOptions())
+                sources.append(source)
                 return read.value
             if (lookup := self._lookups.get(step.kind)) is None:  # its feature is disabled
                 return LookupResult()
@@ -201,8 +241,30 @@ class Answerer:
             self._count_stale(found.read)
             return found
 
+    async def _view(self, query: Query) -> Source | None:
+        """Return the view of a query, or None if there can be none or it is too old."""
+        views, token = self.agent.views, self.agent.tokens.dns
+        if self.rules.age_max_s is None or not views.covers(query):
+            return None
+        view = await views.open(query, token)
+        return (view, view.result) if self._accepts_age(view.age_s) else None
+
+    def _accepts_age(self, age_s: float) -> bool:
+        """Whether a view of this age may answer. Counts the answer if it is stale."""
+        age_max_s = self.rules.age_max_s
+        if age_max_s is None or age_s > age_max_s:
+            return False
+        if age_s > STALE_S:
+            self.agent.metrics.count("dns.stale_queries")
+        return True
+
+    async def _read(self, agent: AgentFacade, query: Query) -> ReadResult:
+        read = await agent.read(query, self._options)
+        self._count_stale(read)
+        return read
+
     def _count_stale(self, read: ReadResult | None) -> None:
-        if read is not None and read.mode == "stale" and read.last_contact_ms > STALE_MS:
+        if read is not None and read.mode == "stale" and read.last_contact_ms > STALE_S * 1000:
             self.agent.metrics.count("dns.stale_queries")
 
     def _is_own_node(self, query: object) -> bool:
@@ -240,14 +302,14 @@ class Answerer:
         return [given[(each.node, each.service_id)] for each in answers]
 
 
-def _log(request: DnsRequest, client: tuple[str, int], took_ns: int) -> None:
+def _log(request: DnsRequest, took_ns: int) -> None:
     logger.debug(
         "request served from client: name=%s type=%s class=%s latency=%s client=%s "
         "client_network=%s",
-        request.question.name.to_text(),
-        RdataType.to_text(RdataType.make(request.question.rdtype)),
+        request.domain_name,
+        RdataType.to_text(RdataType.make(request.rdtype)),
         RdataClass.to_text(RdataClass.make(request.rdclass)),
         format_duration(took_ns),
-        format_address(client),
+        format_address(request.client),
         "tcp" if request.over_tcp else "udp",
     )

@@ -1,33 +1,39 @@
 """Decodes DNS questions, encodes replies, and truncates them to the size that the client accepts.
 
-dnspython decodes the packets. This module encodes the records itself: truncation needs the size of
-each record, and dnspython groups records into sets, which loses their order.
+Both directions work on bytes. dnspython's messages would cost ten times as much as all the rest of
+an answer, and they group records into sets, which loses their order.
 """
 
 from __future__ import annotations
 
+import ipaddress
 import struct
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Sequence
 
 import dns.flags
-import dns.message
-from dns.edns import ECSOption
+import dns.name
+import msgspec
+from dns.edns import OptionType
 from dns.opcode import Opcode
 from dns.rcode import Rcode
-from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
 from registry.features.dns.names import zone_of
-from registry.features.dns.records import SRV_TARGET_AT, NameLabels, Record, distinct, name_size
+from registry.features.dns.records import (
+    ASKED,
+    NAME_BYTES_MAX,
+    RECORD_FIELDS,
+    AnswerRecord,
+    Record,
+    WireName,
+)
 from registry.features.dns.resolver import RECORDS_MAX, Question, Reply
 from registry.features.dns.rules import Rules
 from registry.values import limits
 
 HEADER_BYTES = 12
 
-#: A question has a name, perhaps an OPT record, and little else. These limits keep decoding short
-#: even if the packet is full of compression pointers.
+#: A question has a name, perhaps an OPT record, and little else. These limits keep decoding short.
 QUESTION_BYTES_MAX = limits.DNS_QUERY.maximum
 QUESTION_ADDITIONAL_MAX = 4
 
@@ -41,7 +47,6 @@ MESSAGE_BYTES_MAX = 0xFFFF
 #: forged, and large responses would flood the victim. RFC 6891 recommends the same maximum.
 DATAGRAM_BYTES_MAX = 4096
 
-
 #: Most SRV records in an answer that the message size does not limit.
 SRV_RECORDS_MAX = 1024
 
@@ -49,12 +54,23 @@ SRV_RECORDS_MAX = 1024
 RECORD_BYTES_MIN = 16
 
 _HEADER = struct.Struct("!HHHHHH")
-_RECORD = struct.Struct("!HHIH")
+_PAIR = struct.Struct("!HH")
+_SUBNET = struct.Struct("!HBB")
+
+_LABEL_BYTES_MAX = 63
+
+#: Length of an address by its family in the subnet option (RFC 7871, section 6).
+_ADDRESS_BYTES = {1: 4, 2: 16}
 
 #: The two top bits mark a compression pointer. The other 14 bits hold offsets below this maximum.
 _POINTER, _POINTER_MAX = 0xC000, 0x4000
 
-_QUERY_FLAGS = dns.flags.RD | dns.flags.CD
+_QUESTION_POINTER = (_POINTER | HEADER_BYTES).to_bytes(2)
+
+# Plain integers: each operator of `dns.flags.Flag` is a call in Python.
+_QR, _AA, _TC, _RD, _RA, _CD = (
+    int(dns.flags.Flag[name]) for name in ("QR", "AA", "TC", "RD", "RA", "CD")
+)
 
 
 class Unanswerable(Exception):
@@ -66,61 +82,128 @@ class Malformed(Exception):
 
     def __init__(self, packet: bytes, rcode: Rcode) -> None:
         # Only a header, because the rest of the packet could not be decoded.
-        number, flags = struct.unpack_from("!HH", packet)
-        flags = dns.flags.QR | (flags & (0x7800 | dns.flags.RD)) | rcode
+        number, flags = _PAIR.unpack_from(packet)
+        flags = _QR | (flags & (0x7800 | _RD)) | rcode
         self.answer = _HEADER.pack(number, flags, 0, 0, 0, 0)
 
 
-@dataclass(frozen=True, slots=True)
-class DnsRequest:
+class Subnet(msgspec.Struct, frozen=True, gc=False):
+    """The client subnet that a resolver reports (RFC 7871). `prefix` has only its first bytes."""
+
+    family: int
+    bits: int
+    prefix: bytes
+
+    def __str__(self) -> str:
+        return str(ipaddress.ip_address(self.prefix.ljust(_ADDRESS_BYTES[self.family], b"\0")))
+
+
+class Edns(msgspec.Struct, frozen=True, gc=False):
+    """The OPT record of a question. `payload` is the size of response that the client announces."""
+
+    version: int
+    payload: int
+    subnet: Subnet | None
+
+
+class DnsRequest(msgspec.Struct, frozen=True, gc=False):
     """One decoded question and how the client sent it."""
 
-    message: dns.message.Message
-    question: Question
-    rdclass: int
+    packet: bytes
+    client: tuple[str, int]
     over_tcp: bool
+    name: WireName
+    rdtype: int
+    rdclass: int
+    edns: Edns | None
     #: Largest response that the client accepts.
     bytes_max: int
 
+    @property
+    def domain_name(self) -> dns.name.Name:
+        return dns.name.from_wire(self.name, 0)[0]
 
-def read_question(packet: bytes, client: str, *, over_tcp: bool) -> DnsRequest:
+    def question(self, rules: Rules) -> Question:
+        """Return the question for the resolver."""
+        subnet = str(self.edns.subnet or "") if self.edns else ""
+        name, most = self.domain_name, records_max(self, rules)
+        return Question(name, self.rdtype, self.client[0], subnet, self.edns is not None, most)
+
+
+def read_question(packet: bytes, client: tuple[str, int], *, over_tcp: bool) -> DnsRequest:
     """Decode a packet. Raise `Unanswerable`, or `Malformed` with the response to send."""
     if len(packet) < HEADER_BYTES or packet[2] & 0x80:
         raise Unanswerable
-    if packet[2] >> 3 & 0x0F != Opcode.QUERY:
+    _, flags, questions, answers, authority, additional = _HEADER.unpack_from(packet)
+    if flags >> 11 != Opcode.QUERY:
         raise Malformed(packet, Rcode.NOTIMP)
-    if not _is_question(packet):
-        raise Malformed(packet, Rcode.FORMERR)
-    try:
-        message = dns.message.from_wire(packet, keyring=False, ignore_trailing=True)
-    except Exception as error:
-        # Every decoding error is caused by the client's packet.
-        raise Malformed(packet, Rcode.FORMERR) from error
-    entry = message.question[0]
-    subnet = _subnet(message)
-    network = subnet.address if subnet is not None else ""
-    question = Question(entry.name, entry.rdtype, client, network, message.edns >= 0)
-    announced = message.payload if message.edns >= 0 else 0
-    limit = MESSAGE_BYTES_MAX if over_tcp else min(max(UDP_BYTES, announced), DATAGRAM_BYTES_MAX)
-    return DnsRequest(message, question, entry.rdclass, over_tcp, limit)
-
-
-def _is_question(packet: bytes) -> bool:
-    _, _, questions, answers, authority, additional = _HEADER.unpack_from(packet)
     # An IXFR question has a record in its authority section.
     is_short = answers == 0 and authority <= 1 and additional <= QUESTION_ADDITIONAL_MAX
-    return questions == 1 and is_short and len(packet) <= QUESTION_BYTES_MAX
+    if questions != 1 or not is_short or len(packet) > QUESTION_BYTES_MAX:
+        raise Malformed(packet, Rcode.FORMERR)
+    try:
+        end = _name_end(packet, HEADER_BYTES, may_point=False)
+        rdtype, rdclass = _PAIR.unpack_from(packet, end)
+        edns = _read_edns(packet, end + _PAIR.size, authority, additional)
+    except (ValueError, LookupError, struct.error) as error:
+        raise Malformed(packet, Rcode.FORMERR) from error
+    announced = edns.payload if edns else 0
+    limit = MESSAGE_BYTES_MAX if over_tcp else min(max(UDP_BYTES, announced), DATAGRAM_BYTES_MAX)
+    name = packet[HEADER_BYTES:end]
+    return DnsRequest(packet, client, over_tcp, name, rdtype, rdclass, edns, limit)
 
 
-def _subnet(message: dns.message.Message) -> ECSOption | None:
-    found = (each for each in message.options if isinstance(each, ECSOption))
-    return next(found, None) if message.edns >= 0 else None
+def _name_end(packet: bytes, start: int, *, may_point: bool) -> int:
+    """Return the offset after a name. A compression pointer ends it, and is not followed."""
+    at = start
+    while 0 < (size := packet[at]) <= _LABEL_BYTES_MAX:
+        at += 1 + size
+    if may_point and size >= _POINTER >> 8:
+        return at + 2
+    if size or at - start >= NAME_BYTES_MAX:
+        raise ValueError("invalid name")
+    return at + 1
+
+
+def _read_edns(packet: bytes, at: int, authority: int, additional: int) -> Edns | None:
+    """Return the OPT record among the records that start at an offset. Others are skipped."""
+    edns = None
+    for number in range(authority + additional):
+        fields = _name_end(packet, at, may_point=True)
+        rdtype, payload, flags, size = RECORD_FIELDS.unpack_from(packet, fields)
+        is_root, start = fields == at + 1, fields + RECORD_FIELDS.size
+        if (at := start + size) > len(packet):
+            raise ValueError("incomplete record")
+        if rdtype == RdataType.OPT:
+            if edns or number < authority or not is_root:  # RFC 6891, 6.1.1
+                raise ValueError("misplaced OPT record")
+            edns = Edns(flags >> 16 & 0xFF, payload, _read_subnet(packet[start:at]))
+    return edns
+
+
+def _read_subnet(options: bytes) -> Subnet | None:
+    """Return the first subnet option. Others, such as cookies, are ignored (RFC 6891, 6.1.2)."""
+    subnet, at = None, 0
+    while at < len(options):
+        code, size = _PAIR.unpack_from(options, at)
+        start = at + _PAIR.size
+        if (at := start + size) > len(options):
+            raise ValueError("incomplete option")
+        if code == OptionType.ECS and subnet is None:
+            family, bits, _ = _SUBNET.unpack_from(options[start:at])
+            prefix = options[start + _SUBNET.size : at]
+            if not len(prefix) == (bits + 7) // 8 <= _ADDRESS_BYTES[family]:
+                raise ValueError("invalid subnet")
+            spare = -bits % 8
+            masked = int.from_bytes(prefix) >> spare << spare
+            subnet = Subnet(family, bits, masked.to_bytes(len(prefix)))
+    return subnet
 
 
 def encode_error(request: DnsRequest, rcode: Rcode, rules: Rules) -> bytes:
     """Return a response that has an error code and no records."""
-    ours = zone_of(request.question.name, rules.domains) is not None
-    return _Response(request, Reply(rcode=rcode), rules).encode(ours=ours)
+    ours = zone_of(request.domain_name, rules.domains) is not None
+    return _Response(request, Reply(rcode=rcode), rules).encode(_AA if ours else 0)
 
 
 def encode_reply(request: DnsRequest, reply: Reply, rules: Rules) -> bytes:
@@ -129,158 +212,124 @@ def encode_reply(request: DnsRequest, reply: Reply, rules: Rules) -> bytes:
     Additional TXT records are dropped first, then answers from the end together with their
     additional records. If the first answer is still too long, its additional records are dropped.
     """
+    answers = reply.answers[: records_max(request, rules) if reply.are_instances else RECORDS_MAX]
     response = _Response(request, reply, rules)
-    limit, is_small = request.bytes_max, request.bytes_max == UDP_BYTES
-    compress = rules.compress and not is_small  # 512 bytes count without compression
-    if response.plain_size() > limit and response.count_fitting(compress) < len(response.answers):
-        response.omits_txt = True
-        response.keep(max(1, response.count_fitting(compress)))
-    while True:
-        packet = response.encode()
-        size = response.plain_size() if is_small else len(packet)
-        if size <= limit or not (response.answers or response.extra):
-            return packet
-        if len(response.answers) > 1:
-            # The estimate was too low. Names can only be compressed if an earlier copy is in the
-            # first 16 KiB of the packet.
-            response.keep(max(1, len(response.answers) * limit // size))
-        elif response.extra:
-            del response.extra[len(response.extra) * limit // size :]
-        else:
-            response.answers = []
+    if not response.fill(answers):
+        response = _Response(request, reply, rules, omits_txt=True)
+        response.fill(answers)
+    # TC makes the client retry over TCP. It needs only a few instances of a service, and a
+    # retry would cost more than it gains. So for instances `enable_truncate` decides.
+    is_cut = len(response.answers) < len(reply.answers)
+    is_flagged = is_cut and (rules.truncate or not reply.are_instances)
+    return response.encode(_AA | _TC if is_flagged else _AA)
 
 
 def records_max(request: DnsRequest, rules: Rules) -> int:
     """Return how many instances an answer may have. The message size may allow fewer."""
     if request.bytes_max == UDP_BYTES:
         return rules.udp_answer_limit
-    most = SRV_RECORDS_MAX if request.question.rdtype == RdataType.SRV else RECORDS_MAX
+    most = SRV_RECORDS_MAX if request.rdtype == RdataType.SRV else RECORDS_MAX
     return min(most, request.bytes_max // RECORD_BYTES_MIN)
 
 
 class _Response:
-    """The part of a reply that is sent: its first `answers`, and the additional records `extra`."""
+    """A response under construction. Each section is a list of encoded records.
 
-    def __init__(self, request: DnsRequest, reply: Reply, rules: Rules) -> None:
-        self._request, self._reply, self._rules = request, reply, rules
-        self._option = _opt_record(request, reply)
-        self.omits_txt = False
-        self.keep(records_max(request, rules) if reply.are_instances else RECORDS_MAX)
-
-    def keep(self, count: int) -> None:
-        self.answers = self._reply.answers[:count]
-        about = [record for each in self.answers for record in each.additional]
-        self.extra = distinct(self._wanted(about + self._reply.additional))
-
-    def _wanted(self, additional: Iterable[Record]) -> Iterable[Record]:
-        if not self.omits_txt:
-            return additional
-        return [each for each in additional if each.rdtype != RdataType.TXT]
-
-    def _records(self) -> list[Record]:
-        return [each.record for each in self.answers] + self._reply.authority + self.extra
-
-    def count_fitting(self, compress: bool) -> int:
-        """Return how many answers, from the first, fit together with their additional records.
-
-        The additional section follows all answers, so its size is measured in a separate packet
-        that shares the compressed names.
-        """
-        names: dict[NameLabels, int] | None = {} if compress else None
-        packet, besides = _Packet(self._request, names), _Packet(self._request, names)
-        limit = self._request.bytes_max - len(self._option) + len(besides.out)
-        besides.add(*self._reply.authority, *self._wanted(self._reply.additional))
-        seen: set[Record] = set()
-        for count, answer in enumerate(self.answers):
-            packet.add(answer.record)
-            besides.add(*(each for each in self._wanted(answer.additional) if each not in seen))
-            seen.update(answer.additional)
-            if len(packet.out) + len(besides.out) > limit:
-                return count
-        return len(self.answers)
-
-    def plain_size(self) -> int:
-        """Return the size without compression."""
-        question = HEADER_BYTES + name_size(self._request.question.name.labels) + 4
-        sizes = (name_size(each.owner) + _RECORD.size + len(each.data) for each in self._records())
-        return question + sum(sizes) + len(self._option)
-
-    def encode(self, *, ours: bool = True) -> bytes:
-        asked, reply, rules = self._request.message, self._reply, self._rules
-        packet = _Packet(self._request, {} if rules.compress else None)
-        packet.add(*self._records())
-        flags = dns.flags.QR | (asked.flags & _QUERY_FLAGS) | (reply.rcode & 0x0F)
-        flags |= dns.flags.AA if ours else 0
-        flags |= dns.flags.RA if rules.recursors else 0
-        # TC makes the client retry over TCP. It needs only a few instances of a service, and a
-        # retry would cost more than it gains. So for instances `enable_truncate` decides.
-        if len(self.answers) < len(reply.answers) and (rules.truncate or not reply.are_instances):
-            flags |= dns.flags.TC
-        counts = (1, len(self.answers), len(reply.authority), len(self.extra) + bool(self._option))
-        _HEADER.pack_into(packet.out, 0, asked.id, flags, *counts)
-        return bytes(packet.out) + self._option
-
-
-def _opt_record(request: DnsRequest, reply: Reply) -> bytes:
-    """Return the OPT record, or b"" if the client sent none.
-
-    It repeats the client's size and subnet. The scope of the subnet says which other clients may
-    get the same answer (RFC 7871, 7.2.1).
+    Compression pointers lead only into the question and the answers. Their offsets do not depend on
+    the other sections, so all sections can grow together until the response is full.
     """
-    message = request.message
-    if message.edns < 0:
-        return b""
-    data = b""
-    if (subnet := _subnet(message)) is not None:
-        scope = subnet.srclen if reply.depends_on_subnet else 0
-        value = ECSOption(subnet.address, subnet.srclen, scope).to_wire() or b""
-        data = struct.pack("!HH", subnet.otype, len(value)) + value
-    extended = reply.rcode >> 4 << 24
-    return b"\0" + _RECORD.pack(RdataType.OPT, message.payload, extended, len(data)) + data
 
+    def __init__(
+        self, request: DnsRequest, reply: Reply, rules: Rules, *, omits_txt: bool = False
+    ) -> None:
+        self._request, self._reply, self._rules = request, reply, rules
+        self._omits_txt = omits_txt
+        self.answers: list[bytes] = []
+        self._authority: list[bytes] = []
+        self._additional: list[bytes] = []
+        self._seen: set[Record] = set()  # in the additional section
+        self._opt = _opt_record(request.edns, reply) if request.edns else b""
+        self._answers_end = HEADER_BYTES + len(request.name) + _PAIR.size
+        self._room = request.bytes_max - self._answers_end - len(self._opt)
+        self._is_small = request.bytes_max == UDP_BYTES  # these count without compression
+        #: The short forms of the names that the packet already has.
+        self._names = {ASKED: _QUESTION_POINTER if rules.compress else request.name}
 
-class _Packet:
-    """A packet under construction, with room for its header."""
+    def fill(self, answers: Sequence[AnswerRecord]) -> bool:
+        """Add these answers and the other sections of the reply. Return whether all of it fits."""
+        is_whole = all(map(self._add_answer, answers))
+        for record in self._reply.authority:
+            is_whole &= self._add(self._authority, record)
+        return is_whole and self._add_additional(self._reply.additional)
 
-    def __init__(self, request: DnsRequest, names: dict[NameLabels, int] | None) -> None:
-        """`names` maps names to their offsets for compression; None disables compression."""
-        self.out = bytearray(HEADER_BYTES)
-        self._names = names
-        self._write_name(request.question.name.labels)
-        self.out += struct.pack("!HH", request.question.rdtype, request.rdclass)
+    def _add_answer(self, answer: AnswerRecord) -> bool:
+        record = answer.record
+        if not self._add(self.answers, record):
+            return False
+        self._answers_end += len(self.answers[-1])
+        if record.target and self._rules.compress and self._answers_end < _POINTER_MAX:
+            pointer = _POINTER | self._answers_end - len(record.target)
+            self._names.setdefault(record.target, pointer.to_bytes(2))
+        count = len(self._additional)
+        if not answer.additional or self._add_additional(answer.additional):
+            return True
+        if len(self.answers) > 1:
+            del self.answers[-1], self._additional[count:]
+            self._room = 0  # no later name may point into the dropped answer
+        return False
 
-    def add(self, *records: Record) -> None:
+    def _add_additional(self, records: Sequence[Record]) -> bool:
         for record in records:
-            self._write_name(record.owner)
-            data = record.data
-            self.out += _RECORD.pack(record.rdtype, RdataClass.IN, record.ttl, len(data))
-            if record.target:
-                # Compress later names that end like this one: address records of the target follow.
-                self._remember(record.target, len(self.out) + SRV_TARGET_AT)
-            self.out += data
+            if record in self._seen or (self._omits_txt and record.rdtype == RdataType.TXT):
+                continue
+            if not self._add(self._additional, record):
+                return False
+            self._seen.add(record)
+        return True
 
-    def _remember(self, labels: NameLabels, place: int) -> None:
-        """Record the offset of an uncompressed name, so that later names can point to it."""
-        names = self._names
-        if names is None:
-            return
-        for at, label in enumerate(labels[:-1]):
-            end = labels[at:]
-            if end in names or place >= _POINTER_MAX:
-                return
-            names[end] = place
-            place += 1 + len(label)
+    def _add(self, section: list[bytes], record: Record) -> bool:
+        """Append a record to a section if there is room for it."""
+        owner = self._names.get(record.owner) or self._shortened(record.owner)
+        size = len(record.owner or self._request.name) if self._is_small else len(owner)
+        size += len(record.body)
+        if size > self._room:
+            return False
+        self._room -= size
+        section.append(owner + record.body)
+        return True
 
-    def _write_name(self, labels: NameLabels) -> None:
-        """Write a name. Replace its end by a pointer if it was written before (RFC 1035, 4.1.4)."""
-        out, names = self.out, self._names
-        for at, label in enumerate(labels):
-            if names is not None and label:
-                end = labels[at:]
-                if (place := names.get(end)) is not None:
-                    out += (_POINTER | place).to_bytes(2)
-                    return
-                if len(out) < _POINTER_MAX:
-                    names[end] = len(out)
-            out.append(len(label))
-            out += label
+    def _shortened(self, name: WireName) -> bytes:
+        """Replace the end that a name shares with the question by a pointer (RFC 1035, 4.1.4)."""
+        asked, at = self._request.name, 0
+        while self._rules.compress and name[at]:
+            if asked.endswith(name[at:]):
+                pointer = _POINTER | HEADER_BYTES + len(asked) - len(name[at:])
+                return name[:at] + pointer.to_bytes(2)
+            at += 1 + name[at]
+        return name
+
+    def encode(self, flags: int) -> bytes:
+        """Return the packet. `flags` may have AA and TC."""
+        packet = self._request.packet
+        number, asked = _PAIR.unpack_from(packet)
+        flags |= _QR | (asked & (_RD | _CD)) | (self._reply.rcode & 0x0F)
+        flags |= _RA if self._rules.recursors else 0
+        additional = len(self._additional) + bool(self._opt)
+        header = _HEADER.pack(number, flags, 1, len(self.answers), len(self._authority), additional)
+        question = packet[HEADER_BYTES : HEADER_BYTES + len(self._request.name) + _PAIR.size]
+        sections = self.answers + self._authority + self._additional
+        return header + question + b"".join(sections) + self._opt
+
+
+def _opt_record(edns: Edns, reply: Reply) -> bytes:
+    """Return the OPT record, which repeats the client's size and subnet.
+
+    The scope of the subnet says which other clients may get the same answer (RFC 7871, 7.2.1).
+    """
+    data = b""
+    if (subnet := edns.subnet) is not None:
+        scope = subnet.bits if reply.depends_on_subnet else 0
+        value = _SUBNET.pack(subnet.family, subnet.bits, scope) + subnet.prefix
+        data = _PAIR.pack(OptionType.ECS, len(value)) + value
+    extended = reply.rcode >> 4 << 24
+    return b"\0" + RECORD_FIELDS.pack(RdataType.OPT, edns.payload, extended, len(data)) + data

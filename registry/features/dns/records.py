@@ -1,25 +1,32 @@
 """Makes DNS records from nodes and service instances (compatibility.md, section 5.2).
 
-Record data is kept in wire format, because a busy service has hundreds of records that are created,
-compared, measured and written for every question.
+Records and names are in wire format, so a response only has to join them.
 """
 
 from __future__ import annotations
 
-import ipaddress
 import re
 import struct
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from socket import AF_INET, AF_INET6, inet_pton
 
+import msgspec
+from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
 from registry.config.values import Soa
 from registry.features.dns.names import labels_of
 from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Node, ServicePort
 
-#: A name as its labels. The last label, the root, is empty.
-NameLabels = tuple[bytes, ...]
+#: A name in wire format, without compression.
+WireName = bytes
+
+#: Stands for the name in the question as the owner of a record. The response spells it as the
+#: client did, so one record serves all spellings.
+ASKED: WireName = b""
+
+#: The fields between the owner and the data of a record: type, class, TTL and length of the data.
+RECORD_FIELDS = struct.Struct("!HHIH")
 
 #: Longest character string in a TXT record (RFC 1035, 3.3.14).
 _TXT_BYTES_MAX = 255
@@ -39,35 +46,29 @@ _WAN = "wan"
 _OUTER_BLANKS = re.compile(r"\A[ \t]+|(?<![ \t])[ \t]+\Z")
 
 _SRV = struct.Struct("!HHH")
-#: Offset of the target in the data of an SRV record, after priority, weight and port.
-SRV_TARGET_AT = _SRV.size
 _SOA = struct.Struct("!IIIII")
 
 
-@dataclass(frozen=True, slots=True)
-class Record:
-    """A record with uncompressed data.
+class Record(msgspec.Struct, frozen=True, gc=False):
+    """An encoded record. `body` is all that follows the owner.
 
-    An SRV record also has its target as labels, so that later names in the packet can point to it.
+    `target` is the name with which the data ends, if any. Later names in a packet can point to it.
     """
 
-    owner: NameLabels
-    ttl: int  # seconds
+    owner: WireName
     rdtype: int
-    data: bytes
-    target: NameLabels = field(default=(), compare=False)
+    body: bytes
+    target: WireName = b""
 
 
-@dataclass(frozen=True, slots=True)
-class AnswerRecord:
+class AnswerRecord(msgspec.Struct, frozen=True, gc=False):
     """A record of the answer section and its additional records. Truncation drops them together."""
 
     record: Record
     additional: tuple[Record, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class InstanceAddress:
+class InstanceAddress(msgspec.Struct, frozen=True, gc=False):
     """How clients reach an instance: an IP address or host name, and a port."""
 
     address: str
@@ -105,20 +106,30 @@ def address_of(node: Node, *, wan: bool) -> str:
     return outside or node.address
 
 
-def ip_of(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """Return the parsed IP address, or None if `text` is not one (for example a host name)."""
+def ip_of(text: str) -> bytes | None:
+    """Return the 4 or 16 bytes of an IP address, or None for other texts, such as host names."""
     try:
-        return ipaddress.ip_address(text)
-    except ValueError:
+        if ":" in text:
+            return inet_pton(AF_INET6, text.partition("%")[0])
+        return inet_pton(AF_INET, text)
+    except (OSError, ValueError):
         return None
 
 
-def address_record(owner: NameLabels, ttl: int, text: str) -> Record | None:
+def make_record(
+    owner: WireName, ttl: int, rdtype: int, data: bytes = b"", target: WireName = b""
+) -> Record:
+    """Return a record whose data is `data`, followed by the name `target`. `ttl` is in seconds."""
+    fields = RECORD_FIELDS.pack(rdtype, RdataClass.IN, ttl, len(data) + len(target))
+    return Record(owner, rdtype, fields + data + target, target)
+
+
+def address_record(owner: WireName, ttl: int, text: str) -> Record | None:
     """Return an A or AAAA record, or None if `text` is not an IP address."""
     ip = ip_of(text)
     if ip is None:
         return None
-    return Record(owner, ttl, RdataType.A if ip.version == 4 else RdataType.AAAA, ip.packed)
+    return make_record(owner, ttl, RdataType.A if len(ip) == 4 else RdataType.AAAA, ip)
 
 
 def matches_type(record: Record, rdtype: int) -> bool:
@@ -127,41 +138,36 @@ def matches_type(record: Record, rdtype: int) -> bool:
     return rdtype not in types or record.rdtype == rdtype
 
 
-def srv_record(owner: NameLabels, ttl: int, weight: int, port: int, target: NameLabels) -> Record:
+def srv_record(owner: WireName, ttl: int, weight: int, port: int, target: WireName) -> Record:
     # The catalog accepts any integer; DNS has 16 bits.
-    weight, port = (min(max(0, each), 0xFFFF) for each in (weight, port))
-    data = _SRV.pack(1, weight, port) + name_bytes(target)
-    return Record(owner, ttl, RdataType.SRV, data, target)
+    data = _SRV.pack(1, min(max(0, weight), 0xFFFF), min(max(0, port), 0xFFFF))
+    return make_record(owner, ttl, RdataType.SRV, data, target)
 
 
-def name_record(owner: NameLabels, ttl: int, rdtype: int, target: NameLabels) -> Record:
+def name_record(owner: WireName, ttl: int, rdtype: int, target: WireName) -> Record:
     """Return a record whose data is a name: CNAME, NS or PTR."""
-    return Record(owner, ttl, rdtype, name_bytes(target))
+    return make_record(owner, ttl, rdtype, target=target)
 
 
-def soa_record(zone: NameLabels, soa: Soa, now_s: int) -> Record:
+def soa_record(zone: WireName, soa: Soa, now_s: int) -> Record:
     """Return the SOA record. Its serial number is the time, since answers may change any time."""
-    names = name_bytes((b"ns", *zone)) + name_bytes((b"hostmaster", *zone))
+    names = name_bytes([b"ns"]) + zone + name_bytes([b"hostmaster"]) + zone
     times = [min(each, TTL_MAX) for each in (soa.refresh, soa.retry, soa.expire, soa.min_ttl)]
     data = names + _SOA.pack(now_s & 0xFFFFFFFF, *times)
-    return Record(zone, times[3], RdataType.SOA, data)
+    return make_record(zone, times[3], RdataType.SOA, data)
 
 
 def name_bytes(labels: Iterable[bytes]) -> bytes:
-    return b"".join([bytes((len(label),)) + label for label in labels])
+    return b"".join([len(label).to_bytes() + label for label in labels])
 
 
-def name_size(labels: NameLabels) -> int:
-    return sum(map(len, labels)) + len(labels)
-
-
-def below(zone: NameLabels, *labels: bytes) -> NameLabels | None:
+def below(zone: WireName, *labels: bytes) -> WireName | None:
     """Return a name below a domain, or None if it is too long."""
-    name = (*labels, *zone)
-    return name if name_size(name) <= NAME_BYTES_MAX else None
+    name = name_bytes(labels) + zone
+    return name if len(name) <= NAME_BYTES_MAX else None
 
 
-def name_below(zone: NameLabels, name: str, kind: str, datacenter: str) -> NameLabels | None:
+def name_below(zone: WireName, name: str, kind: str, datacenter: str) -> WireName | None:
     """Return `NAME.KIND.DC.DOMAIN`, or None if a part is not a valid DNS name."""
     labels, home = labels_of(name), labels_of(datacenter)
     if labels is None or home is None:
@@ -169,16 +175,16 @@ def name_below(zone: NameLabels, name: str, kind: str, datacenter: str) -> NameL
     return below(zone, *labels, kind.encode(), *home)
 
 
-def address_name(zone: NameLabels, text: str, datacenter: str) -> NameLabels | None:
+def address_name(zone: WireName, text: str, datacenter: str) -> WireName | None:
     """Return `HEXADECIMAL.addr.DC.DOMAIN` for an IP address, or None for other texts."""
     ip = ip_of(text)
-    return None if ip is None else name_below(zone, ip.packed.hex(), "addr", datacenter)
+    return None if ip is None else name_below(zone, ip.hex(), "addr", datacenter)
 
 
-def meta_records(owner: NameLabels, ttl: int, meta: dict[str, str] | None) -> list[Record]:
+def meta_records(owner: WireName, ttl: int, meta: dict[str, str] | None) -> list[Record]:
     """Return a TXT record for each metadata pair, sorted by key."""
     return [
-        Record(owner, ttl, RdataType.TXT, _txt_data(_txt_text(key, value)))
+        make_record(owner, ttl, RdataType.TXT, _txt_data(_txt_text(key, value)))
         for key, value in sorted((meta or {}).items())
     ]
 

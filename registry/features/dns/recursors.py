@@ -22,7 +22,7 @@ from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 from dns.rrset import RRset
 
-from registry.features.dns.records import AnswerRecord, Record
+from registry.features.dns.records import AnswerRecord, Record, make_record, name_bytes
 from registry.features.dns.resolver import Reply
 from registry.features.dns.rules import Rules
 from registry.runtime.shares import outgoing_slots
@@ -80,7 +80,7 @@ async def resolve_alias(name: Name, rdtype: int, rules: Rules) -> Reply:
 
 def _records(section: list[RRset], types: tuple[RdataType, ...]) -> list[Record]:
     return [
-        Record(each.name.labels, each.ttl, each.rdtype, data.to_wire() or b"")
+        make_record(name_bytes(each.name.labels), each.ttl, each.rdtype, data.to_wire() or b"")
         for each in section
         for data in each
         if each.rdtype in types

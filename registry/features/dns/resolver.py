@@ -15,6 +15,7 @@ out again and become SERVFAIL.
     while True: step = steps.send(do(step))      # StopIteration holds the reply
 
 A reply of None means that the name is not ours: the caller forwards the question to a recursor.
+A reply that `is_reusable` also answers later questions, and `draw` shuffles it for each of them.
 Randomness comes from the `random.Random` passed in, time from an argument.
 """
 
@@ -22,13 +23,16 @@ from __future__ import annotations
 
 import random
 import string
-from collections.abc import Generator
-from dataclasses import dataclass, field, replace
+from collections.abc import Generator, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
+import dns.name
+import msgspec
 from dns.name import Name
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
+from msgspec import structs
 
 from registry.agent.lookups import LookupRequest, LookupResult
 from registry.errors import NoPath
@@ -43,17 +47,18 @@ from registry.features.dns.names import (
     zone_of,
 )
 from registry.features.dns.names_below import HasNamesBelow
-from registry.features.dns.records import AnswerRecord, InstanceAddress, NameLabels, Record
+from registry.features.dns.records import ASKED, AnswerRecord, InstanceAddress, Record, WireName
 from registry.features.dns.rules import Rules, ttl_seconds
 from registry.state.base import Query
 from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.lookup import has_tags
 from registry.state.catalog.queries import (
     AddressOwners,
     FindAddress,
     NodeServices,
     NodeServicesResult,
 )
-from registry.values.catalog import SERVERS_SERVICE_ID, InstanceHealth, Node
+from registry.values.catalog import PASSING, SERVERS_SERVICE_ID, InstanceHealth, Node
 
 #: Most name servers in an NS answer.
 NAME_SERVERS_MAX = 3
@@ -67,6 +72,10 @@ ALIAS_RECORDS_MAX = 5
 #: Most records in an answer of any size.
 RECORDS_MAX = 4096
 
+#: Most instances that are encoded for reuse, which takes one step of the event loop. For a larger
+#: service, each question encodes only the instances that it draws.
+POOL_MAX = 1024
+
 _NODE_TYPES = (RdataType.A, RdataType.AAAA, RdataType.ANY, RdataType.CNAME, RdataType.TXT)
 _TRANSFERS = (RdataType.AXFR, RdataType.IXFR)
 
@@ -75,8 +84,8 @@ _TRANSFERS = (RdataType.AXFR, RdataType.IXFR)
 class Question:
     """One DNS question.
 
-    `subnet` is the client subnet that a resolver reports, or "" (RFC 7871). The reply has up to
-    `records_max` + 1 records, so that the caller can see that there are more.
+    `subnet` is the client subnet that a resolver reports, or "" (RFC 7871). A reply that is
+    no pool has up to `records_max` + 1 instances, so that the caller can see that there are more.
     """
 
     name: Name
@@ -125,20 +134,22 @@ class Choose:
 Step = Read | Find | Recurse | Choose
 
 
-@dataclass(frozen=True, slots=True)
-class Reply:
-    """The sections of a response.
+class Reply(msgspec.Struct, frozen=True, gc=False):
+    """The sections of a response."""
 
-    `depends_on_subnet`: clients in another subnet may get a different answer. `are_instances`: the
-    answers are instances of a service, of which a client needs only a few.
-    """
-
-    answers: list[AnswerRecord] = field(default_factory=list)
-    authority: list[Record] = field(default_factory=list)
-    additional: list[Record] = field(default_factory=list)
+    answers: Sequence[AnswerRecord] = ()
+    authority: Sequence[Record] = ()
+    additional: Sequence[Record] = ()
     rcode: Rcode = Rcode.NOERROR
+    #: Clients in another subnet may get a different answer.
     depends_on_subnet: bool = False
+    #: The answers are instances of a service, of which a client needs only a few.
     are_instances: bool = False
+    #: If not 0, the answers are a pool: each response draws up to this many of them.
+    draws_max: int = 0
+    #: The reply depends only on the name and type of the question, the values of its reads, and
+    #: the time in its SOA record.
+    is_reusable: bool = False
 
 
 T = TypeVar("T")
@@ -158,6 +169,14 @@ def resolve(
     return (yield from _Search(question, zone, rules, rng, now_s).reply())
 
 
+def draw(reply: Reply, records_max: int, rng: random.Random) -> Reply:
+    """Return the reply for one response: of a pool, up to `records_max` + 1 random answers."""
+    if not reply.draws_max:
+        return reply
+    count = min(reply.draws_max, records_max + 1)
+    return Reply(rng.sample(reply.answers, count), are_instances=True)
+
+
 def resolve_unknown(question: Question, rules: Rules, now_s: int) -> Steps[Reply | None]:
     """Return NODATA for a reverse name that recursors do not know, if it leads to our addresses."""
     zone = reverse_zone_of(question.name)
@@ -166,8 +185,8 @@ def resolve_unknown(question: Question, rules: Rules, now_s: int) -> Steps[Reply
     name = question.name.to_text(omit_final_dot=True).lower()
     if not (yield Read(HasNamesBelow(kind="address", name=name))):
         return None
-    soa = records.soa_record(rules.domains[0].labels, rules.soa, now_s)
-    return Reply(authority=[replace(soa, owner=zone.labels)])
+    soa = records.soa_record(_wire(rules.domains[0]), rules.soa, now_s)
+    return Reply(authority=[structs.replace(soa, owner=_wire(zone))])
 
 
 def _reverse(question: Question, rules: Rules, address: str) -> Steps[Reply | None]:
@@ -175,8 +194,8 @@ def _reverse(question: Question, rules: Rules, address: str) -> Steps[Reply | No
     named = [(each, "node") for each in owners.nodes]
     named += [(each, "service") for each in owners.services]
     for name, kind in named:
-        if target := records.name_below(rules.domains[0].labels, name, kind, rules.datacenter):
-            pointer = records.name_record(question.name.labels, 0, RdataType.PTR, target)
+        if target := records.name_below(_wire(rules.domains[0]), name, kind, rules.datacenter):
+            pointer = records.name_record(ASKED, 0, RdataType.PTR, target)
             return Reply([AnswerRecord(pointer)])
     return None
 
@@ -193,12 +212,18 @@ class _Search:
     depth: int = 0  # number of aliases followed so far
 
     def __post_init__(self) -> None:
-        self.owner, self.rdtype = self.question.name.labels, self.question.rdtype
-        self.soa = records.soa_record(self.zone.labels, self.rules.soa, self.now_s)
+        self.owner = _wire(self.question.name) if self.depth else ASKED
+        self.origin, self.rdtype = _wire(self.zone), self.question.rdtype
         #: The datacenter and the TTL of the records. A lookup may change both.
         self.datacenter, self.ttl = self.rules.datacenter, self.rules.node_ttl
         #: The reply about the target of the alias that this name is, if it is one.
         self.target: Reply | None = None
+        #: Whether the reply may answer later questions. Chance, plugins and aliases rule that out.
+        self.is_reusable = self.rules.age_max_s is not None and not self.depth
+
+    @property
+    def soa(self) -> Record:
+        return records.soa_record(self.origin, self.rules.soa, self.now_s)
 
     @property
     def is_wan(self) -> bool:
@@ -209,8 +234,8 @@ class _Search:
         """The end of a chain of aliases decides the code and the SOA record (RFC 6604, 2308)."""
         reply = yield from self._own_reply()
         if self.target is not None and self.rdtype in (RdataType.A, RdataType.AAAA):
-            return replace(reply, rcode=self.target.rcode, authority=self.target.authority)
-        return reply
+            return structs.replace(reply, rcode=self.target.rcode, authority=self.target.authority)
+        return structs.replace(reply, is_reusable=self.is_reusable)
 
     def _own_reply(self) -> Steps[Reply]:
         if self.rdtype in _TRANSFERS:
@@ -219,6 +244,7 @@ class _Search:
         if lookup is None:
             return self._no_such_name()
         self.datacenter = lookup.datacenter or self.datacenter
+        self.is_reusable &= self.datacenter == self.rules.datacenter
         try:
             match lookup.kind:
                 case LookupKind.ADDRESS:
@@ -232,7 +258,8 @@ class _Search:
                 case LookupKind.NODE:
                     return (yield from self._node(lookup))
                 case LookupKind.QUERY:
-                    return replace((yield from self._find(lookup)), depends_on_subnet=True)
+                    reply = yield from self._find(lookup)
+                    return structs.replace(reply, depends_on_subnet=True)
                 case LookupKind.INGRESS:
                     return (yield from self._find(lookup))
                 case _:
@@ -250,6 +277,10 @@ class _Search:
             return self._no_data()
         return Reply(authority=[self.soa], rcode=Rcode.NXDOMAIN)
 
+    def _shuffled(self, items: Sequence[T]) -> list[T]:
+        self.is_reusable = False
+        return self.rng.sample(items, len(items))
+
     # Forms of names
 
     def _zone(self) -> Steps[Reply]:
@@ -260,18 +291,18 @@ class _Search:
         nodes = {each.node.node: each.node for each in found if not records.is_critical(each)}
         glue = [
             address
-            for node in self.rng.sample(list(nodes.values()), len(nodes))
+            for node in self._shuffled(list(nodes.values()))
             if (name := self._name_of(node))
             and (address := records.address_record(name, self.ttl, node.address))
         ][:NAME_SERVERS_MAX]
-        zone = self.zone.labels
+        zone = self.origin
         servers = [records.name_record(zone, self.ttl, RdataType.NS, each.owner) for each in glue]
         if self.rdtype == RdataType.SOA:
             return Reply([AnswerRecord(self.soa)], servers, glue)
         return self._with([self.soa, *servers] if self.rdtype == RdataType.ANY else servers, glue)
 
     def _node(self, lookup: Lookup) -> Steps[Reply]:
-        query = NodeServices(node=lookup.name)
+        query = NodeServices(node=lookup.name.lower())
         found: NodeServicesResult | None = yield Read(query, lookup.datacenter)
         if found is None:
             below = yield Read(HasNamesBelow(kind="node", name=lookup.name), lookup.datacenter)
@@ -292,37 +323,36 @@ class _Search:
         return Reply([AnswerRecord(each) for each in answers], additional=additional)
 
     def _service(self, lookup: Lookup) -> Steps[Reply]:
-        query = ServiceHealth(
-            name=lookup.name,
-            tags=(lookup.tag,) if lookup.tag else None,
-            passing_only=self.rules.only_passing,
-            connect=lookup.kind is LookupKind.CONNECT,
-        )
+        # All tags, ports and spellings of a service use the same query, and so share one view.
+        query = ServiceHealth(name=lookup.name.lower(), connect=lookup.kind is LookupKind.CONNECT)
         found: list[InstanceHealth] = yield Read(query, lookup.datacenter)
-        healthy = [each for each in found if not records.is_critical(each)]
+        wanted = healthy = list(filter(self._is_healthy, found))
+        if lookup.tag:
+            wanted = [each for each in healthy if has_tags(each.service.tags, (lookup.tag,))]
         if lookup.port:
-            healthy = [each for each in healthy if records.port_named(each, lookup.port)]
-        if not healthy:
-            return self._no_such_name(has_names_below=(yield from self._has_names_below(lookup)))
+            wanted = [each for each in healthy if records.port_named(each, lookup.port)]
+        if not wanted:
+            return self._no_such_name(has_names_below=_has_names_below(lookup, healthy))
         if lookup.is_srv_only:
             return self._no_data()
-        self.rng.shuffle(healthy)
         self.ttl = self.rules.service_ttl(lookup.name)
-        return (yield from self._instances(healthy, lookup.port))
+        if not self._may_pool(wanted):
+            wanted = self._shuffled(wanted)
+        return (yield from self._instances(wanted, lookup.port))
 
-    def _has_names_below(self, lookup: Lookup) -> Steps[bool]:
-        """Whether the name is the end of a tag with dots, of `PORT.port`, or of `_SERVICE._TAG`."""
-        ending = f"{lookup.port}.port" if lookup.port else lookup.tag
-        if not ending:
-            return lookup.name.startswith("_")  # any tag: finding it would need the whole catalog
-        query = ServiceHealth(name=lookup.name, passing_only=self.rules.only_passing)
-        found: list[InstanceHealth] = yield Read(query, lookup.datacenter)
-        services = [each.service for each in found if not records.is_critical(each)]
-        names = [tag for each in services for tag in each.tags or ()]
-        names += [f"{port.name}.port" for each in services for port in each.ports or ()]
-        return any(name.lower().endswith(f".{ending.lower()}") for name in names)
+    def _is_healthy(self, instance: InstanceHealth) -> bool:
+        if self.rules.only_passing:
+            return all(check.status == PASSING for check in instance.checks)
+        return not records.is_critical(instance)
+
+    def _may_pool(self, found: list[InstanceHealth]) -> bool:
+        """Whether to encode all instances. Host names would each need a lookup."""
+        if not self.is_reusable or self.rules.filtering or len(found) > POOL_MAX:
+            return False
+        return all(records.ip_of(records.place_of(each, wan=self.is_wan).address) for each in found)
 
     def _find(self, lookup: Lookup) -> Steps[Reply]:
+        self.is_reusable = False
         client = self.question.subnet or self.question.client
         request = LookupRequest(
             name=lookup.name, client=client, only_passing=self.rules.only_passing
@@ -330,9 +360,7 @@ class _Search:
         found: LookupResult = yield Find(lookup.kind.value, request, lookup.datacenter)
         if not found.instances:
             return self._no_such_name(has_names_below=found.has_names_below)
-        instances = list(found.instances)
-        if not found.is_sorted:
-            self.rng.shuffle(instances)
+        instances = list(found.instances) if found.is_sorted else self._shuffled(found.instances)
         if found.ttl_ns is None:
             self.ttl = self.rules.service_ttl(found.service)
         else:
@@ -344,7 +372,7 @@ class _Search:
         rdtype = {8: RdataType.A, 32: RdataType.AAAA}.get(len(digits))
         if rdtype is None or not all(digit in string.hexdigits for digit in digits):
             return self._no_such_name()
-        record = Record(self.owner, self.ttl, rdtype, bytes.fromhex(digits))
+        record = records.make_record(self.owner, self.ttl, rdtype, bytes.fromhex(digits))
         if self.rdtype in (rdtype, RdataType.ANY):
             return Reply([AnswerRecord(record)])
         return Reply(authority=[self.soa], additional=[record])
@@ -352,18 +380,26 @@ class _Search:
     # Instances
 
     def _instances(self, found: list[InstanceHealth], port: str = "") -> Steps[Reply]:
-        """Answer with healthy instances, in their order. `port` is the name of a port."""
+        """Answer with healthy instances: a pool of all if the reply is reusable, else the first.
+
+        `port` is the name of a port.
+        """
         if self.rules.filtering and found:
             places = [records.place_of(each, wan=self.is_wan, port_name=port) for each in found]
             found = yield Choose(self.question, self.datacenter, found, places)
-        answers = []
+        limit = len(found) if self.is_reusable else self.question.records_max + 1
+        answers, most = [], limit
         if self.rdtype == RdataType.SRV:
-            answers = yield from self._srv(found, port)
+            answers = yield from self._srv(found, port, limit)
         elif self.rdtype in _NODE_TYPES and self.rdtype != RdataType.TXT:
-            answers = yield from self._addresses(found)
-        return Reply(answers, are_instances=True) if answers else Reply(authority=[self.soa])
+            most = min(limit, self.rules.a_record_limit or limit)
+            answers = yield from self._addresses(found, limit if self.is_reusable else most)
+        if not answers:
+            return self._no_data()
+        draws_max = min(most, len(answers)) if self.is_reusable else 0
+        return Reply(answers, are_instances=True, draws_max=draws_max)
 
-    def _addresses(self, found: list[InstanceHealth]) -> Steps[list[AnswerRecord]]:
+    def _addresses(self, found: list[InstanceHealth], limit: int) -> Steps[list[AnswerRecord]]:
         """Return a record per distinct address.
 
         If no instance has a suitable address, return the first host name as the only alias: a CNAME
@@ -371,16 +407,15 @@ class _Search:
         """
         wan = self.is_wan
         hosts = [records.place_of(each, wan=wan).address for each in found]
-        limit = self.question.records_max + 1
         addresses = (records.address_record(self.owner, self.ttl, host) for host in hosts)
         fitting = (each for each in addresses if each and records.matches_type(each, self.rdtype))
-        answers = records.distinct(fitting, min(limit, self.rules.a_record_limit or limit))
+        answers = records.distinct(fitting, limit)
         names = (host for host in hosts if host and records.ip_of(host) is None)
         if not answers and (name := next(names, None)):
             answers = yield from self._records_at(name)
         return [AnswerRecord(each) for each in answers]
 
-    def _srv(self, found: list[InstanceHealth], port: str) -> Steps[list[AnswerRecord]]:
+    def _srv(self, found: list[InstanceHealth], port: str, limit: int) -> Steps[list[AnswerRecord]]:
         answers: dict[Record, AnswerRecord] = {}
         for each in found:
             place = records.place_of(each, wan=self.is_wan, port_name=port)
@@ -397,27 +432,27 @@ class _Search:
             if self.rules.meta_txt and node_name:
                 about = about + records.meta_records(node_name, self.ttl, each.node.meta)
             answers[record] = AnswerRecord(record, tuple(about))
-            if len(answers) > self.question.records_max:
+            if len(answers) == limit:
                 break
         return list(answers.values())
 
-    def _name_of(self, node: Node) -> NameLabels | None:
+    def _name_of(self, node: Node) -> WireName | None:
         """Return the DNS name of a node, or None if DNS cannot express it."""
-        return records.name_below(self.zone.labels, node.node, "node", self.datacenter)
+        return records.name_below(self.origin, node.node, "node", self.datacenter)
 
-    def _srv_target(self, node: NameLabels | None, place: InstanceAddress) -> NameLabels | None:
+    def _srv_target(self, node: WireName | None, place: InstanceAddress) -> WireName | None:
         """Return the target name of an SRV record, or None if DNS cannot express it."""
         if records.ip_of(place.address) is None:
-            return _host_labels(place.address)
+            return _host_name(place.address)
         if node and not place.own:
             return node
-        return records.address_name(self.zone.labels, place.address, self.datacenter)
+        return records.address_name(self.origin, place.address, self.datacenter)
 
     def _records_at(self, address: str) -> Steps[list[Record]]:
         """Return the records of the requested name for an address, which may be a host name."""
         if record := records.address_record(self.owner, self.ttl, address):
             return [record] if records.matches_type(record, self.rdtype) else []
-        target = _host_labels(address)
+        target = _host_name(address)
         if target is None:
             return []
         alias = records.name_record(self.owner, self.ttl, RdataType.CNAME, target)
@@ -427,9 +462,10 @@ class _Search:
         found = yield from self._follow(target, wanted)
         return [alias, *found]
 
-    def _follow(self, target: NameLabels, rdtype: int) -> Steps[list[Record]]:
+    def _follow(self, target: WireName, rdtype: int) -> Steps[list[Record]]:
         """Look up the target of an alias, in the catalog or with a recursor."""
-        name = Name(target)
+        self.is_reusable = False
+        name, _ = dns.name.from_wire(target, 0)
         zone = zone_of(name, self.rules.domains)
         reply = Reply()
         if zone is None:
@@ -443,9 +479,23 @@ class _Search:
         return found if self.question.has_edns else found[:ALIAS_RECORDS_MAX]
 
 
-def _host_labels(text: str) -> NameLabels | None:
-    """Return the labels of a host name registered as an address, or None if it is invalid."""
+def _has_names_below(lookup: Lookup, healthy: list[InstanceHealth]) -> bool:
+    """Whether the name is the end of a tag with dots, of `PORT.port`, or of `_SERVICE._TAG`."""
+    ending = f"{lookup.port}.port" if lookup.port else lookup.tag
+    if not ending:
+        return lookup.name.startswith("_")  # any tag: finding it would need the whole catalog
+    names = [tag for each in healthy for tag in each.service.tags or ()]
+    names += [f"{port.name}.port" for each in healthy for port in each.service.ports or ()]
+    return any(name.lower().endswith(f".{ending.lower()}") for name in names)
+
+
+def _wire(name: Name) -> WireName:
+    return records.name_bytes(name.labels)
+
+
+def _host_name(text: str) -> WireName | None:
+    """Return a host name that was registered as an address, or None if it is invalid."""
     try:
-        return domain_name(text).labels if text else None
+        return _wire(domain_name(text)) if text else None
     except ValueError:
         return None

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from dns.name import Name
 
-from registry.config.values import AgentConfig, Soa
+from registry.config.values import AgentConfig, DnsConfig, Soa
 from registry.features.dns.names import domain_name
 from registry.features.dns.records import TTL_MAX
 from registry.values.durations import SECOND
@@ -17,7 +17,11 @@ UDP_RECORDS_MAX = 8
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """TTLs are in seconds. `filtering`: at least one plugin filters DNS answers."""
+    """TTLs are in seconds. `filtering`: at least one plugin filters DNS answers.
+
+    `age_max_s` is the age up to which a view or a follower may answer. If it is None, only the
+    leader may.
+    """
 
     datacenter: str
     domains: tuple[Name, ...]
@@ -34,6 +38,7 @@ class Rules:
     translate_wan: bool
     recursors: tuple[str, ...]
     recursor_timeout_s: float
+    age_max_s: float | None
     shuffles_recursors: bool = False
     filtering: bool = False
 
@@ -60,6 +65,7 @@ class Rules:
             translate_wan=config.translate_wan_addrs,
             recursors=config.recursors,
             recursor_timeout_s=given.recursor_timeout_ns / SECOND,
+            age_max_s=_age_max_s(given),
             shuffles_recursors=given.recursor_strategy == "random",
             filtering=filtering,
         )
@@ -70,6 +76,12 @@ class Rules:
         if name in self.exact_ttls:
             return self.exact_ttls[name]
         return next((ttl for prefix, ttl in self.prefix_ttls if name.startswith(prefix)), 0)
+
+
+def _age_max_s(given: DnsConfig) -> float | None:
+    if given.use_cache and given.cache_max_age_ns > 0:
+        return min(given.max_stale_ns, given.cache_max_age_ns) / SECOND
+    return given.max_stale_ns / SECOND if given.allow_stale or given.use_cache else None
 
 
 def ttl_seconds(nanoseconds: int) -> int:

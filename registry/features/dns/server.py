@@ -16,7 +16,7 @@ import msgspec
 from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress, bound_socket, configured_listeners
 from registry.features.dns.answering import Answerer
-from registry.features.dns.messages import QUESTION_BYTES_MAX
+from registry.features.dns.messages import QUESTION_BYTES_MAX, DnsRequest
 from registry.membership.addresses import format_address
 from registry.runtime.listener import Accepted, Listener, StreamProtocol
 from registry.runtime.open_files import BACKLOG
@@ -24,11 +24,11 @@ from registry.runtime.shares import caller_at, current_caller
 
 logger = logging.getLogger("registry.agent.dns")
 
-#: Most UDP questions in progress or queued; more are dropped, and their clients retry. Without a
+#: Most UDP questions that wait for a lookup; more are dropped, and their clients retry. Without a
 #: known leader each question may take seconds.
 QUESTIONS_MAX = 2048
 
-#: Most questions started per loop iteration, so that a flood does not block other work.
+#: Most questions read or started per loop iteration, so that a flood does not block other work.
 ITERATION_MAX = 32
 
 #: Most TCP connections; a further one displaces another. Clients use TCP only for answers too long
@@ -51,7 +51,7 @@ class DnsServer:
         configured = configured_listeners(agent.config, ["dns"])
         self.listeners = configured if listeners is None else listeners
         self._answerer = Answerer(agent)
-        self._waiting: deque[_Datagram] = deque()
+        self._waiting: deque[tuple[DnsRequest, _Sender]] = deque()
         self._arrived = asyncio.Event()
         self._in_progress = 0
         self._tcp: list[Listener] = []
@@ -108,7 +108,7 @@ class DnsServer:
             while self._waiting:
                 for _ in range(min(len(self._waiting), ITERATION_MAX)):
                     self._in_progress += 1
-                    group.create_task(self._answer(self._waiting.popleft()))
+                    group.create_task(self._look_up(*self._waiting.popleft()))
                 await asyncio.sleep(0)
 
     async def drain(self) -> None:
@@ -137,21 +137,18 @@ class DnsServer:
                 )
             except OSError:
                 return  # no more packets, or an ICMP error from an earlier client
-            if len(self._waiting) + self._in_progress < QUESTIONS_MAX:
-                self._waiting.append(_Datagram(packet, client, sock, ancillary))
+            sender = _Sender(client, sock, ancillary)
+            answer = self._answerer.answer(packet, _client_address(client), over_tcp=False)
+            if isinstance(answer, bytes):
+                sender.reply(answer)
+            elif answer is not None and len(self._waiting) + self._in_progress < QUESTIONS_MAX:
+                self._waiting.append((answer, sender))
                 self._arrived.set()
 
-    async def _answer(self, datagram: _Datagram) -> None:
+    async def _look_up(self, request: DnsRequest, sender: _Sender) -> None:
         try:
-            client = _client_address(datagram.client)
-            current_caller.set(caller_at(client[0]))
-            answer = await self._answerer.answer(datagram.packet, client, over_tcp=False)
-            if answer is not None:
-                ancillary = list(map(_reply_ancillary, datagram.ancillary))
-                datagram.listener.sendmsg([answer], ancillary, 0, datagram.client)
-        except Exception as error:
-            # The client is unreachable, or the kernel's buffer is full. Only this answer is lost.
-            logger.debug("answer was not sent: error=%s", error)
+            current_caller.set(caller_at(request.client[0]))
+            sender.reply(await self._answerer.look_up(request))
         finally:
             self._in_progress -= 1
 
@@ -184,6 +181,7 @@ class DnsServer:
         try:
             while await self._answer_one(reader, writer, client):
                 accepted.establish()
+                await asyncio.sleep(0)  # many questions may be in the buffer already
         except (asyncio.IncompleteReadError, OSError, TimeoutError):
             return
         except Exception:
@@ -196,7 +194,9 @@ class DnsServer:
         async with asyncio.timeout(IDLE_S):
             size = int.from_bytes(await reader.readexactly(2))
             packet = await reader.readexactly(size)
-        answer = await self._answerer.answer(packet, client, over_tcp=True)
+        answer = self._answerer.answer(packet, client, over_tcp=True)
+        if isinstance(answer, DnsRequest):
+            answer = await self._answerer.look_up(answer)
         if answer is None or writer.is_closing():
             return False
         writer.write(len(answer).to_bytes(2) + answer)
@@ -205,11 +205,20 @@ class DnsServer:
         return True
 
 
-class _Datagram(msgspec.Struct, frozen=True):
-    packet: bytes
-    client: tuple[Any, ...]
+class _Sender(msgspec.Struct, frozen=True):
+    """The client that sent a datagram, and the way back to it."""
+
+    address: tuple[Any, ...]
     listener: socket.socket
     ancillary: list[tuple[int, int, bytes]]  # from the kernel: the local address, for example
+
+    def reply(self, answer: bytes) -> None:
+        ancillary = list(map(_reply_ancillary, self.ancillary))
+        try:
+            self.listener.sendmsg([answer], ancillary, 0, self.address)
+        except OSError as error:
+            # The client is unreachable, or the kernel's buffer is full. Only this answer is lost.
+            logger.debug("answer was not sent: error=%s", error)
 
 
 #: Buffer size for ancillary data.

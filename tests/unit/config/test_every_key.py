@@ -238,6 +238,9 @@ SHOWN_BY = {
     "unit/features/dns/test_server.py::test_how_old_an_answer_may_be": (
         "dns_config.allow_stale dns_config.max_stale"
     ),
+    "unit/features/dns/test_reply_cache.py::test_how_long_views_answer_in_an_outage": (
+        "dns_config.use_cache dns_config.cache_max_age"
+    ),
     "unit/http/test_connections.py::test_a_client_over_its_connection_limit_gets_429": (
         "limits.http_max_conns_per_client"
     ),

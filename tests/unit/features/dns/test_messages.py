@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import random
 import struct
+from contextlib import suppress
 from typing import Any
 
 import dns.edns
+import dns.exception
 import dns.flags
 import dns.message
 import dns.name
 import dns.rcode
+import dns.rrset
 import pytest
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
@@ -27,17 +30,21 @@ from registry.features.dns.messages import (
     read_question,
 )
 from registry.features.dns.records import (
+    ASKED,
     AnswerRecord,
     Record,
     address_record,
+    make_record,
     meta_records,
     srv_record,
 )
 from registry.features.dns.resolver import Reply
 from registry.features.dns.rules import Rules
+from support.dns_core import wire
 
 NAME = dns.name.from_text("web.service.consul.")
-OWNER = NAME.labels
+OWNER = ASKED
+CLIENT = ("127.0.0.1", 5353)
 
 
 def rules(recursors: tuple[str, ...] = (), **more: Any) -> Rules:
@@ -46,7 +53,7 @@ def rules(recursors: tuple[str, ...] = (), **more: Any) -> Rules:
 
 def request(rdtype: str = "A", *, over_tcp: bool = False, **more: Any) -> DnsRequest:
     query = dns.message.make_query(NAME, rdtype, **more)
-    return read_question(query.to_wire(), "127.0.0.1", over_tcp=over_tcp)
+    return read_question(query.to_wire(), CLIENT, over_tcp=over_tcp)
 
 
 def addresses(count: int) -> Reply:
@@ -57,7 +64,7 @@ def addresses(count: int) -> Reply:
 def services(count: int, meta: dict[str, str] | None = None, node: str = "node") -> Reply:
     answers = []
     for number in range(count):
-        target = dns.name.from_text(f"{node}{number}.node.dc1.consul.").labels
+        target = wire(f"{node}{number}.node.dc1.consul.")
         address = address_record(target, 0, f"10.0.{number // 250}.{number % 250}")
         assert address is not None
         record = srv_record(OWNER, 0, 1, 80, target)
@@ -238,13 +245,13 @@ def test_flags() -> None:
     assert flags(encode_reply(request(), addresses(1), with_recursors)) == {"QR", "AA", "RD", "RA"}
     assert flags(encode_error(request(), Rcode.SERVFAIL, rules())) == {"QR", "AA", "RD"}
     query = dns.message.make_query("example.com", "A")
-    foreign = read_question(query.to_wire(), "127.0.0.1", over_tcp=False)
+    foreign = read_question(query.to_wire(), CLIENT, over_tcp=False)
     assert flags(encode_error(foreign, Rcode.SERVFAIL, rules())) == {"QR", "RD"}
 
 
 def test_the_response_keeps_the_spelling_of_the_question() -> None:
     query = dns.message.make_query("WeB.Service.consul", "A", id=7)
-    question = read_question(query.to_wire(), "127.0.0.1", over_tcp=False)
+    question = read_question(query.to_wire(), CLIENT, over_tcp=False)
     message = read(encode_reply(question, addresses(1), rules()))
     assert message.id == 7
     assert message.question[0].name.to_text() == "WeB.Service.consul."
@@ -255,7 +262,7 @@ def test_the_response_keeps_the_spelling_of_the_question() -> None:
 def test_the_client_subnet_is_echoed_with_its_scope(subnet: str, depends: bool, scope: int) -> None:
     option = dns.edns.ECSOption(subnet, 24)
     question = request(use_edns=0, payload=1400, options=[option])
-    assert question.question.subnet == subnet
+    assert question.question(rules()).subnet == subnet
     reply = addresses(1)
     packet = encode_reply(question, Reply(reply.answers, depends_on_subnet=depends), rules())
     message = read(packet)
@@ -276,6 +283,11 @@ def test_extended_response_codes() -> None:
 GOOD = dns.message.make_query(NAME, "A", id=0x1234).to_wire()
 
 
+def with_opt(options: bytes, count: int = 1) -> bytes:
+    opt = b"\0" + struct.pack("!HHIH", RdataType.OPT, 1232, 0, len(options)) + options
+    return GOOD[:10] + count.to_bytes(2) + GOOD[12:] + opt * count
+
+
 @pytest.mark.parametrize(
     "packet",
     [b"", b"\x12", GOOD[:11], GOOD[:2] + b"\x80" + GOOD[3:]],
@@ -283,7 +295,7 @@ GOOD = dns.message.make_query(NAME, "A", id=0x1234).to_wire()
 )
 def test_packets_without_a_response(packet: bytes) -> None:
     with pytest.raises(Unanswerable):
-        read_question(packet, "127.0.0.1", over_tcp=False)
+        read_question(packet, CLIENT, over_tcp=False)
 
 
 @pytest.mark.parametrize(
@@ -296,6 +308,12 @@ def test_packets_without_a_response(packet: bytes) -> None:
         (GOOD[:6] + b"\0\1" + GOOD[8:] + GOOD[12:] + bytes(6), Rcode.FORMERR),
         (GOOD[:10] + b"\0\5" + GOOD[12:] + (b"\xc0\x0c\0\1\0\1" + bytes(6)) * 5, Rcode.FORMERR),
         (GOOD + bytes(4096), Rcode.FORMERR),
+        (GOOD[:12] + b"\1a" * 128 + GOOD[-5:], Rcode.FORMERR),
+        (with_opt(b"", 2), Rcode.FORMERR),
+        (with_opt(bytes(4))[:-1], Rcode.FORMERR),
+        (with_opt(bytes.fromhex("000a 0008 00")), Rcode.FORMERR),
+        (with_opt(bytes.fromhex("0008 0005 0003 0800 0a")), Rcode.FORMERR),
+        (with_opt(bytes.fromhex("0008 0009 0001 2800 0a00000000")), Rcode.FORMERR),
         (GOOD[:2] + b"\x28" + GOOD[3:], Rcode.NOTIMP),
         (GOOD[:2] + b"\x21" + GOOD[3:], Rcode.NOTIMP),
     ],
@@ -307,13 +325,19 @@ def test_packets_without_a_response(packet: bytes) -> None:
         "an answer in it",
         "too much besides",
         "too long",
+        "too long a name",
+        "two OPT records",
+        "a cut OPT record",
+        "a cut option",
+        "an unknown family",
+        "too long a subnet",
         "update",
         "notify",
     ],
 )
 def test_packets_answered_with_an_error_code(packet: bytes, rcode: Rcode) -> None:
     with pytest.raises(Malformed) as caught:
-        read_question(packet, "127.0.0.1", over_tcp=False)
+        read_question(packet, CLIENT, over_tcp=False)
     number, said = struct.unpack_from("!HH", caught.value.answer)
     assert (number, said & 0x0F, len(caught.value.answer)) == (0x1234, rcode, 12)
     assert said & dns.flags.QR
@@ -338,9 +362,9 @@ def test_questions_with_changed_bytes(seed: int) -> None:
 
 
 def _read_or_refused(packet: bytes) -> None:
-    """Any decoded question gets a valid response."""
+    """Any decoded question gets a valid response, and means what it means to dnspython."""
     try:
-        question = read_question(packet, "127.0.0.1", over_tcp=False)
+        question = read_question(packet, CLIENT, over_tcp=False)
     except Unanswerable:
         return
     except Malformed as error:
@@ -349,6 +373,42 @@ def _read_or_refused(packet: bytes) -> None:
     answer = encode_reply(question, services(3), rules())
     dns.message.from_wire(answer)
     assert len(answer) <= question.bytes_max
+    with suppress(dns.exception.DNSException):  # it also validates what we skip
+        assert_decoded_alike(question)
+
+
+def assert_decoded_alike(ours: DnsRequest) -> None:
+    theirs = dns.message.from_wire(ours.packet, keyring=False, ignore_trailing=True)
+    (entry,) = theirs.question
+    assert ours.name == entry.name.to_wire()
+    assert (ours.rdtype, ours.rdclass) == (entry.rdtype, entry.rdclass)
+    edns = (ours.edns.version, ours.edns.payload) if ours.edns else (-1, 0)
+    assert edns == (theirs.edns, theirs.payload)
+    subnets = [each for each in theirs.options if isinstance(each, dns.edns.ECSOption)]
+    echoed = read(encode_reply(ours, addresses(1), rules())).options
+    assert list(echoed) == [dns.edns.ECSOption(each.address, each.srclen) for each in subnets[:1]]
+
+
+_OPTIONS = st.one_of(
+    st.builds(dns.edns.ECSOption, st.ip_addresses(v=4).map(str), st.integers(0, 32)),
+    st.builds(dns.edns.ECSOption, st.ip_addresses(v=6).map(str), st.integers(0, 128)),
+    st.builds(dns.edns.GenericOption, st.sampled_from([10, 12]), st.binary(min_size=8, max_size=8)),
+)
+
+
+@given(
+    st.lists(st.binary(min_size=1, max_size=63), max_size=3),
+    st.none() | st.lists(_OPTIONS, max_size=3),
+    st.booleans(),
+)
+def test_questions_are_decoded_as_dnspython_decodes_them(
+    labels: list[bytes], options: list[dns.edns.Option] | None, has_soa: bool
+) -> None:
+    name = dns.name.Name([*labels, b""])
+    query = dns.message.make_query(name, "IXFR" if has_soa else "A", options=options)
+    if has_soa:
+        query.authority.append(dns.rrset.from_text(name, 0, "IN", "SOA", ". . 1 1 1 1 1"))
+    assert_decoded_alike(read_question(query.to_wire(), CLIENT, over_tcp=False))
 
 
 def test_records_are_hashable() -> None:
@@ -357,12 +417,14 @@ def test_records_are_hashable() -> None:
     assert one == two
 
 
-def test_no_pointer_leads_beyond_the_first_16_kib() -> None:
+@pytest.mark.parametrize("padding", range(0x4000 - 150, 0x4000 - 30, 20))
+def test_no_pointer_leads_beyond_the_first_16_kib(padding: int) -> None:
     """A target may begin below that limit while its later labels lie beyond it."""
-    target = (b"x" * 60, b"example", b"")
-    padding = Record(OWNER, 0, 65280, bytes(0x4000 - 90))
-    parent = address_record(target[1:], 0, "10.0.0.1")
-    assert parent is not None
-    answers = [AnswerRecord(padding), AnswerRecord(srv_record(OWNER, 0, 1, 80, target), (parent,))]
+    names = ["x" * 60 + ".example.", "example."]
+    about = tuple(filter(None, (address_record(wire(each), 0, "10.0.0.1") for each in names)))
+    answers = [
+        AnswerRecord(make_record(OWNER, 0, 65280, bytes(padding))),
+        AnswerRecord(srv_record(OWNER, 0, 1, 80, wire(names[0])), about),
+    ]
     packet = encode_reply(request("SRV", over_tcp=True), Reply(answers), rules())
-    assert read(packet).additional[0].name.labels == target[1:]
+    assert [each.name.to_text() for each in read(packet).additional] == names

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import dns.rdata
 import pytest
-from dns.rdataclass import RdataClass
-from dns.rdatatype import RdataType
 from dns.rdtypes.ANY.TXT import TXT
 
 from registry.config.values import Soa
@@ -19,14 +17,14 @@ from registry.features.dns.records import (
     soa_record,
     srv_record,
 )
-from support.dns_core import data_of
+from support.dns_core import data_of, shown, wire
 
-CONSUL = (b"consul", b"")
+CONSUL = wire("consul")
 
 
 def texts(key: str, value: str) -> tuple[bytes, ...]:
     (record,) = meta_records(CONSUL, 0, {key: value})
-    data = dns.rdata.from_wire(RdataClass.IN, RdataType.TXT, record.data, 0, len(record.data))
+    data = dns.rdata.from_text("IN", "TXT", data_of(record))
     assert isinstance(data, TXT)
     return tuple(data.strings)
 
@@ -75,18 +73,18 @@ def test_addresses() -> None:
     assert address_name(CONSUL, "host", "dc1") is None
     for text, name in {"10.0.0.1": "0a000001", "::1": "0" * 31 + "1"}.items():
         found = address_name(CONSUL, text, "dc1")
-        assert found == (name.encode(), b"addr", b"dc1", *CONSUL)
+        assert found == wire(f"{name}.addr.dc1.consul")
 
 
 def test_too_large_numbers_are_capped() -> None:
     assert data(srv_record(CONSUL, 0, 70000, -1, CONSUL)) == "1 65535 0 consul."
     soa = Soa(refresh=1 << 40, retry=1, expire=1, min_ttl=1 << 40)
     record = soa_record(CONSUL, soa, (1 << 32) + 7)
-    assert record.ttl == 2**31 - 1
+    assert shown(record, "consul").split()[1] == str(2**31 - 1)
     assert data(record) == "ns.consul. hostmaster.consul. 7 2147483647 1 1 2147483647"
 
 
 def test_too_long_names_are_rejected() -> None:
     assert below(CONSUL, *[b"a" * 62] * 4) is None
     assert name_below(CONSUL, ".".join(["a" * 62] * 4), "node", "dc1") is None
-    assert name_below(CONSUL, "n1", "node", "dc1") == (b"n1", b"node", b"dc1", *CONSUL)
+    assert name_below(CONSUL, "n1", "node", "dc1") == wire("n1.node.dc1.consul")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import dns.name
 import pytest
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
@@ -16,7 +15,7 @@ from registry.features.queries.state import CreateQuery
 from registry.state.catalog.commands import Register
 from registry.values.catalog import Check, Service, ServiceAddress, ServicePort, Weights
 from registry.values.durations import SECOND
-from support.dns_core import NOW_S, DnsCore
+from support.dns_core import NOW_S, DnsCore, wire
 from support.state import Replica
 
 SOA = f"consul. 0 SOA ns.consul. hostmaster.consul. {NOW_S} 3600 600 86400 0"
@@ -194,7 +193,7 @@ def test_metadata_records_have_the_name_of_the_node(replica: Replica) -> None:
 
 
 def test_srv_target_of_an_instance_with_a_host_name(core: DnsCore) -> None:
-    host = dns.name.from_text("host.example.com").labels
+    host = wire("host.example.com")
     found = address_record(host, 30, "192.0.2.1")
     assert found is not None
     core.known = {"host.example.com.": [found]}
@@ -307,8 +306,8 @@ def test_an_alias_in_our_domain_is_followed(core: DnsCore) -> None:
 
 
 def test_an_external_alias_is_resolved_by_recursors(core: DnsCore) -> None:
-    host = dns.name.from_text("host.example.com").labels
-    real = dns.name.from_text("real.example.com").labels
+    host = wire("host.example.com")
+    real = wire("real.example.com")
     found = [address_record(real, 30, f"192.0.2.{number}") for number in range(8)]
     records = [
         name_record(host, 60, RdataType.CNAME, real),
@@ -340,7 +339,7 @@ def test_an_unresolvable_alias(core: DnsCore) -> None:
     ],
 )
 def test_cname_questions(core: DnsCore, name: str, answer: list[str]) -> None:
-    core.known = {"host.example.com.": [soa_record((b"",), Soa(), 0)]}  # must not be looked up
+    core.known = {"host.example.com.": [soa_record(wire("."), Soa(), 0)]}  # must not be looked up
     assert core.answer(name, "CNAME") == [f"{name}. 0 CNAME {each}" for each in answer]
 
 
@@ -502,7 +501,9 @@ def test_another_datacenter(core: DnsCore) -> None:
 
 def test_plugins_filter_instances(core: DnsCore) -> None:
     name = "web.service.consul"
+    core.chosen = [0, 1]
     usual = core.answer(name)
+    assert len(usual) == 2
     core.chosen = [1, 0]
     assert core.answer(name) == usual[::-1]
     core.chosen = [1]

@@ -1,0 +1,280 @@
+"""Answers from the views of a server, as dnspython decodes them."""
+
+from __future__ import annotations
+
+import gc
+import itertools
+import random
+import time
+import weakref
+from collections import Counter
+from collections.abc import AsyncIterator, Sequence
+from contextlib import closing
+from typing import Any
+
+import dns.edns
+import dns.flags
+import dns.message
+import pytest
+from dns.rcode import Rcode
+
+from registry.agent.views.local import LocalView, LocalViews
+from registry.config.values import AgentConfig, DnsConfig
+from registry.errors import NoLeader
+from registry.features.dns import reply_cache, resolver
+from registry.features.dns.answering import Answerer
+from registry.features.dns.messages import DnsRequest
+from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion, hookimpl
+from registry.plugins import Plugins
+from registry.server.server import Server
+from registry.state.catalog.commands import Register
+from registry.state.catalog.health import ServiceHealth
+from registry.testing.serving import make_facade
+from registry.values.catalog import Check, Service, Weights
+from registry.values.durations import SECOND
+from registry.values.recorder import NullRecorder
+from support.servers import cluster_of
+
+WEB = "web.service.consul."
+COUNT = 12
+
+
+async def register(server: Server, number: int, status: str = "passing", address: str = "") -> None:
+    tags = ("odd" if number % 2 else "even",)
+    service = Service(
+        id="web", name="web", port=80, tags=tags, address=address, weights=Weights(9, 2)
+    )
+    check = Check(check_id="c", name="c", status=status, service_id="web")
+    node: dict[str, Any] = {"address": f"10.0.0.{number}", "node_meta": {"rack": "r1"}}
+    await server.write(Register(node=f"n{number}", service=service, checks=(check,), **node))
+
+
+@pytest.fixture
+async def server() -> AsyncIterator[Server]:
+    async with cluster_of(1) as cluster:
+        server = (await cluster.leader()).server
+        for number in range(COUNT):
+            await register(server, number, address="" if number % 3 else f"10.1.0.{number}")
+        yield server
+
+
+class Client:
+    """Asks an agent that has views of its own, and counts the questions that need a lookup."""
+
+    def __init__(self, server: Server, plugins: Plugins | None = None, **given: Any) -> None:
+        self.views = LocalViews(server, server.cache_validator, 1 << 20, NullRecorder())
+        config = AgentConfig(dns_config=DnsConfig(**given))
+        self.agent = make_facade(backend=server, views=self.views, config=config, plugins=plugins)
+        self.answerer = Answerer(self.agent)
+        self.answerer._rng.seed(1)
+        self.lookups = 0
+
+    async def send(self, packet: bytes, *, over_tcp: bool = False) -> bytes:
+        answer = self.answerer.answer(packet, ("127.0.0.1", 5353), over_tcp=over_tcp)
+        if isinstance(answer, DnsRequest):
+            self.lookups += 1
+            answer = await self.answerer.look_up(answer)
+        assert answer is not None
+        return answer
+
+    async def ask(
+        self, name: str = WEB, rdtype: str = "A", *, over_tcp: bool = True, **more: Any
+    ) -> dns.message.Message:
+        query = dns.message.make_query(name, rdtype, **more)
+        packet = await self.send(query.to_wire(), over_tcp=over_tcp)
+        response = dns.message.from_wire(packet, one_rr_per_rrset=True)
+        assert query.is_response(response)
+        return response
+
+    async def data(self, name: str = WEB, rdtype: str = "A") -> set[str]:
+        return {each[0].to_text() for each in (await self.ask(name, rdtype)).answer}
+
+
+def described(message: dns.message.Message) -> tuple[Any, ...]:
+    sections = [sorted(map(str, each)) for each in message.sections]
+    return message.flags, message.payload, message.options, sections
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """The wall clock stands still, because SOA records show it."""
+    now_s = [time.time()]
+    monkeypatch.setattr(time, "time", lambda: now_s[0])
+    return now_s
+
+
+@pytest.mark.parametrize(
+    "given",
+    [{}, {"only_passing": True, "disable_compression": True, "service_ttl_ns": {"*": SECOND}}],
+    ids=["usual", "configured"],
+)
+async def test_kept_replies_equal_those_of_the_leader(
+    server: Server, given: dict[str, Any]
+) -> None:
+    """Spelling, transport and options differ from question to question."""
+    rng = random.Random(1)
+    client, strict = Client(server, **given), Client(server, allow_stale=False, **given)
+    names = [WEB, f"odd.{WEB}", f"no.{WEB}", "_web._even.consul", "n1.node.consul"]
+    questions = list(itertools.product(names, ["A", "AAAA", "SRV"]))
+    for status in ("passing", "warning", "critical"):
+        await register(server, 1, status)
+        for name, rdtype in questions * 2:
+            spelled = "".join(rng.choice([each, each.upper()]) for each in name)
+            cookie = dns.edns.GenericOption(dns.edns.OptionType.COOKIE, rng.randbytes(8))
+            subnet = dns.edns.ECSOption(f"192.0.{rng.randrange(256)}.0", 24)
+            options = {"options": [cookie, subnet], "payload": 4096, "over_tcp": False}
+            more = rng.choice([options, {}])
+            expected = await strict.ask(spelled, rdtype, **more)
+            found = await client.ask(spelled, rdtype, **more)
+            assert described(found) == described(expected)
+            assert all(str(each.name).startswith(spelled) for each in found.answer)
+    assert client.lookups <= 3 * len(questions)
+    assert (strict.lookups, len(strict.views.table)) == (6 * len(questions), 0)
+    assert len(client.views.table) == 2
+
+
+async def test_a_write_shows_in_the_next_answer(server: Server) -> None:
+    client = Client(server)
+    for status, weight in {"passing": 9, "warning": 2}.items():
+        await register(server, 50, status)
+        assert f"1 {weight} 80 n50.node.dc1.consul." in await client.data(WEB, "SRV")
+    assert (await client.ask("new.service.consul")).rcode() == Rcode.NXDOMAIN
+    await server.write(Register(node="x", address="10.2.0.1", service=Service(id="x", name="new")))
+    assert await client.data("new.service.consul") == {"10.2.0.1"}
+
+
+@pytest.mark.parametrize(
+    ("given", "rdtype", "payload", "counts"),
+    [({}, "A", 512, {3}), ({"a_record_limit": 2}, "A", 4096, {2}), ({}, "SRV", 560, {8, 9})],
+    ids=["udp_answer_limit", "a_record_limit", "size"],
+)
+async def test_a_limited_answer_draws_fairly_from_all_instances(
+    server: Server, given: dict[str, Any], rdtype: str, payload: int, counts: set[int]
+) -> None:
+    client = Client(server, **given)
+    query = dns.message.make_query(WEB, rdtype, payload=payload).to_wire()
+    packets = [await client.send(query) for _ in range(1200)]
+    assert len(dns.message.from_wire(packets[0]).answer[0]) in counts
+    start = 12 + len(WEB) + 1 + 4
+    firsts = Counter(each[start : start + (16 if rdtype == "A" else 28)] for each in packets)
+    assert (len(firsts), client.lookups) == (COUNT, 1)
+    assert 60 < min(firsts.values()) <= max(firsts.values()) < 140
+
+
+@pytest.mark.parametrize(
+    ("given", "is_truncated"), [({}, True), ({"a_record_limit": 3}, False)], ids=["cut", "limit"]
+)
+async def test_tc_tells_whether_tcp_has_more(
+    server: Server, given: dict[str, Any], is_truncated: bool
+) -> None:
+    client = Client(server, enable_truncate=True, **given)
+    for _ in range(2):
+        assert bool((await client.ask(over_tcp=False)).flags & dns.flags.TC) == is_truncated
+
+
+async def test_a_service_too_large_for_a_pool_is_still_shuffled(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resolver, "POOL_MAX", COUNT - 1)
+    client = Client(server, a_record_limit=3)
+    seen = [await client.data() for _ in range(40)]
+    assert (len(set().union(*seen)), client.lookups) == (COUNT, 40)
+
+
+async def test_an_alias_follows_its_target(server: Server) -> None:
+    client = Client(server)
+    await server.write(Register(node="alias", address="n1.node.consul"))
+    for address in ("10.3.0.1", "10.3.0.2"):
+        await server.write(Register(node="n1", address=address))
+        assert await client.data("alias.node.consul") == {"n1.node.consul.", address}
+
+
+async def test_filters_see_every_question(server: Server) -> None:
+    nodes = itertools.cycle(["n1", "n2"])
+
+    class InTurn:
+        @hookimpl
+        def registry_dns_filters(self) -> list[DnsFilter]:
+            def choose(question: DnsQuestion, answers: Sequence[DnsAnswer]) -> list[DnsAnswer]:
+                node = next(nodes)
+                return [each for each in answers if each.node == node]
+
+            return [DnsFilter(name="in-turn", filter=choose)]
+
+    with closing(Plugins()) as plugins:
+        plugins.add("in-turn", InTurn())
+        client = Client(server, plugins)
+        assert [await client.data() for _ in range(2)] == [{"10.0.0.1"}, {"10.0.0.2"}]
+
+
+async def test_the_serial_of_a_negative_answer_follows_the_clock(
+    server: Server, clock: list[float]
+) -> None:
+    client = Client(server)
+    for step_s in (0, 0, 1):
+        clock[0] += step_s
+        assert (await client.ask(WEB, "AAAA")).authority[0][0].serial == int(clock[0])
+    assert client.lookups == 2
+
+
+async def test_a_reload_drops_the_replies(server: Server) -> None:
+    client = Client(server)
+    await client.ask()
+    client.agent.config = AgentConfig(dns_config=DnsConfig(service_ttl_ns={"web": 9 * SECOND}))
+    client.answerer.configure(client.agent)
+    assert (await client.ask()).answer[0].ttl == 9
+
+
+@pytest.mark.parametrize(
+    ("given", "rcode"),
+    [
+        ({}, Rcode.NOERROR),
+        ({"max_stale_ns": 61 * SECOND}, Rcode.NOERROR),
+        ({"max_stale_ns": 59 * SECOND}, Rcode.SERVFAIL),
+        ({"allow_stale": False}, Rcode.SERVFAIL),
+        ({"allow_stale": False, "use_cache": True}, Rcode.NOERROR),
+        ({"use_cache": True, "cache_max_age_ns": 59 * SECOND}, Rcode.SERVFAIL),
+        ({"cache_max_age_ns": 59 * SECOND}, Rcode.NOERROR),
+    ],
+    ids=str,
+)
+async def test_how_long_views_answer_in_an_outage(
+    server: Server, monkeypatch: pytest.MonkeyPatch, given: dict[str, Any], rcode: Rcode
+) -> None:
+    async def fail(*arguments: Any) -> None:
+        raise NoLeader
+
+    client = Client(server, **given)
+    await client.ask()
+    monkeypatch.setattr(LocalView, "age_s", 60.0)
+    monkeypatch.setattr(server.reads, "read", fail)
+    for name in (WEB, f"odd.{WEB}"):
+        assert (await client.ask(name)).rcode() == rcode
+    assert (await client.ask("other.service.consul")).rcode() == Rcode.SERVFAIL
+    _, counters, _ = client.agent.metrics.cumulative()
+    stale = counters["consul.dns.stale_queries", ()].total
+    assert stale == (2 if rcode == Rcode.NOERROR else 0)
+
+
+async def test_random_names_displace_no_view_and_fill_no_memory(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reply_cache, "BYTES_MAX", 20_000)
+    client = Client(server)
+    await client.ask()
+    for number in range(120):
+        for name in (f"x{number}.service.consul", f"x{number}.{WEB}"):
+            await client.send(dns.message.make_query(name, "A").to_wire())
+    assert client.views.find(ServiceHealth(name="web"), "")
+    assert len(client.views.table) < 100
+    assert len(client.answerer._replies._entries) < 20
+
+
+async def test_a_reply_does_not_keep_an_old_result_alive(server: Server) -> None:
+    client = Client(server)
+    await client.ask()
+    old = weakref.ref((await client.views.open(ServiceHealth(name="web"), "")).result)
+    await register(server, 1, "warning")
+    await client.ask(WEB, "SRV")
+    gc.collect()
+    assert old() is None
