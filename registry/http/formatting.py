@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import struct
 import zlib
 from collections import deque
 from collections.abc import Iterator
@@ -27,6 +28,10 @@ LEVEL = 3
 FILE_LEVEL = 9
 
 _GZIP_FORMAT = 31  # zlib's `wbits`
+#: RFC 1952: deflate, no file name, no time stamp, unknown system.
+_GZIP_HEADER = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\xff"
+#: RFC 1951: an empty block that is marked as the last one.
+_LAST_BLOCK = b"\x03\x00"
 
 _PLAIN_HEADERS = (("Vary", "Accept-Encoding"),)
 _GZIP_HEADERS = (*_PLAIN_HEADERS, ("Content-Encoding", "gzip"))
@@ -36,13 +41,21 @@ _CODINGS_MAX = 64
 
 _WEIGHT = re.compile(r"(?:0(?:\.[0-9]*)?|1(?:\.0*)?|\.[0-9]+)")
 
-#: Shorter bodies leave in one write, even if they were made in pieces.
-_JOINED_BYTES_MAX = 256 * 1024
+#: The pieces of a body are joined to this size, so that they need few writes.
+_JOINED_BYTES = 256 * 1024
 
 _PHRASES = {status.value: status.phrase for status in HTTPStatus}
 STATUS_LINES = {
     status: f"HTTP/1.1 {status} {_PHRASES.get(status, '')}".encode() for status in range(100, 600)
 }
+
+
+class SharedPiece(bytes):
+    """One of `ApiResponse.pieces` that many responses have. It keeps its compressed form."""
+
+    #: The opening of the text that was compressed, and the result. The opening differs for the
+    #: first piece of a response, and with `?pretty`.
+    deflated: tuple[bytes, bytes] | None = None
 
 
 def encode_head(response: ApiResponse) -> bytes:
@@ -67,12 +80,16 @@ async def format_body(response: ApiResponse, pretty: bool, accept_encoding: str 
     """Give the response its final body, and the headers that describe the encoding."""
     gzip = accept_encoding is not None and accepts_gzip(accept_encoding)
     if response.pieces is not None:
-        text = _one_array(response.pieces, pretty)
-        response.pieces = await in_background(
-            lambda throttle: deque(_compressed(throttle, text) if gzip else throttle.through(text))
-        )
-        if sum(map(len, response.pieces)) <= _JOINED_BYTES_MAX:
-            response.body, response.pieces = b"".join(response.pieces), None
+        parts = _one_array(response.pieces, pretty)
+
+        def final_pieces(throttle: Throttle) -> deque[bytes]:
+            body = _compressed(throttle, parts) if gzip else (text for text, _ in parts)
+            spaced = throttle.through(body, items_per_look=1)
+            return deque(map(b"".join, batches(spaced, _JOINED_BYTES)))
+
+        response.pieces = await in_background(final_pieces)
+        if len(response.pieces) == 1:
+            response.body, response.pieces = response.pieces[0], None
         response.headers += _GZIP_HEADERS if gzip else _PLAIN_HEADERS
     elif gzip and len(response.body) > LONG_BODY_BYTES:
         await asyncio.to_thread(_format_whole_body, response, pretty, accept_encoding)
@@ -124,31 +141,60 @@ def compress(body: bytes, level: int = LEVEL) -> bytes:
     return zlib.compress(body, level, _GZIP_FORMAT)
 
 
-def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[bytes]:
+def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the parts of the text, each with the piece that it was made from, or b""."""
     if not pieces:
-        yield b"[]\n" if pretty else b"[]"
+        yield b"[]\n" if pretty else b"[]", b""
         return
     opening, comma, closing = (b"[\n", b",\n", b"\n]\n") if pretty else (b"[", b",", b"]")
     cut = 2 if pretty else 1  # length of a bracket, and with `pretty` of the line break next to it
     before = opening
     while pieces:
-        piece = _format_json(pieces.popleft(), pretty)  # frees the memory of each part at once
-        yield before + piece[cut:-cut]
+        piece = pieces.popleft()  # frees the memory of each piece at once
+        yield before + memoryview(_format_json(piece, pretty))[cut:-cut], piece
         before = comma
-    yield closing
+    yield closing, b""
 
 
-def _compressed(throttle: Throttle, text: Iterator[bytes]) -> Iterator[bytes]:
-    compressor = zlib.compressobj(LEVEL, wbits=_GZIP_FORMAT)
-    for piece in text:
-        throttle.step()
-        packed = compressor.compress(piece)
-        throttle.begin()  # zlib releases the GIL, so its time does not count for this slice
-        if packed:
-            yield packed
-    yield compressor.flush(zlib.Z_FINISH)
+def _compressed(throttle: Throttle, parts: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
+    """One gzip member. Each part is compressed by itself, so that other responses can use it."""
+    yield _GZIP_HEADER
+    checksum = size = 0
+    for text, piece in parts:
+        checksum, size = zlib.crc32(text, checksum), size + len(text)
+        if not isinstance(piece, SharedPiece):
+            yield _deflated(throttle, text)
+            continue
+        known = piece.deflated  # another thread may replace it
+        if known is None or known[0] != text[:2]:
+            known = piece.deflated = text[:2], _deflated(throttle, text)
+        yield known[1]
+    yield _LAST_BLOCK + struct.pack("<II", checksum, size % 2**32)
+
+
+def _deflated(throttle: Throttle, text: bytes) -> bytes:
+    """Deflate blocks that refer to no earlier text, and end at a whole byte."""
+    throttle.step()
+    compressor = zlib.compressobj(LEVEL, wbits=-zlib.MAX_WBITS)
+    blocks = compressor.compress(text) + compressor.flush(zlib.Z_SYNC_FLUSH)
+    throttle.begin()  # zlib releases the GIL, so its time does not count for this slice
+    return blocks
 
 
 def join_pieces(pieces: deque[bytes]) -> bytes:
     """Return the arrays as one, for plugins that read bodies."""
-    return b"".join(_one_array(deque(pieces), pretty=False))
+    return b"".join(text for text, _ in _one_array(deque(pieces), pretty=False))
+
+
+def batches(items: Iterator[bytes], batch_bytes: int) -> Iterator[list[bytes]]:
+    """Yield the items in lists of about this size."""
+    batch: list[bytes] = []
+    size = 0
+    for item in items:
+        batch.append(item)
+        size += len(item)
+        if size >= batch_bytes:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch

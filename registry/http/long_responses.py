@@ -1,6 +1,7 @@
 """Encodes the rows of a read as a JSON array without blocking the event loop.
 
-A row that the server caches (`registry.server.reading.list_cache`) is encoded only once.
+A row or page that the server caches (`list_cache` and `paged_cache` in `registry.server.reading`)
+is encoded only once.
 
 `Pages` are encoded in parts and in the background. Each part is a JSON array of its own.
 `registry.http.formatting` joins them when it formats and compresses the response.
@@ -15,8 +16,10 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import Any, Final, TypeVar
 
 from registry.http.api import ApiResponse, encode_json
-from registry.runtime.background import in_background
+from registry.http.formatting import SharedPiece, batches
+from registry.runtime.background import Throttle, in_background
 from registry.server.reading.list_cache import CachedRow, SharedRows
+from registry.server.reading.paged_cache import SharedPages
 from registry.state.pages import Pages
 
 T = TypeVar("T")
@@ -45,7 +48,12 @@ async def set_list(
     def views(some: Iterable[Any]) -> Iterator[T]:
         return map(show, some) if fits is None else filter(fits, map(show, some))
 
-    if isinstance(rows, Pages):
+    if isinstance(rows, SharedPages) and fits is None:
+        response.body = b""
+        response.pieces = await in_background(
+            lambda throttle: deque(_cached_arrays(throttle, rows, show))
+        )
+    elif isinstance(rows, Pages):
         response.body = b""
         response.pieces = await in_background(
             lambda throttle: deque(_arrays(map(encode_json, views(throttle.through(rows.rows())))))
@@ -55,6 +63,18 @@ async def set_list(
     else:
         parts = [encode_json(list(views(some)))[1:-1] async for some in _in_slices(rows)]
         response.body = b"[%b]" % b",".join(filter(None, parts))
+
+
+def _cached_arrays(
+    throttle: Throttle, pages: SharedPages, show: Callable[[Any], object]
+) -> Iterator[bytes]:
+    for page in pages.cached:
+        json = page.json  # another thread may replace it
+        if json is None or json[0] is not show:
+            views = list(map(show, throttle.through(pages.decode(page.piece))))
+            json = page.json = show, SharedPiece(encode_json(views))
+            throttle.step()
+        yield json[1]
 
 
 async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> list[bytes]:
@@ -77,17 +97,3 @@ async def _in_slices(rows: list[T]) -> AsyncIterator[list[T]]:
 
 def _arrays(items: Iterator[bytes]) -> Iterator[bytes]:
     return (b"[%b]" % b",".join(batch) for batch in batches(items, PIECE_BYTES))
-
-
-def batches(items: Iterator[bytes], batch_bytes: int) -> Iterator[list[bytes]]:
-    """Yield the items in lists of about this size."""
-    batch: list[bytes] = []
-    size = 0
-    for item in items:
-        batch.append(item)
-        size += len(item)
-        if size >= batch_bytes:
-            yield batch
-            batch, size = [], 0
-    if batch:
-        yield batch

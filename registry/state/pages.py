@@ -10,8 +10,9 @@ Each page is a complete encoded list of rows with about `PAGE_BYTES`. A single r
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -28,6 +29,9 @@ _HEADER_BYTES = 5
 
 _encoder = msgspec.msgpack.Encoder()
 
+#: Returns the rows of a page without decoding them.
+split_page = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+
 
 class Pages:
     """The rows of the answer to a query of type `kind`. They can be read once."""
@@ -42,10 +46,21 @@ class Pages:
         """Whether unread rows are left."""
         return bool(self.pieces)
 
+    def copy(self) -> Self:
+        """The same pages for another reader."""
+        other = copy(self)
+        other.pieces = self.pieces.copy()
+        return other
+
     def rows(self) -> Iterator[Any]:
         """Yield the rows. Each page is freed after it was read."""
         while self.pieces:
-            yield from self._decode(msgspec.Raw(self.pieces.popleft()))
+            yield from self.decode(self.pieces.popleft())
+
+    def decode(self, piece: bytes) -> list[Any]:
+        """The rows of one page."""
+        rows: list[Any] = self._decode(msgspec.Raw(piece))
+        return rows
 
     def read_all(self, throttle: Throttle) -> list[Any]:
         """All rows as one list."""
@@ -63,6 +78,11 @@ def encode_pages(rows: Iterable[Any]) -> Iterator[bytes]:
             page, count = bytearray(_HEADER_BYTES), 0
     if count:
         yield _finished(page, count)
+
+
+def page_of(rows: Sequence[bytes | msgspec.Raw]) -> bytes:
+    """One page with these encoded rows."""
+    return b"".join([_HEADER, len(rows).to_bytes(4, "big"), *rows])
 
 
 def _finished(page: bytearray, count: int) -> bytes:

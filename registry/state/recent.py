@@ -164,6 +164,17 @@ class RecentChanges:
             return (part.folded.encode(),) if has_changed else ()
         return tuple(dict.fromkeys(name.encode() for last in tables for name in last.after(index)))
 
+    def names_after(self, index: int, kinds: tuple[Topic, ...], count_max: int) -> set[str] | None:
+        """The names in the topics that were touched after `index`. `kinds` has one of each kind.
+
+        None if the table does not go back to `index`, or if there are over `count_max` names.
+        """
+        tables = [self._last[kind] for kind in _topic_kinds(*kinds)]
+        if any(index < last.since for last in tables):
+            return None
+        names = {name for last in tables for name in islice(last.after(index), count_max + 1)}
+        return names if len(names) <= count_max else None
+
     def has_more_after(self, index: int, part: Followed, count: int) -> bool:
         """Whether over `count` items of the part's kind changed after `index`, in any part."""
         tables = (self._last[kind] for kind in TOPIC_KINDS[part.kind])

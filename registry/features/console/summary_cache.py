@@ -8,42 +8,31 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from functools import partial
-from typing import Final, NamedTuple
+from typing import Any
+
+import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.server.reading.long_reads import ThrottledReader, read_on_snapshot
-from registry.server.reading.query_cache import QueryCache
+from registry.server.reading.long_reads import LongReader
+from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
 from registry.state.access.catalog import reads_whole_catalog
 from registry.state.catalog.health import AllHealth
-from registry.state.catalog.records import fold
-from registry.state.catalog.summaries import ServiceSummary, SumUpServices
+from registry.state.catalog.records import connect_topic, fold, service_topic
+from registry.state.catalog.summaries import SumUpServices
 from registry.state.machine import StateMachine
-from registry.state.pages import Pages, encode_pages
-from registry.state.recent import Followed
-
-_ALL: Final = Followed("services")
 
 
-class _Known(NamedTuple):
-    """The summaries at one index of the state: by lower-case name, and encoded as pages."""
-
-    as_of: int
-    rows: dict[str, ServiceSummary]
-    pieces: list[bytes]
-
-
-class SummaryCache(QueryCache):
+class SummaryCache(PagedCache):
     """Answers `SumUpServices` for all services from one state machine."""
 
     kind = SumUpServices
+    followed = (service_topic(""), connect_topic(""))  # a summary shows whether there is a proxy
 
     def __init__(self, machine: StateMachine, *, warms_up: bool = False) -> None:
         """`warms_up`: summarize at the start, so that the first page need not wait for it."""
+        super().__init__(machine)
         self._warms_up = warms_up
-        self._machine = machine
         self._reading = asyncio.Lock()
-        self._known: _Known | None = None
 
     def covers(self, query: SumUpServices, permissions: Permissions) -> bool:
         return not query.name and reads_whole_catalog(permissions)
@@ -54,41 +43,23 @@ class SummaryCache(QueryCache):
 
     async def find(
         self, query: SumUpServices, permissions: Permissions = ALL_PERMISSIONS
-    ) -> tuple[int, Pages]:
-        """Return the index and the summaries, no older than this call."""
+    ) -> tuple[int, Any]:
+        """Return the index and the summaries. A reader waits for the work of an earlier one."""
         async with self._reading:
-            # Read all of these in one iteration of the event loop, so that no change is missed.
-            machine, known = self._machine, self._known
-            index, result_index = machine.index, AllHealth().index(machine.reader)
-            names = None if known is None else machine.recent.after(known.as_of, _ALL)
-            if known is None or names is None:
-                known = await read_on_snapshot(
-                    machine.snapshot(), lambda reader: _read_all(reader, index)
-                )
-            elif names:
-                known = await read_on_snapshot(
-                    machine.snapshot(),
-                    partial(_read_changed, known=known, names=names, index=index),
-                )
-            self._known = known._replace(as_of=index)
-        return result_index, Pages(SumUpServices, known.pieces)
+            return await super().find(query, permissions)
 
+    def rows(
+        self, query: SumUpServices, reader: LongReader, name: str | None
+    ) -> Iterable[NamedRow]:
+        for row in reader.through(SumUpServices(name=name or "").rows(reader)):
+            if name in (None, fold(row.name)):  # the query takes the name "" for all services
+                yield fold(row.name), msgspec.msgpack.encode(row)
 
-def _read_all(reader: ThrottledReader, index: int) -> _Known:
-    return _known(reader, index, {fold(row.name): row for row in SumUpServices().rows(reader)})
-
-
-def _read_changed(
-    reader: ThrottledReader, known: _Known, names: Iterable[bytes], index: int
-) -> _Known:
-    rows = dict(known.rows)
-    for name in map(bytes.decode, names):
-        rows.pop(name, None)
-        for row in SumUpServices(name=name).run(reader)[1]:
-            rows[name] = row
-    return _known(reader, index, rows)
-
-
-def _known(reader: ThrottledReader, index: int, rows: dict[str, ServiceSummary]) -> _Known:
-    pieces = encode_pages(rows[name] for name in sorted(rows))
-    return _Known(index, rows, list(reader.throttle.through(pieces, items_per_look=1)))
+    def answer(
+        self,
+        query: SumUpServices,
+        permissions: Permissions,
+        reader: LongReader,
+        pages: list[CachedPage],
+    ) -> tuple[int, SharedPages]:
+        return AllHealth().index(reader), SharedPages(SumUpServices, pages)

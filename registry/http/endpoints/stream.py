@@ -35,7 +35,7 @@ from registry.errors import PermissionDenied, RegistryError, TokenNotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
 from registry.http.endpoints.kv import key_json
 from registry.http.endpoints.stream_topics import FollowedTopic, Item
-from registry.http.long_responses import batches
+from registry.http.formatting import batches
 from registry.http.operations import TEXT, ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import DATACENTER, INDEX
 from registry.http.targets import validate_datacenter

@@ -105,7 +105,15 @@ class ThrottledReader:
         limit: int | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
         pairs = self._snapshot.scan(start, stop, reverse=reverse, limit=limit)
-        return self.throttle.through(pairs)
+        return self.through(pairs)
+
+    def through(self, rows: Iterable[T]) -> Iterator[T]:
+        """Yield the rows, with pauses."""
+        return self.throttle.through(rows)
+
+
+#: The reader of either attempt of a read. Work on many rows must go `through` it.
+LongReader = FirstSlice | ThrottledReader
 
 
 async def read_on_snapshot(snapshot: Snapshot, read: Callable[[ThrottledReader], T]) -> T:

@@ -16,12 +16,14 @@ from registry.acl.filtering import Filtered, FilteringPermissions
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.errors import NoLeader, NotLeader, RegistryError, StorageError, TooLarge
 from registry.raft.shell.reports import NEVER_MS
+from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
 from registry.runtime.tasks import is_set_within
 from registry.server.access.authorizer import Authorizer, ResolvedToken
 from registry.server.access.filtering import filtered
 from registry.server.access.mixed import AclModeCheck
 from registry.server.consensus import Consensus
+from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
 from registry.server.reading.list_cache import ListCache
 from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.query_cache import QueryCache
@@ -71,7 +73,8 @@ class Reads:
         self._machine = machine
         self._first_slice = FirstSlice(machine.reader)
         self._lists = ListCache(machine)
-        self._caches = {cache.kind: cache for cache in caches}
+        own_caches = NodeList(machine), CheckLists(machine), ServiceList(machine)
+        self._caches = {cache.kind: cache for cache in (*own_caches, *caches)}
         self._woken = SingleFlight()
         self._consensus = consensus
         self._hold_timeout_s = hold_timeout_s
@@ -159,7 +162,7 @@ class Reads:
         name = encode_query(query), options.mode, options.max_stale_ms, token
         result = await self._woken.together(name, lambda: self._answer(query, options, token))
         if isinstance(result.value, Pages):  # reading uses them up
-            return replace(result, value=Pages(type(query), result.value.pieces))
+            return replace(result, value=result.value.copy())
         return result
 
     async def _answer(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
@@ -219,8 +222,11 @@ class Reads:
         cache = self._caches.get(type(query))
         if cache is not None and cache.covers(query, permissions or ALL_PERMISSIONS):
             index, value = await cache.find(query, permissions or ALL_PERMISSIONS)
-            needs_list = isinstance(value, Pages) and not options.takes_pages
-            return index, list(value.rows()) if needs_list else value
+            if isinstance(value, Pages) and len(value.pieces) <= 1:
+                value = list(value.rows())  # a short list needs no work in the background
+            elif isinstance(value, Pages) and not options.takes_pages:
+                value = await in_background(value.read_all)
+            return index, value
         self._first_slice.begin()
         try:
             if options.takes_pages and (

@@ -31,6 +31,7 @@ from registry.state.catalog.lookup import (
     instance_topics,
     instances_index,
     instances_with_nodes,
+    rows_by_node,
     rows_on_nodes,
     visible_instances,
 )
@@ -117,7 +118,7 @@ class ServiceChecks(DiscoveryQuery, tag="health-checks", frozen=True, kw_only=Tr
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         found = _resolved(reader, CHECKS_BY_SERVICE.scan(reader, fold(self.name)))
-        return _selected(reader, found, self)
+        return _checks_index(reader, self), _selected(reader, found, self)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         by_meta = (table_topic("nodes"),) if self.node_meta else ()
@@ -137,9 +138,26 @@ class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=Tru
     visible = rows_where(may_read_check)
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
+        checks = (CHECKS.decode(raw) for _, raw in self.stored_rows(reader, None))
+        return self.index(reader), self.select(reader, checks)
+
+    def index(self, reader: Reader) -> int:
+        return _checks_index(reader, self)
+
+    def stored_rows(self, reader: Reader, node: str | None) -> Iterator[tuple[str, bytes]]:
+        """The encoded checks on one node or on all, each after the lower-case name of its node."""
         if self.state == ANY_STATE:
-            return _selected(reader, CHECKS.scan(reader), self)
-        return _selected(reader, _resolved(reader, CHECKS_BY_STATE.scan(reader, self.state)), self)
+            for name, _, raw in rows_by_node(reader, CHECKS.prefix, node):
+                yield name, raw
+            return
+        for name, key, _ in rows_by_node(reader, CHECKS_BY_STATE.key(self.state), node):
+            # A restored state may have an index row without its check.
+            if (stored := reader.get(CHECKS.prefix + key)) is not None:
+                yield name, stored
+
+    def select(self, reader: Reader, rows: Iterable[Check]) -> list[Check]:
+        """Apply `node_meta` and `near`."""
+        return _selected(reader, rows, self)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         any_state = self.state == ANY_STATE
@@ -343,10 +361,14 @@ def _resolved(reader: Reader, pointers: Iterable[Pointer]) -> Iterator[Check]:
             yield check
 
 
+def _checks_index(reader: Reader, query: ServiceChecks | ChecksInState) -> int:
+    return max_index(reader, "checks", *(("nodes",) if query.node_meta else ()))
+
+
 def _selected(
     reader: Reader, found: Iterable[Check], query: ServiceChecks | ChecksInState
-) -> tuple[int, list[Check]]:
-    """The index, and the checks whose node has every pair of `node_meta`, sorted by `near`."""
+) -> list[Check]:
+    """The checks whose node has every pair of `node_meta`, sorted by `near`."""
 
     def fits(name: str) -> bool:
         node = get_node(reader, name)
@@ -357,4 +379,4 @@ def _selected(
         found = (check for check in found if node_fits(check.node))
     checks = list(found)
     coordinates.sort_by_distance(reader, query.near, checks, lambda check: check.node)
-    return max_index(reader, "checks", *(("nodes",) if query.node_meta else ())), checks
+    return checks

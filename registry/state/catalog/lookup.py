@@ -23,7 +23,7 @@ from registry.state.catalog.records import (
     service_index,
     service_topic,
 )
-from registry.state.tables import Table
+from registry.state.tables import Table, rows_under
 from registry.state.topics import Topic
 from registry.storage.keys import SEPARATOR, decode_part, encode_part
 from registry.storage.store import Reader, prefix_stop
@@ -49,6 +49,21 @@ def rows_on_nodes(
     prefix = table.key(fold(name))
     end, cut = prefix_stop(prefix) if stop is None else prefix + encode_part(stop), len(prefix)
     return ((key[cut:], raw) for key, raw in reader.scan(prefix + encode_part(start), end))
+
+
+def rows_by_node(
+    reader: Reader, prefix: bytes, node: str | None
+) -> Iterator[tuple[str, bytes, bytes]]:
+    """The lower-case node name, the key and the encoded record of each row of one node, or of all.
+
+    The keys must continue with the node after `prefix`, and are returned without `prefix`.
+    """
+    part, name = None, ""
+    for key, raw in rows_under(reader, prefix, b"" if node is None else encode_part(node)):
+        if part is None or not key.startswith(part):
+            part = key.partition(SEPARATOR)[0] + SEPARATOR
+            name = decode_part(part).decode()
+        yield name, key, raw
 
 
 def instances_with_nodes(

@@ -35,6 +35,7 @@ from registry.state.catalog.lookup import (
     instance_topics,
     instances_index,
     instances_with_nodes,
+    rows_by_node,
     visible_instances,
 )
 from registry.state.catalog.records import (
@@ -91,9 +92,20 @@ class ListNodes(DiscoveryQuery, tag="catalog-nodes", frozen=True, kw_only=True):
     visible = rows_where(may_read_node)
 
     def run(self, reader: Reader) -> tuple[int, list[Node]]:
-        nodes = [node for node in NODES.scan(reader) if has_meta(node.meta, self.node_meta)]
+        return self.index(reader), self.select(reader, NODES.scan(reader))
+
+    def index(self, reader: Reader) -> int:
+        return max_index(reader, "nodes")
+
+    def stored_rows(self, reader: Reader, node: str | None) -> Iterator[tuple[str, bytes]]:
+        """One encoded node or all of them, each after its lower-case name."""
+        return ((name, raw) for name, _, raw in rows_by_node(reader, NODES.prefix, node))
+
+    def select(self, reader: Reader, rows: Iterable[Node]) -> list[Node]:
+        """Apply `node_meta` and `near`."""
+        nodes = [node for node in rows if has_meta(node.meta, self.node_meta)]
         coordinates.sort_by_distance(reader, self.near, nodes, lambda node: node.node)
-        return max_index(reader, "nodes"), nodes
+        return nodes
 
 
 class _Tagged(msgspec.Struct, frozen=True, gc=False):
@@ -104,6 +116,20 @@ class _Tagged(msgspec.Struct, frozen=True, gc=False):
 
 
 _decode_tagged = msgspec.msgpack.Decoder(_Tagged).decode
+
+
+def tagged_instances(reader: Reader, name: str | None = None) -> Iterator[_Tagged]:
+    """The instances of one service, or of all in the order of their lower-case names."""
+    start = INSTANCES.prefix if name is None else INSTANCES.key(fold(name))
+    return (_decode_tagged(raw) for _, raw in reader.scan(start, prefix_stop(start)))
+
+
+def merged_tags(services: Iterable[Service | _Tagged]) -> dict[str, list[str]]:
+    """The names of the services with the tags of their instances, both sorted."""
+    tags: dict[str, set[str]] = {}
+    for service in services:
+        tags.setdefault(service.name, set()).update(service.tags or ())
+    return {name: sorted(tags[name]) for name in sorted(tags)}
 
 
 class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=True):
@@ -137,16 +163,14 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
         return index, self.visible(permissions, value)
 
     def _listed(self, permissions: Permissions, reader: Reader) -> tuple[int, dict[str, list[str]]]:
-        index = max_index(reader, "services", *(("nodes",) if self.node_meta else ()))
-        tags: dict[str, set[str]] = {}
-        for service in self._services(permissions, reader):
-            tags.setdefault(service.name, set()).update(service.tags or ())
-        return index, {name: sorted(tags[name]) for name in sorted(tags)}
+        return self.index(reader), merged_tags(self._services(permissions, reader))
+
+    def index(self, reader: Reader) -> int:
+        return max_index(reader, "services", *(("nodes",) if self.node_meta else ()))
 
     def _services(self, permissions: Permissions, reader: Reader) -> Iterable[Service | _Tagged]:
         if not self.node_meta:
-            rows = reader.scan(INSTANCES.prefix, prefix_stop(INSTANCES.prefix))
-            return (_decode_tagged(raw) for _, raw in rows)
+            return tagged_instances(reader)
         # A match would tell the metadata of a hidden node.
         found = _instances_on_nodes(reader, self.node_meta)
         return (each.service for each in found if may_read_node(permissions, each.node))

@@ -15,7 +15,7 @@ from registry.rpc.stream import Hello
 from registry.runtime.background import Throttle
 from registry.server.peers import result_cursors
 from registry.server.peers.result_cursors import ResultCursors
-from registry.server.reading import long_reads
+from registry.server.reading import long_reads, paged_cache
 from registry.server.reading.long_reads import answer_on_snapshot
 from registry.server.reading.reads import Reads
 from registry.state import pages
@@ -73,7 +73,10 @@ QUERIES = [
 ]
 
 
-async def test_a_long_read_returns_the_same_as_a_short_one(cluster: LocalCluster) -> None:
+async def test_a_long_read_returns_the_same_as_a_short_one(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(paged_cache, "PAGE_BYTES", 1000)  # a single page is returned as a list
     leader = await cluster.leader()
     for query in QUERIES:
         short = await leader.server.read(query, ReadOptions())

@@ -1,0 +1,95 @@
+"""The lists over the whole catalog that a server keeps: nodes, checks by state, and services."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import groupby
+from typing import Any
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.server.reading.long_reads import LongReader
+from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
+from registry.state.catalog.health import ChecksInState
+from registry.state.catalog.queries import ListNodes, ListServices, merged_tags, tagged_instances
+from registry.state.catalog.records import fold, instances_topic, node_checks_topic, node_topic
+from registry.state.pages import Pages, encode_pages
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_tags = msgspec.msgpack.Decoder(list[dict[str, list[str]]]).decode
+
+
+class _RecordsByNode(PagedCache):
+    """A list of stored records in the order of their nodes."""
+
+    def covers(self, query: ListNodes | ChecksInState, permissions: Permissions) -> bool:
+        return not query.near
+
+    def rows(
+        self, query: ListNodes | ChecksInState, reader: LongReader, name: str | None
+    ) -> Iterable[NamedRow]:
+        return query.stored_rows(reader, name)
+
+    def answer(
+        self,
+        query: ListNodes | ChecksInState,
+        permissions: Permissions,
+        reader: LongReader,
+        pages: list[CachedPage],
+    ) -> tuple[int, SharedPages]:
+        reads_all = all(permissions.allows_all(each, "read") for each in query.filtered_by)
+        if reads_all and not query.node_meta:
+            return query.index(reader), SharedPages(self.kind, pages)
+        shown: list[CachedPage] = []
+        for page in pages:
+            rows: Iterable[Any] = reader.through(Pages(self.kind, [page.piece]).rows())
+            chosen = query.visible(permissions, query.select(reader, rows))
+            is_whole = len(chosen) == len(page.names)
+            shown += [page] if is_whole else map(CachedPage, encode_pages(chosen))
+        return query.index(reader), SharedPages(self.kind, shown)
+
+
+class NodeList(_RecordsByNode):
+    """Answers `ListNodes`."""
+
+    kind = ListNodes
+    followed = (node_topic(""),)
+
+
+class CheckLists(_RecordsByNode):
+    """Answers `ChecksInState`, with one list for each state."""
+
+    kind = ChecksInState
+    followed = (node_checks_topic(""),)
+
+    def list_name(self, query: ChecksInState) -> str:
+        return query.state
+
+
+class ServiceList(PagedCache):
+    """Answers `ListServices`. A row has the tags of one service, by the spellings of its name."""
+
+    kind = ListServices
+    followed = (instances_topic(""),)
+
+    def covers(self, query: ListServices, permissions: Permissions) -> bool:
+        return not query.node_meta
+
+    def rows(self, query: ListServices, reader: LongReader, name: str | None) -> Iterable[NamedRow]:
+        services = groupby(tagged_instances(reader, name), lambda each: fold(each.name))
+        return ((folded, _encode(merged_tags(instances))) for folded, instances in services)
+
+    def answer(
+        self,
+        query: ListServices,
+        permissions: Permissions,
+        reader: LongReader,
+        pages: list[CachedPage],
+    ) -> tuple[int, dict[str, list[str]]]:
+        reads_all = permissions.allows_all("service", "read")
+        tags: dict[str, list[str]] = {}
+        for page in pages:
+            for row in reader.through(_decode_tags(page.piece)):
+                tags |= row if reads_all else query.visible(permissions, row)
+        return query.index(reader), {name: tags[name] for name in sorted(tags)}

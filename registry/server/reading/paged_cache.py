@@ -1,0 +1,202 @@
+"""Keeps a list over the whole catalog as encoded pages, and reads only the changed rows again.
+
+Such a list may have 100,000 rows, too many for the objects of `list_cache`. Its rows are ordered by
+a *name* that topics report: their node, or their service. A write does nothing here. The next read
+asks `registry.state.recent` for the changed names, and replaces their rows in the pages that have
+them. All other pages stay the same objects, and so keep their JSON.
+
+A version of a list never changes. Each read makes the version of its own moment from the latest
+one: on the event loop if that takes one slice, otherwise in the background (`long_reads`).
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from heapq import merge
+from operator import itemgetter
+from typing import Any, ClassVar, Final
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.server.reading.long_reads import (
+    FirstSlice,
+    LongReader,
+    TakesLong,
+    read_on_snapshot,
+)
+from registry.server.reading.query_cache import QueryCache
+from registry.state.base import Query
+from registry.state.machine import StateMachine
+from registry.state.pages import Pages, page_of, split_page
+from registry.state.topics import Topic
+from registry.values.bounded_dict import BoundedDict
+
+#: The size of the lists of one cache together. Their JSON needs about as much again.
+BYTES_MAX: Final = 32 * 1024 * 1024
+
+#: The size of a new page. A change costs its JSON and compression, about a millisecond. A page is
+#: split when it has grown by half.
+PAGE_BYTES: Final = 24 * 1024
+
+#: Added to the size of each row for its name, and of each list for its Python objects.
+_ROW_BYTES, _LIST_BYTES = 64, 512
+
+#: A list starts over if more names have changed than half of its rows, within these limits.
+_CHANGES_MIN, _CHANGES_MAX = 8, 4096
+
+#: The lower-case name of a row, and the row in MessagePack.
+NamedRow = tuple[str, bytes | msgspec.Raw]
+
+_name_of = itemgetter(0)
+
+
+class CachedPage(msgspec.Struct, gc=False):
+    """One version of a page. A change creates a new `CachedPage`, so `json` is never stale."""
+
+    piece: bytes
+    #: The name of each row. Empty for a page that belongs to a single answer.
+    names: tuple[str, ...] = ()
+    #: A function that returns the view of a row, and the JSON array of these views.
+    #: `registry.http.long_responses` sets it.
+    json: tuple[Callable[[Any], object], bytes] | None = None
+
+
+class SharedPages(Pages):
+    """The pages of an answer, which other reads share."""
+
+    __slots__ = ("cached",)
+
+    def __init__(self, kind: type[Query], cached: list[CachedPage]) -> None:
+        super().__init__(kind, (page.piece for page in cached))
+        self.cached = cached
+
+
+class _Version(msgspec.Struct, frozen=True):
+    """A list as it was at one index of the state."""
+
+    as_of: int
+    pages: list[CachedPage]
+    rows: int
+    size: int
+
+
+class PagedCache(QueryCache):
+    """The lists of one type of query. The least recently read list is dropped first.
+
+    A list does not depend on the token or on filters: `answer` selects from it in each read.
+    """
+
+    #: One topic of each kind that has the name of a changed row.
+    followed: ClassVar[tuple[Topic, ...]]
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine = machine
+        self._first_slice = FirstSlice(machine.reader)
+        self._generation = machine.generation
+        self._lists = BoundedDict[str, _Version](BYTES_MAX)
+
+    @property
+    def size(self) -> int:
+        """The size of all lists in bytes."""
+        return self._lists.size
+
+    def list_name(self, query: Any) -> str:
+        """Which list the query selects from, if there are several."""
+        return ""
+
+    @abstractmethod
+    def rows(self, query: Any, reader: LongReader, name: str | None) -> Iterable[NamedRow]:
+        """The rows of one name in the query's list; for None all rows, ordered by name."""
+
+    @abstractmethod
+    def answer(
+        self, query: Any, permissions: Permissions, reader: LongReader, pages: list[CachedPage]
+    ) -> tuple[int, Any]:
+        """Like `Query.run_as`, from the pages of the query's list. It may run in a thread."""
+
+    async def find(self, query: Any, permissions: Permissions) -> tuple[int, Any]:
+        """Like `Query.run_as`, on the state at the moment of this call."""
+        machine, key = self._machine, self.list_name(query)
+        if self._generation != machine.generation:
+            self._generation = machine.generation
+            self._lists.clear()
+        generation, index, known = machine.generation, machine.index, self._lists.get(key)
+        changed = None if known is None else self._changed_names(known)
+
+        def read(reader: LongReader) -> tuple[_Version, tuple[int, Any]]:
+            if known is None or changed is None:
+                pages = list(_paged(self.rows(query, reader, None)))
+            else:
+                pages = _updated(known.pages, changed, lambda name: self.rows(query, reader, name))
+            return _version(key, index, pages), self.answer(query, permissions, reader, pages)
+
+        self._first_slice.begin()
+        try:
+            version, found = read(self._first_slice)
+        except TakesLong:
+            version = None
+        if version is None:
+            version, found = await read_on_snapshot(machine.snapshot(), read)
+        latest = self._lists.get(key)
+        if generation == machine.generation and (latest is None or latest.as_of <= index):
+            self._lists.put(key, version, version.size)
+        return found
+
+    def _changed_names(self, known: _Version) -> set[str] | None:
+        """None if they are not known, or if it is better to start over."""
+        if (len(known.pages) - 2) * PAGE_BYTES > 4 * known.size:
+            return None  # deletions have left mostly small pages
+        count_max = min(_CHANGES_MIN + known.rows // 2, _CHANGES_MAX)
+        return self._machine.recent.names_after(known.as_of, self.followed, count_max)
+
+
+def _version(key: str, index: int, pages: list[CachedPage]) -> _Version:
+    rows = sum(len(page.names) for page in pages)
+    size = sum(len(page.piece) for page in pages) + rows * _ROW_BYTES + _LIST_BYTES + len(key)
+    return _Version(index, pages, rows, size)
+
+
+def _updated(
+    pages: list[CachedPage], changed: set[str], rows_of: Callable[[str], Iterable[NamedRow]]
+) -> list[CachedPage]:
+    """The pages with new rows for the changed names. One name may have rows in several pages."""
+    pages = pages or [CachedPage(page_of([]))]
+    ends = [page.names[-1] for page in pages[:-1]]
+    added = defaultdict[int, list[str]](list)
+    for name in sorted(changed):
+        added[bisect_left(ends, name)].append(name)
+    result: list[CachedPage] = []
+    for at, page in enumerate(pages):
+        if at not in added and changed.isdisjoint(page.names[:1]):
+            result += [page] if page.names else []
+            continue
+        old = zip(page.names, split_page(page.piece), strict=True)
+        kept = (row for row in old if row[0] not in changed)
+        new = (row for name in added[at] for row in rows_of(name))
+        result += _paged(merge(kept, new, key=_name_of))
+    return result
+
+
+def _paged(rows: Iterable[NamedRow]) -> Iterator[CachedPage]:
+    """Pages of `PAGE_BYTES`. The last one takes a short rest as well, instead of a new page."""
+    page: list[NamedRow] = []
+    size = full_count = full_size = 0
+    for row in rows:
+        page.append(row)
+        size += len(row[1])
+        if not full_count and size >= PAGE_BYTES:
+            full_count, full_size = len(page), size
+        if full_count and size - full_size >= PAGE_BYTES // 2:
+            yield _cached_page(page[:full_count])
+            page, size, full_count = page[full_count:], size - full_size, 0
+    if page:
+        yield _cached_page(page)
+
+
+def _cached_page(rows: list[NamedRow]) -> CachedPage:
+    names, encoded = zip(*rows, strict=True)
+    return CachedPage(page_of(encoded), names)

@@ -1,0 +1,176 @@
+"""Lists over the whole catalog equal those of the store, and only changed pages are made again."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import math
+import random
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from registry.acl.filtering import FilteringPermissions
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.rules import AclRule
+from registry.http import formatting
+from registry.http.api import JSON_TYPE, ApiResponse
+from registry.http.formatting import format_body
+from registry.http.long_responses import set_list
+from registry.http.schemas.catalog_views import check_view
+from registry.server.reading import long_reads, paged_cache
+from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
+from registry.state import recent
+from registry.state.base import Query
+from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.health import ChecksInState
+from registry.state.catalog.queries import ListNodes, ListServices
+from registry.state.pages import Pages
+from registry.values.catalog import Check
+from support.random_commands import RandomCommands
+from support.seeds import seed_from
+from support.state import START_MS, Replica
+
+SEED = seed_from("REGISTRY_PAGED_CACHE_SEED")
+
+ALL_CHECKS = ChecksInState(state="any")
+QUERIES: list[Query] = [
+    ListServices(),
+    *(ListNodes(node_meta=meta) for meta in ({}, {"rack": "1"})),
+    *(ChecksInState(state=state) for state in ("any", "passing", "critical", "none")),
+    ChecksInState(state="any", node_meta={"rack": "1"}),
+]
+HIDDEN = {"node": "n1", "service": "db"}
+SOME_PERMISSIONS = Permissions([AclRule(*each, True, "deny") for each in HIDDEN.items()], "allow")
+
+
+@pytest.fixture(autouse=True)
+def _short_reads_and_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(long_reads, "FIRST_SLICE_S", math.inf)
+    monkeypatch.setattr(paged_cache, "PAGE_BYTES", 300)
+
+
+def register(node: int, output: str = "", checks: int = 3) -> Register:
+    own = tuple(Check(check_id=f"c{number}", output=output) for number in range(checks))
+    return Register(node=f"h\x00{node:02}", address="10.0.0.1", checks=own)
+
+
+def filled(nodes: int) -> Replica:
+    replica = Replica()
+    replica.apply_all([register(node) for node in range(nodes)])
+    return replica
+
+
+async def body_of(
+    rows: Any, show: Callable[[Any], object], *, pretty: bool = False, encoding: str = ""
+) -> bytes:
+    response = ApiResponse(200, b"", JSON_TYPE, [], is_json=True)
+    await set_list(response, rows, show)
+    await format_body(response, pretty, encoding)
+    body = response.body + b"".join(response.pieces or ())
+    return gzip.decompress(body) if encoding else body
+
+
+@pytest.mark.parametrize("is_tight", [False, True], ids=["usual limits", "tight limits"])
+async def test_answers_equal_those_of_the_store(
+    is_tight: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_tight:
+        monkeypatch.setattr(recent, "ROWS_MAX", 2)
+        for name, value in {"BYTES_MAX": 4000, "PAGE_BYTES": 1, "_CHANGES_MIN": 1}.items():
+            monkeypatch.setattr(paged_cache, name, value)
+    rng, replica = random.Random(SEED), filled(0 if is_tight else 4)
+    commands, store = RandomCommands(rng, START_MS), replica.machine.reader
+    caches = {each.kind: each(replica.machine) for each in (NodeList, CheckLists, ServiceList)}
+    dump, seen = replica.dump(), Counter[str]()
+    for step in range(200):
+        batch = [commands.draw(replica.index + 1) for _ in range(rng.randint(1, 4))]
+        replica.now_ms = batch[0].now_ms
+        replica.apply_all([*batch, commands.register()])
+        if not is_tight:
+            replica.apply(register(rng.randrange(6), "<" * rng.randrange(90), rng.randrange(7)))
+        if step % 50 == 25:
+            dump = replica.dump()
+        elif step % 100 == 49:
+            replica.machine.restore([dump])
+        elif step % 100 == 99:
+            replica.restore(dump)
+        for query in rng.sample(QUERIES, 3):
+            where = f"REGISTRY_PAGED_CACHE_SEED={SEED}, step {step}, {query}"
+            rules = rng.choice((ALL_PERMISSIONS, SOME_PERMISSIONS))
+            asked, expected = FilteringPermissions(rules), FilteringPermissions(rules)
+            monkeypatch.setattr(long_reads, "FIRST_SLICE_S", -1.0 if step % 7 == 0 else math.inf)
+            cache = caches[type(query)]
+            index, found = await cache.find(query, asked)
+            assert cache.size <= paged_cache.BYTES_MAX
+            right_index, right = query.run_as(expected, store)
+            assert (index, asked.has_hidden) == (right_index, expected.has_hidden), where
+            if not isinstance(found, Pages):
+                assert list(found.items()) == list(right.items()), where
+                continue
+            seen["several pages"] += len(found.pieces) > 1
+            seen["filtered"] += asked.has_hidden
+            assert list(found.copy().rows()) == right, where
+            if step % 4 == 0:
+                show, pretty = rng.choice((repr, ascii)), rng.random() < 0.3
+                body = await body_of(found, show, pretty=pretty, encoding=rng.choice(("", "gzip")))
+                assert body == await body_of(right, show, pretty=pretty), where
+    assert min(seen["several pages"], seen["filtered"]) > 10
+
+
+async def test_a_compressed_page_is_right_in_each_place_and_format() -> None:
+    replica = filled(10)
+    cache = CheckLists(replica.machine)
+    for node in range(10):
+        for pretty in (False, True, False):
+            _, pages = await cache.find(ALL_CHECKS, ALL_PERMISSIONS)
+            expected = await body_of(replica.ask(ALL_CHECKS), check_view, pretty=pretty)
+            assert await body_of(pages, check_view, pretty=pretty, encoding="gzip") == expected
+        replica.apply(Deregister(node=register(node).node))
+
+
+async def test_only_the_changed_page_is_encoded_and_compressed_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    replica, shown, compressed = filled(40), list[Check](), list[bytes]()
+    cache, show, deflated = CheckLists(replica.machine), shown.append, formatting._deflated
+
+    def recorded(throttle: Any, text: bytes) -> bytes:
+        compressed.append(text)
+        return deflated(throttle, text)
+
+    monkeypatch.setattr(formatting, "_deflated", recorded)
+    await body_of((await cache.find(ALL_CHECKS, ALL_PERMISSIONS))[1], show, encoding="gzip")
+    assert len(shown) == 120
+    assert len(compressed) > 20
+    shown.clear()
+    compressed.clear()
+    replica.apply(register(7, "new", checks=1))
+    await body_of((await cache.find(ALL_CHECKS, ALL_PERMISSIONS))[1], show, encoding="gzip")
+    assert "new" in {check.output for check in shown}
+    assert len(shown) < 15
+    assert len(compressed) <= 3  # the pages with that node, and the closing bracket
+
+
+@pytest.mark.parametrize("is_restored", [False, True], ids=["a write", "a snapshot"])
+async def test_a_read_in_the_background_leaves_no_outdated_list(
+    is_restored: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replica = filled(5)
+    cache, before = CheckLists(replica.machine), ALL_CHECKS.run(replica.machine.reader)
+    monkeypatch.setattr(long_reads, "FIRST_SLICE_S", -1.0)
+    async with asyncio.TaskGroup() as group:
+        slow = group.create_task(cache.find(ALL_CHECKS, ALL_PERMISSIONS))
+        await asyncio.sleep(0)
+        if is_restored:
+            replica.machine.restore([filled(2).dump()])
+        else:
+            replica.apply(register(2, "new"))
+        monkeypatch.setattr(long_reads, "FIRST_SLICE_S", math.inf)
+        await cache.find(ALL_CHECKS, ALL_PERMISSIONS)
+    index, pages = slow.result()
+    assert (index, list(pages.rows())) == before
+    _, pages = await cache.find(ALL_CHECKS, ALL_PERMISSIONS)
+    assert list(pages.rows()) == replica.ask(ALL_CHECKS)
