@@ -32,6 +32,7 @@ from registry.errors import (
     Rejected,
     Unreachable,
 )
+from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.runtime.shares import CallBudget
 from registry.server.access.bound import BoundBackend
@@ -208,13 +209,13 @@ class ClientBackend:
                 self._count("client.rpc.failed")
                 why = str(error) or "no answer"
                 logger.warning("server failed: server=%s error=%s", server, why)
-                self._failed(server)
+                self.server_failed(server)
                 if not call.repeatable:
                     reason = str(error) or f"no answer from {server} in {limit_s:g} s"
                     raise OutcomeUnknown(f"outcome unknown: {reason}") from error
                 if isinstance(error, TimeoutError):
                     raise NoLeader from error  # the timeout covered the whole hold time
-            self._failed(server)
+            self.server_failed(server)
             failed += 1
 
     async def _back_off(self, server: str, refusal: RateLimited, refusals: int, hold: Hold) -> None:
@@ -227,7 +228,12 @@ class ClientBackend:
             pause_s = min(RETRY_S * 2 ** min(rounds, 8), REFUSED_PAUSE_S_MAX)
             await hold.spend(asyncio.sleep(pause_s * self._random.uniform(0.5, 1)))
 
-    def _failed(self, server: str) -> None:
+    async def connect(self, server: str) -> Connection:
+        """Return the connection to a server, for calls that depend on it. Raises `Unreachable`."""
+        return await self._pool.connect(server)
+
+    def server_failed(self, server: str) -> None:
+        """Use the next server from now on."""
         self.servers.failed(server)
         if server not in self._gossip_servers:
             self._update()

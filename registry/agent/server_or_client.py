@@ -29,6 +29,7 @@ from registry.agent.rate_limit import LimitedBackend, RateLimit, RequestLimits
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.views.local import LocalViews
+from registry.agent.views.remote import RemoteViews
 from registry.agent.views.view import Views
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError
@@ -136,7 +137,7 @@ class AgentRole:
 
 
 class ClientRole(AgentRole):
-    """A client agent: stores no data and forwards all requests to live servers of the LAN pool."""
+    """A client agent: keeps views, and sends other requests to live servers of the LAN pool."""
 
     backend: ClientBackend
 
@@ -165,7 +166,10 @@ class ClientRole(AgentRole):
             burst=config.limits.rpc_max_burst,
             count=metrics.count,
         )
-        self.views = Views(self.backend)
+        self.views = views = RemoteViews(
+            self.backend, config.performance.view_cache_mb << 20, metrics, config.acl
+        )
+        metrics.collectors.append(views.set_gauges)
         self.pools = Pools(
             lan, None, datacenter=config.datacenter, ask_server_for_keys=self.backend.ask
         )

@@ -82,6 +82,7 @@ from registry.server.secrets.keeper import SecretKeeper
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.validation import Validators
+from registry.server.views.subscriptions import Subscriptions
 from registry.state.backup.restore import SwitchState
 from registry.state.base import AgentRequest
 from registry.state.cluster import cluster_identity
@@ -130,7 +131,12 @@ def build_server(
     read_router = ReadRouter(access.local_reads, core.forwarding, core.driver, core.count_query)
     call_router = CallRouter(access.local_calls(handlers, read_router), core.forwarding)
     rpc = core.network.rpc
-    endpoint = ServerCalls(rpc, core.admit, write_router, read_router, call_router, handlers)
+    subscriptions = Subscriptions(
+        machine, core.driver, reads, access.authorizer, core.admit, host.recorder
+    )
+    endpoint = ServerCalls(
+        rpc, core.admit, write_router, read_router, call_router, handlers, subscriptions
+    )
     rpc.serve(endpoint.handlers())
 
     housekeeping = Housekeeping(machine, state.propose, settings.facts.feature_level)
@@ -177,6 +183,7 @@ def build_server(
         authorizer=access.authorizer,
         reads=reads,
         cache_validator=CacheValidator(machine, reads, access.authorizer, core.count_query),
+        subscriptions=subscriptions,
         proposer=core.proposer,
         write_router=write_router,
         read_router=read_router,
@@ -195,6 +202,7 @@ def build_server(
             cluster.bootstrap.run,
             cluster.rejoin.run,
             core.feed.run,
+            subscriptions.run,
             core.datacenters.run,
             *(cache.warm_up for cache in caches),
             *access.tasks,

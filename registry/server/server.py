@@ -34,6 +34,7 @@ from registry.server.reading.reads import Reads
 from registry.server.reconcile import Reconciler
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
 from registry.server.settings import ServerSettings
+from registry.server.views.subscriptions import Subscriptions
 from registry.state.base import (
     Command,
     Query,
@@ -64,6 +65,7 @@ class Server:
     authorizer: Authorizer | None
     reads: Reads
     cache_validator: CacheValidator
+    subscriptions: Subscriptions
     proposer: Proposer
     write_router: WriteRouter
     read_router: ReadRouter

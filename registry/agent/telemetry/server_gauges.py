@@ -52,6 +52,7 @@ class ServerGauges:
         metrics.gauge("raft.last_index", driver.last_index)
         metrics.gauge("raft.applied_index", driver.applied_index)
         metrics.gauge("rpc.queries_blocking", server.reads.blocking)
+        server.subscriptions.set_gauges(metrics)
         metrics.gauge("session_ttl.active", len(server.sessions.timers) if driver.is_leader else 0)
         log = log_status(driver)
         # Also after the return to Raft, because a gauge keeps its last value.

@@ -3,5 +3,6 @@
     view = views.find(query, token) or await views.open(query, token)
     view.result, view.age_s
 
-`view` has the contract. `local` implements it on a server.
+`view` has the contract. `local` implements it on a server, and `remote` on a client agent.
+`DESIGN.md` describes the subscription between them.
 """

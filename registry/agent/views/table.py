@@ -7,15 +7,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
+from registry.server.views.messages import VIEWS_MAX
 from registry.server.views.rows import RESULT_BYTES_MAX
 
 V = TypeVar("V")
 
 #: The encoded query, and the token.
 ViewKey = tuple[bytes, str]
-
-#: Views of one agent, whatever its memory allows. A server accepts no more from one connection.
-VIEWS_MAX: Final = 8192
 
 #: Decoded rows need this many times the memory of their bytes.
 _OBJECT_FACTOR: Final = 6

@@ -18,6 +18,8 @@ from registry.server.peers import calls
 from registry.server.peers.connection_rules import validate_caller
 from registry.server.peers.result_cursors import ResultCursors, new_handle
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
+from registry.server.views.messages import FOLLOW, NEXT, FollowCall
+from registry.server.views.subscriptions import Subscriptions
 from registry.state.backup.dump import StateDump
 from registry.state.machine import decode_command, decode_query
 from registry.state.pages import Pages
@@ -98,17 +100,21 @@ class ServerCalls:
         read_router: ReadRouter,
         call_router: CallRouter,
         kinds: Iterable[type[calls.Call[Any]]],
+        subscriptions: Subscriptions,
     ) -> None:
         """`admit` applies the rate limits. `kinds` are the types that `call_router` answers."""
         self._rpc, self._admit, self._ask = rpc, admit, call_router.ask
         self._writes, self._reads = write_router, read_router
         self._dumps: dict[Caller, dict[int, _OpenDump]] = {}
         self._cursors = ResultCursors()
+        self._subscriptions = subscriptions
         self._handlers: dict[str, Callable[..., Awaitable[bytes]]] = {
             **{kind.method: partial(self._answer, kind) for kind in kinds},
             calls.WRITE: self.write,
             calls.READ: self.read,
             calls.READ_ON: self.read_on,
+            FOLLOW: self.follow_views,
+            NEXT: self.next_updates,
             calls.DumpCall.method: self.open_dump,
             calls.DUMP_NEXT: self.next_of_dump,
             calls.DUMP_CLOSE: self.close_dump,
@@ -184,6 +190,14 @@ class ServerCalls:
         return calls.encode(
             self._cursors.fetch(caller, calls.decode(body, calls.ReadOnCall).handle)
         )
+
+    async def follow_views(self, caller: Caller, body: bytes, token: str = "") -> bytes:
+        await _validate_content(body)
+        await self._subscriptions.follow(caller, calls.decode(body, FollowCall))
+        return b""
+
+    async def next_updates(self, caller: Caller, body: bytes, token: str = "") -> bytes:
+        return calls.encode(await self._subscriptions.next(caller))
 
     async def open_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = calls.DumpCall.from_body(body)

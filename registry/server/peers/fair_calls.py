@@ -12,6 +12,7 @@ from functools import partial
 from registry.errors import RemoteProtocolError
 from registry.runtime.shares import CallBudget
 from registry.server.peers import calls
+from registry.server.views.messages import NEXT
 
 
 @dataclass(slots=True)
@@ -35,6 +36,8 @@ def is_blocking(method: str, body: bytes) -> bool:
         if method == calls.WITH_TOKEN:
             envelope = calls.decode(body, calls.TokenEnvelope)
             method, body = envelope.method, envelope.body
+        if method == NEXT:
+            return True
         return method == calls.READ and calls.decode(body, calls.ReadCall).options.min_index != 0
     except RemoteProtocolError:
         return False  # its handler reports the error

@@ -42,6 +42,8 @@ from registry.values.publisher import Publisher
 #: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
 OWN_CHECKS_WAIT_S = 2.0
 
+_SHARED = ReadOptions(mode="stale", takes_pages=True)
+
 
 def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
     """Whether a server whose last contact to a leader is this old may answer a stale read."""
@@ -165,7 +167,15 @@ class Reads:
             return replace(result, value=result.value.copy())
         return result
 
-    async def _answer(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
+    async def read_as(self, query: Query, resolved: ResolvedToken | None, token: str) -> ReadResult:
+        """A stale read with permissions that the caller has checked. Secrets stay encrypted."""
+        assert (resolved is None) == (self._access is None), "access control needs permissions"
+        return await self._answer(query, _SHARED, token, resolved)
+
+    async def _answer(
+        self, query: Query, options: ReadOptions, token: str, given: ResolvedToken | None = None
+    ) -> ReadResult:
+        access = self._access if given is None else None
         own_checks = self._has_own_checks
         if (
             own_checks
@@ -176,19 +186,19 @@ class Reads:
             await is_set_within(own_checks, OWN_CHECKS_WAIT_S)
         while True:
             mode = await self.admit(options)
-            if self._access is not None and self._access.needs_preparation(token):
-                await self._access.prepare_read(query, token)
+            if access is not None and access.needs_preparation(token):
+                await access.prepare_read(query, token)
             generation = self._machine.generation
             try:
-                resolved = None if self._access is None else self._access.admit(query, token)
+                resolved = given if access is None else access.admit(query, token)
                 permissions = (
                     None if resolved is None else FilteringPermissions(resolved.permissions)
                 )
                 own_index = subject_index(self._machine.reader, query)  # of the same moment
                 found = await self._run(query, options, resolved, permissions)
-                if self._access is not None and type(query) is ResolveToken:
-                    found = found[0], self._access.for_agent(found[1])
-                if resolved and self._access and (secrets := self._access.secrets).is_needed:
+                if access is not None and type(query) is ResolveToken:
+                    found = found[0], access.for_agent(found[1])
+                if resolved and access and (secrets := access.secrets).is_needed:
                     found = found[0], await secrets.revealed(query, found[1], resolved.permissions)
             except StorageError as cause:
                 self.failures.publish(cause)

@@ -168,7 +168,7 @@ def server_methods() -> list[str]:
     values = [value for module in modules for value in vars(module).values()]
     kinds = [each for each in values if isinstance(each, type) and hasattr(each, "method")]
     sent = [each for each in kinds if issubclass(each, calls.Call)]
-    return list(ServerCalls(Mock(), Mock(), Mock(), Mock(), Mock(), sent).handlers())
+    return list(ServerCalls(Mock(), Mock(), Mock(), Mock(), Mock(), sent, Mock()).handlers())
 
 
 METHODS = (*server_methods(), "raft", "", "no such method")

@@ -258,7 +258,7 @@ SHOWN_BY = {
     "unit/http/test_response_cache.py::test_a_repeated_request_runs_no_query": (
         "performance.response_cache_mb"
     ),
-    "unit/agent/views/test_local_views.py::test_the_memory_of_views_is_configurable": (
+    "unit/agent/views/test_remote_views.py::test_the_memory_of_views_is_configurable": (
         "performance.view_cache_mb"
     ),
     "unit/http/endpoints/test_endpoints.py::test_profiles": "enable_debug",

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator
 import pytest
 
 from registry.agent.views.local import LocalViews
-from registry.config.values import Performance
 from registry.server.server import Server
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
@@ -57,8 +56,3 @@ async def test_a_result_that_is_too_large_is_served_but_not_kept(server: Server)
     view = await views.open(KEY, "")
     assert len(view.result.value.value) == 200_000
     assert (view.use(view.result), len(views.table)) == (False, 0)
-
-
-def test_the_memory_of_views_is_configurable(server: Server) -> None:
-    assert views_of(server, Performance().view_cache_mb << 20).covers(KEY)
-    assert not views_of(server, 0).covers(KEY)

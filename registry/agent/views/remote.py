@@ -1,0 +1,288 @@
+"""The views of a client agent, which one subscription to a server keeps current.
+
+A view begins with an ordinary stale read. The subscription then tells the server the digest of the
+result, and gets only what has changed. It does the same for all views at the next server.
+
+It needs no other part of an agent, but a `Pool` of its own: a connection has one subscription.
+
+    backend = ClientBackend(pool, count=...)
+    views = RemoteViews(backend, 128 << 20, NullRecorder())     # run both in tasks
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import math
+import random
+import time
+from functools import partial
+from typing import Final
+
+from registry.agent.client_backend import ClientBackend
+from registry.agent.views.draft import Draft
+from registry.agent.views.kept import AGE_S_MIN, REFUSED_S, KeptView, KeptViews
+from registry.agent.views.subscription import Subscription
+from registry.agent.views.table import ViewKey
+from registry.agent.views.view import View
+from registry.config.values import Acl
+from registry.errors import NotFound, PermissionDenied, RegistryError, Rejected
+from registry.rpc.faults import error_of
+from registry.runtime.backoff import Backoff
+from registry.runtime.tasks import is_set_within
+from registry.server.views.messages import Current, Ended, Follow, Piece, TokenTerms, Updates
+from registry.server.views.rows import Version
+from registry.state.base import Query, ReadResult
+from registry.values.bounded_dict import BoundedDict
+from registry.values.durations import SECOND
+from registry.values.recorder import Recorder
+
+logger = logging.getLogger("registry.agent.client")
+
+#: The pause before the next server is tried. Its randomness spreads the agents of a failed one.
+RETRY_S_FIRST, RETRY_S_MAX = 0.25, 2.0
+
+#: How long the first view of a token waits to learn when the token expires.
+TERMS_WAIT_S: Final = 5.0
+_TERMS_MAX: Final = 4096
+
+
+class RemoteView(KeptView):
+    _views: RemoteViews
+
+    def __init__(
+        self,
+        views: RemoteViews,
+        number: int,
+        query: Query,
+        key: ViewKey,
+        result: ReadResult,
+        version: Version,
+        terms: TokenTerms | None,
+    ) -> None:
+        """Without `terms`, the view is not served until a server has confirmed it."""
+        super().__init__(views, query, key, result)
+        self.number, self.digest, self.terms = number, version.digest, terms
+        self.position = result.index
+        #: Whether the present subscription has made it current.
+        self.is_confirmed = False
+        self.draft: Draft | None = None
+        self._updated = asyncio.Event()
+
+    @property
+    def age_s(self) -> float:
+        age_s = time.monotonic() - self._current_at_s
+        if self.is_confirmed:
+            age_s = min(age_s, self._views.silence_s())
+        return age_s if age_s >= AGE_S_MIN else 0.0
+
+    def use(self, result: ReadResult) -> bool:
+        if result is not self.result or self.is_dropped or (terms := self.terms) is None:
+            return False
+        if terms.expires_ms and self._left_s() <= 0:
+            self._views.table.drop(self.key)
+            return False
+        self._views.table.use(self.key, time.monotonic())
+        age_s_max = self._views.ages_s_max[terms.has_roles]
+        return age_s_max == math.inf or self.age_s <= age_s_max
+
+    def _left_s(self) -> float:
+        """The time until the token expires."""
+        expires_ms = self.terms.expires_ms if self.terms else 0
+        return expires_ms / 1000 - time.time() if expires_ms else math.inf
+
+    async def changed(self, min_index: int) -> None:
+        result = self.result
+        while self.result is result and result.index <= min_index and not self.is_dropped:
+            left_s = self._left_s()
+            if not await self.wait_for_update(None if left_s == math.inf else left_s):
+                return
+
+    async def wait_for_update(self, limit_s: float | None) -> bool:
+        """Wait until the view is confirmed, changed or dropped. False after the time limit."""
+        self.waiters += 1
+        try:
+            return await is_set_within(self._updated, limit_s)
+        finally:
+            self.waiters -= 1
+
+    def wake_waiters(self) -> None:
+        if self.waiters:
+            self._updated.set()
+            self._updated = asyncio.Event()
+
+    def as_follow(self) -> Follow:
+        return Follow(self.number, self.key[0], self.token, self.digest, self.position)
+
+    def add(self, piece: Piece) -> None:
+        self.draft = self.draft or Draft(type(self.query), self.result.value)
+        self.draft.add(piece)
+
+    def confirm(self, current: Current) -> None:
+        version = current.version
+        if self.draft is not None:
+            self.result = ReadResult(
+                index=version.index, value=self.draft.value, mode="stale", filtered=version.filtered
+            )
+        self.digest, self.position, self.terms = version.digest, current.position, current.terms
+        self.draft, self.is_confirmed = None, True
+        self.wake_waiters()
+
+    def note_current(self, at_s: float) -> None:
+        self._current_at_s = max(self._current_at_s, at_s)
+
+
+class RemoteViews(KeptViews[RemoteView]):
+    """Implements `Views` on a client agent. `run` owns the subscription."""
+
+    def __init__(
+        self, backend: ClientBackend, bytes_max: int, recorder: Recorder, acl: Acl | None = None
+    ) -> None:
+        """`acl` has the limits of the ACL cache, which also hold for views in an outage."""
+        super().__init__(backend, bytes_max, recorder)
+        self._servers = backend
+        #: The highest age at which a view is served, for tokens without and with roles.
+        self.ages_s_max = _ages_s_max(acl or Acl())
+        self._numbers = itertools.count()
+        self._by_number: dict[int, RemoteView] = {}
+        self._terms = BoundedDict[str, TokenTerms](_TERMS_MAX)
+        self._has_views = asyncio.Event()
+        self._subscription: Subscription | None = None
+        #: Whether the server of the subscription has a leader.
+        self._is_live = False
+        self._random = random.Random()
+        #: No views are kept until this time, because the server does not know subscriptions.
+        self._unsupported_until_s = 0.0
+
+    def covers(self, query: Query) -> bool:
+        return super().covers(query) and self._unsupported_until_s <= time.monotonic()
+
+    def silence_s(self) -> float:
+        """The time since the subscription was last known to be live; infinite if it is not."""
+        subscription = self._subscription
+        return subscription.silence_s() if subscription and self._is_live else math.inf
+
+    # Opening and dropping
+
+    async def _load_once(self, query: Query, key: ViewKey) -> View:
+        return await self._loads.join(key, partial(self._load, query, key))
+
+    async def _load(self, query: Query, key: ViewKey) -> View:
+        token = key[1]
+        result = await self.read(query, token)
+        # A view that is kept, but may not be served now, can be newer than this result.
+        version = None if self.table.get(key) else await self._version_of(key, result)
+        if version is None or self.table.get(key) or not self.covers(query):
+            return View(self, query, token, result)
+        terms = self._terms.get(token) if token else TokenTerms()
+        view = RemoteView(self, next(self._numbers), query, key, result, version, terms)
+        self._by_number[view.number] = view
+        self._has_views.set()
+        if self._subscription is not None:
+            self._subscription.follow(view.as_follow())
+        self._put(view, version.size)
+        if terms is None and not view.is_dropped:
+            await view.wait_for_update(TERMS_WAIT_S)
+        return View(self, query, token, result) if view.is_dropped else view
+
+    def _dropped(self, view: RemoteView) -> None:
+        super()._dropped(view)
+        view.note_current(time.monotonic() - view.age_s)
+        view.is_confirmed, view.draft = False, None
+        view.wake_waiters()
+        del self._by_number[view.number]
+        if not self._by_number:
+            self._has_views.clear()
+        if self._subscription is not None:
+            self._subscription.unfollow(view.number)
+
+    # The subscription
+
+    async def run(self) -> None:
+        backoff = Backoff(self._random, max_s=RETRY_S_MAX, first_s=RETRY_S_FIRST)
+        while True:
+            await self._has_views.wait()
+            server = await self._servers.wait_for_server()
+            began_s = time.monotonic()
+            try:
+                await self._subscribe(server)
+            except (RegistryError, TimeoutError) as error:
+                self._note_failure(server, error)
+                if time.monotonic() - began_s > RETRY_S_MAX:
+                    backoff.reset()
+                await asyncio.sleep(backoff.failed(0))
+
+    async def _subscribe(self, server: str) -> None:
+        """Follow all views at one server. Returns if they are gone, or the agent uses another."""
+        subscription = Subscription(await self._servers.connect(server), self._random)
+        for view in self.table:
+            subscription.follow(view.as_follow())
+        self._subscription = subscription
+        self._recorder.count("views.subscribe")
+
+        def take(answer: Updates) -> bool:
+            self._take(answer)
+            return bool(self.table) and self._servers.servers.current == server
+
+        try:
+            await subscription.run(take)
+        finally:
+            self._stop_being_live(subscription.unheard_s())
+            self._subscription = None
+            for view in self.table:
+                view.is_confirmed, view.draft = False, None
+
+    def _note_failure(self, server: str, error: Exception) -> None:
+        logger.debug("subscription ended: server=%s error=%s", server, error)
+        if isinstance(error, NotFound):
+            return  # the server has dropped it, and takes a new one
+        if not isinstance(error, Rejected):
+            self._servers.server_failed(server)
+            return
+        logger.info("a server keeps no views current: server=%s error=%s", server, error)
+        self._unsupported_until_s = time.monotonic() + REFUSED_S
+        for view in list(self.table):
+            self.table.drop(view.key)
+
+    def _take(self, answer: Updates) -> None:
+        if answer.has_leader:
+            self._is_live = True
+            self._drop_idle()
+        else:
+            self._stop_being_live(answer.last_contact_ms / 1000)
+        for update in answer.updates:
+            if (view := self._by_number.get(update.view)) is None:
+                continue  # dropped meanwhile
+            if isinstance(update, Piece):
+                view.add(update)
+            elif isinstance(update, Current):
+                view.confirm(update)
+                self._terms[view.token] = update.terms
+                self._put(view, update.version.size)
+                self._recorder.count("views.update")
+            else:
+                self._end(view, update)
+
+    def _end(self, view: RemoteView, ended: Ended) -> None:
+        self.table.drop(view.key)
+        if isinstance(error_of(ended.fault), PermissionDenied):
+            self._terms.pop(view.token, None)
+        else:
+            self._refuse(view.key)
+
+    def _stop_being_live(self, since_s: float) -> None:
+        """Let the confirmed views age, starting this many seconds ago."""
+        if self._is_live:
+            self._is_live, at_s = False, time.monotonic() - since_s
+            for view in self.table:
+                if view.is_confirmed:
+                    view.note_current(at_s)
+
+
+def _ages_s_max(acl: Acl) -> tuple[float, float]:
+    """Only the down policy "deny" forgets permissions. "allow" shows no more than was known."""
+    if not acl.enabled or acl.down_policy != "deny":
+        return math.inf, math.inf
+    ttl_ns = min(acl.token_ttl_ns, acl.policy_ttl_ns)
+    return ttl_ns / SECOND, min(ttl_ns, acl.role_ttl_ns) / SECOND

@@ -1,0 +1,118 @@
+"""One subscription on one connection: it sends what to follow, and receives the updates."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final
+
+from registry.errors import NoLeader, RateLimited
+from registry.rpc.connection import Connection
+from registry.runtime.tasks import task_group
+from registry.server.peers.calls import decode, encode
+from registry.server.views.messages import (
+    FOLLOW,
+    FOLLOWS_MAX,
+    HEARTBEAT_S,
+    NEXT,
+    Follow,
+    FollowCall,
+    Updates,
+)
+
+#: A server that has no leader, or is behind, is left after a random time in this range. Most
+#: elections are over by then, and not all agents move at once.
+PATIENCE_S = (4.0, 8.0)
+
+#: The pool pings a server that owes an answer twice a second. Silence is longer than this.
+SILENT_S: Final = 4.0
+
+#: Time limit of a call, for a server that answers pings but no calls.
+CALL_LIMIT_S: Final = 2 * HEARTBEAT_S
+
+#: The longest pause after a rate limit has refused a call.
+_REFUSED_PAUSE_S: Final = 2.0
+#: A call is full when its queries and tokens have this size.
+_CALL_BYTES: Final = 64 << 10
+
+
+class Subscription:
+    """It ends with its first error. The next one starts again from the views' digests."""
+
+    def __init__(self, connection: Connection, rng: random.Random) -> None:
+        self._connection, self._random = connection, rng
+        self._now_s = asyncio.get_running_loop().time
+        self._follow: OrderedDict[int, Follow] = OrderedDict()
+        self._unfollow: list[int] = []
+        self._has_changes = asyncio.Event()
+
+    def follow(self, view: Follow) -> None:
+        self._follow[view.view] = view
+        self._has_changes.set()
+
+    def unfollow(self, number: int) -> None:
+        if self._follow.pop(number, None) is None:
+            self._unfollow.append(number)
+            self._has_changes.set()
+
+    def unheard_s(self) -> float:
+        """The time since the server was last heard."""
+        return self._now_s() - self._connection.heard_at
+
+    def silence_s(self) -> float:
+        """Like `unheard_s`, but 0 while that is normal."""
+        unheard_s = self.unheard_s()
+        return unheard_s if unheard_s > SILENT_S else 0.0
+
+    async def run(self, take: Callable[[Updates], bool]) -> None:
+        """Pass each answer to `take`, until that returns False.
+
+        Raises `NoLeader` if the server stays without a leader or behind, `TimeoutError`, and the
+        errors of calls. A server that does not know them raises `Rejected`.
+        """
+        await self._send_changes(is_first=True)
+        async with task_group() as group:
+            sending = group.create_task(self._keep_sending())
+            await self._receive(take)
+            sending.cancel()
+
+    async def _receive(self, take: Callable[[Updates], bool]) -> None:
+        try:
+            async with asyncio.timeout(None) as patience:
+                while take(answer := decode(await self._call(NEXT, b""), Updates)):
+                    if answer.has_leader and not answer.is_behind:
+                        patience.reschedule(None)
+                    elif patience.when() is None:
+                        patience.reschedule(self._now_s() + self._random.uniform(*PATIENCE_S))
+        except TimeoutError:
+            if patience.expired():
+                raise NoLeader from None
+            raise
+
+    async def _keep_sending(self) -> None:
+        while True:
+            await self._has_changes.wait()
+            await self._send_changes(is_first=False)
+
+    async def _send_changes(self, *, is_first: bool) -> None:
+        follow: list[Follow] = []
+        size = 0
+        while self._follow and len(follow) < FOLLOWS_MAX and size < _CALL_BYTES:
+            follow.append(view := self._follow.popitem(last=False)[1])
+            size += len(view.query) + len(view.token)
+        body, self._unfollow = encode(FollowCall(is_first, self._unfollow, follow)), []
+        if not self._follow:
+            self._has_changes.clear()
+        while True:
+            try:
+                await self._call(FOLLOW, body)
+            except RateLimited:
+                await asyncio.sleep(self._random.uniform(0.5, 1) * _REFUSED_PAUSE_S)
+            else:
+                return
+
+    async def _call(self, method: str, body: bytes) -> bytes:
+        async with asyncio.timeout(CALL_LIMIT_S):
+            return await self._connection.call(method, body)

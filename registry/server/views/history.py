@@ -1,0 +1,78 @@
+"""The latest result of a query, and the steps that have led to it. It has no clock and no network.
+
+A subscriber is only a digest. So one that is slow costs no memory: it gets the steps that it has
+missed, or the whole result if those are no longer known.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from registry.server.views.messages import Piece
+from registry.server.views.rows import Content, Edit
+
+#: The steps that are remembered. Together they are also never larger than the result.
+STEPS_MAX: Final = 16
+
+#: An agent decodes a piece of this size in about a millisecond. A single row may be larger.
+PIECE_BYTES: Final = 64 << 10
+
+#: What an edit costs beside the bytes of its row.
+_EDIT_BYTES: Final = 16
+
+
+class _Step(NamedTuple):
+    base: bytes  # the digest of the result before it
+    edits: Sequence[Edit]
+    size: int
+
+
+def size_of(edits: Iterable[Edit]) -> int:
+    return sum([_EDIT_BYTES + (len(edit) if type(edit) is bytes else 0) for edit in edits])
+
+
+class History:
+    """Invariant: each step starts from the result of the one before, and the last gives
+    `content`."""
+
+    def __init__(self, content: Content) -> None:
+        self.content = content
+        self._steps: deque[_Step] = deque(maxlen=STEPS_MAX)
+
+    @property
+    def size(self) -> int:
+        """The bytes of the result and of the steps."""
+        return self.content.version.size + sum(step.size for step in self._steps)
+
+    def advance(self, content: Content, edits: Sequence[Edit]) -> None:
+        """Add a new result. `edits` build it from the present one."""
+        self._steps.append(_Step(self.content.version.digest, edits, size_of(edits)))
+        self.content = content
+        while self._steps and self.size > 2 * content.version.size:
+            self._steps.popleft()
+
+    def steps_from(self, digest: bytes) -> list[Sequence[Edit]]:
+        """The steps from the result with this digest to the latest one."""
+        if digest == self.content.version.digest:
+            return []
+        steps: list[Sequence[Edit]] = []
+        for step in reversed(self._steps):
+            steps.insert(0, step.edits)
+            if step.base == digest:
+                return steps
+        return [self.content.rows]
+
+
+def pieces(view: int, steps: Iterable[Sequence[Edit]]) -> Iterator[Piece]:
+    for step in steps:
+        edits: list[Edit] = []
+        size = 0
+        for edit in step:
+            if size >= PIECE_BYTES:
+                yield Piece(view, edits, is_last=False)
+                edits, size = [], 0
+            edits.append(edit)
+            size += _EDIT_BYTES + (len(edit) if type(edit) is bytes else 0)
+        yield Piece(view, edits, is_last=True)

@@ -1,0 +1,86 @@
+"""The two calls of a subscription. A connection has one subscription at most.
+
+`FOLLOW` adds and removes views, and has an empty answer. `NEXT` has no body: it waits for updates,
+and answers with `Updates`. Cancelling it ends the subscription. Both raise `NotFound` if the
+subscription has ended. An agent has one call of each kind open at most.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from registry.rpc.faults import Fault
+from registry.server.views.rows import Edit, Version
+
+FOLLOW, NEXT = "views-follow", "views-next"
+
+#: Views of one agent, whatever its memory allows. A server accepts no more in one subscription.
+VIEWS_MAX: Final = 8192
+#: Views that one call may add.
+FOLLOWS_MAX: Final = 128
+
+#: A server answers `NEXT` after this time at the latest.
+HEARTBEAT_S: Final = 15.0
+
+
+class Follow(msgspec.Struct, frozen=True, array_like=True):
+    """A view that the agent has. `view` is a number that the agent uses only once."""
+
+    view: int
+    query: bytes
+    token: str
+    digest: bytes
+    #: The index that a server's state must have reached, so that the view does not go back.
+    position: int
+
+
+class FollowCall(msgspec.Struct, frozen=True, array_like=True):
+    """If `is_first`, it begins a new subscription."""
+
+    is_first: bool
+    unfollow: list[int]
+    follow: list[Follow]
+
+
+class Piece(msgspec.Struct, frozen=True, array_like=True, tag=0):
+    """Some edits of one step. After the last piece, the next step starts from the new rows."""
+
+    view: int
+    edits: list[Edit]
+    is_last: bool
+
+
+class TokenTerms(msgspec.Struct, frozen=True, array_like=True):
+    """What an agent must know of a token to limit its views without a server."""
+
+    expires_ms: int = 0  # since 1970; 0 = never
+    has_roles: bool = False
+
+
+class Current(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """The view is current with the steps since its last `Current`, which may be none."""
+
+    view: int
+    version: Version
+    position: int
+    terms: TokenTerms
+
+
+class Ended(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """The server has removed the view, for example because its token was deleted."""
+
+    view: int
+    fault: Fault
+
+
+Update = Piece | Current | Ended
+
+
+class Updates(msgspec.Struct, frozen=True, array_like=True):
+    updates: list[Update]
+    has_leader: bool
+    last_contact_ms: int
+    #: Whether the server's state has not reached the position of some view.
+    is_behind: bool

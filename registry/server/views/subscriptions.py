@@ -1,0 +1,411 @@
+"""The subscriptions of client agents: which views each follows, and what it is sent next.
+
+Nothing is queued for an agent. A change only marks its views as due, and their updates are made
+when the agent asks for them, with the permissions that the tokens have at that moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from itertools import chain
+from typing import Final
+
+from registry.errors import Corrupt, NotFound, Overloaded, RegistryError, RemoteProtocolError
+from registry.rpc.caller import Caller
+from registry.rpc.faults import fault_of
+from registry.runtime.backlog import Backlog
+from registry.runtime.shares import Budget, Claim, current_caller
+from registry.runtime.tasks import is_set_within, task_group
+from registry.server.access.authorizer import Authorizer, ResolvedToken
+from registry.server.consensus import Consensus
+from registry.server.reading.reads import Reads
+from registry.server.views.history import pieces, size_of
+from registry.server.views.messages import (
+    FOLLOWS_MAX,
+    HEARTBEAT_S,
+    VIEWS_MAX,
+    Current,
+    Ended,
+    Follow,
+    FollowCall,
+    Piece,
+    TokenTerms,
+    Update,
+    Updates,
+)
+from registry.server.views.results import SharedResult, SharedResults
+from registry.server.views.rows import VIEWED_QUERIES, NotViewable
+from registry.state.acl.grants import PERMISSIONS_TOPIC
+from registry.state.base import Query, ReadOptions
+from registry.state.machine import StateMachine, decode_query
+from registry.state.recent import LEADERSHIP
+from registry.state.topics import ALL, Topic
+from registry.values import limits
+from registry.values.recorder import Recorder
+
+#: The memory of all results and subscriptions. The caller that has the most loses some first.
+BYTES_MAX: Final = 256 << 20
+#: What a followed view costs beside its query and its token.
+_VIEW_BYTES: Final = 512
+
+#: One answer is made and decoded in about two milliseconds. A due view counts as `_VIEW_BYTES`.
+ANSWER_BYTES: Final = 96 << 10
+#: Subscriptions that answer in one iteration of the event loop.
+_WOKEN_PER_ITERATION: Final = 32
+
+#: A subscription ends if its agent does not ask for this long. It has moved to another server.
+IDLE_S: Final = 30.0
+#: A server that has heard no leader for this long has none, whatever it has last known.
+_CONTACT_MS_MAX: Final = 10_000
+
+#: A server that is behind a view looks again after this time: not every entry has a topic.
+_BEHIND_S: Final = 1.0
+#: If a leader is behind for this long, the cluster has lost entries, as by a forced recovery.
+LOST_S: Final = 2.0
+
+#: Tokens that are checked in one iteration, and the pause after all, in which changes gather.
+_TOKENS_PER_ITERATION, _TOKENS_PAUSE_S = 16, 0.1
+
+_STALE: Final = ReadOptions(mode="stale")
+_ENDED: Final = "this connection has no subscription"
+
+
+class _FollowedView:
+    """One view of one agent. Implements `Follower`."""
+
+    def __init__(self, subscription: _Subscription, follow: Follow, query: Query) -> None:
+        self.subscription, self.query = subscription, query
+        self.id, self.token = follow.view, follow.token
+        #: What the agent has once it has received all updates.
+        self.digest, self.position = follow.digest, follow.position
+        self.size = _VIEW_BYTES + len(follow.query) + len(follow.token) + len(follow.digest)
+        self.followed_at_s = asyncio.get_running_loop().time()
+        self.result: SharedResult | None = None
+        #: The permissions for which `result` was chosen.
+        self.resolved: ResolvedToken | None = None
+        self.is_confirmed = False
+        self.error: RegistryError | None = None
+
+    def notify(self) -> None:
+        self.subscription.mark_due(self)
+
+    def fail(self, error: RegistryError) -> None:
+        self.error = error
+        self.subscription.leave_result(self)
+        self.notify()
+
+
+class _Subscription:
+    """The views of one connection."""
+
+    def __init__(self, hub: Subscriptions) -> None:
+        self._hub = hub
+        self.views: dict[int, _FollowedView] = {}
+        self.wake = asyncio.Event()
+        self.is_closed = False
+        #: The lowest position among the views in `_behind`.
+        self.awaited_index = 0
+        self._due: OrderedDict[_FollowedView, None] = OrderedDict()
+        self._behind: dict[_FollowedView, None] = {}
+        #: The rest of the updates of one view.
+        self._sending: Iterator[Update] = iter(())
+        self._status: tuple[bool, bool] | None = None
+        self._size = 0
+        self._memory = Claim(hub.memory, current_caller.get(), self.close)
+        #: None while `next` is running.
+        self._expiry: asyncio.TimerHandle | None = self._close_later()
+
+    def _close_later(self) -> asyncio.TimerHandle:
+        return asyncio.get_running_loop().call_later(IDLE_S, self.close)
+
+    def close(self) -> None:
+        self.is_closed = True
+        for view in list(self.views.values()):
+            self.remove(view)
+        if self._expiry is not None:
+            self._expiry.cancel()
+        self._sending = iter(())
+        self._hub.forget(self)
+        self.wake.set()
+
+    def add(self, view: _FollowedView) -> None:
+        if view.id in self.views or len(self.views) >= VIEWS_MAX:
+            raise Overloaded(f"a subscription has {VIEWS_MAX} views at most, each once")
+        self.views[view.id] = view
+        self._hub.by_token.setdefault(view.token, {})[view] = None
+        self.mark_due(view)
+        self._size += view.size
+        self._memory.resize(self._size)
+
+    def remove(self, view: _FollowedView) -> None:
+        self.leave_result(view)
+        del self.views[view.id]
+        self._due.pop(view, None)
+        self._behind.pop(view, None)
+        of_token = self._hub.by_token[view.token]
+        del of_token[view]
+        if not of_token:
+            del self._hub.by_token[view.token]
+        self._size -= view.size
+        self._memory.resize(self._size)
+
+    def leave_result(self, view: _FollowedView) -> None:
+        if view.result is not None:
+            self._hub.results.leave(view, view.result)
+            view.result = None
+
+    def mark_due(self, view: _FollowedView) -> None:
+        self._due[view] = None
+        self._hub.waking.add(self)
+
+    async def next(self) -> Updates:
+        """Wait for updates, for a change of this server's status, or for the heartbeat."""
+        if self._expiry is None:
+            raise RemoteProtocolError("one call for updates at a time")
+        self._expiry.cancel()
+        self._expiry = None
+        try:
+            answer = await self._wait_for_answer()
+        except BaseException:
+            self.close()  # the agent cannot know what was meant for it
+            raise
+        self._expiry = self._close_later()
+        return answer
+
+    async def _wait_for_answer(self) -> Updates:
+        now_s = asyncio.get_running_loop().time
+        ends_s = now_s() + HEARTBEAT_S
+        while not self.is_closed:
+            self.wake.clear()
+            updates = self._take_updates()
+            has_leader, last_contact_ms = self._hub.leader_contact()
+            status = has_leader, bool(self._behind)
+            if updates or status != self._status or now_s() >= ends_s:
+                self._status = status
+                return Updates(updates, has_leader, last_contact_ms, bool(self._behind))
+            if self._due:
+                self._hub.waking.add(self)
+            if not await is_set_within(self.wake, _BEHIND_S if self._behind else ends_s - now_s()):
+                if not self._behind:
+                    ends_s = now_s()  # a timer may end a little early
+                self.retry_behind()
+        raise NotFound(_ENDED)
+
+    def retry_behind(self) -> None:
+        """Make the views due that this server was behind. They count as such until their turn."""
+        self._hub.behind.pop(self, None)
+        for view in self._behind:
+            self.mark_due(view)
+
+    def _take_updates(self) -> list[Update]:
+        updates: list[Update] = []
+        size = 0
+        while size < ANSWER_BYTES:
+            if (update := next(self._sending, None)) is not None:
+                updates.append(update)
+                size += size_of(update.edits) if type(update) is Piece else 0
+            elif self._due:
+                self._sending = self._updates_of(self._due.popitem(last=False)[0])
+                size += _VIEW_BYTES
+            else:
+                break
+        # The view that was taken last must not wait for the heartbeat.
+        if not updates and (update := next(self._sending, None)) is not None:
+            updates.append(update)
+        return updates
+
+    def _updates_of(self, view: _FollowedView) -> Iterator[Update]:
+        if view.error is None and self._hub.is_behind(view):
+            self._wait_for_state(view)
+            return iter(())
+        self._behind.pop(view, None)
+        try:
+            result = self._result_for_token(view)
+        except RegistryError as error:
+            self.remove(view)
+            return iter([Ended(view.id, fault_of(error))])
+        if result.history is None or not result.reaches(view.position):
+            return iter(())  # the read that is under way notifies it
+        version, steps = result.history.content.version, result.history.steps_from(view.digest)
+        if view.is_confirmed and not steps:
+            return iter(())
+        view.digest, view.is_confirmed = version.digest, True
+        view.position = max(view.position, result.as_of)
+        grant = view.resolved and view.resolved.grant
+        terms = TokenTerms(grant.expires_ms, grant.has_roles) if grant else TokenTerms()
+        return chain(pieces(view.id, steps), [Current(view.id, version, view.position, terms)])
+
+    def _wait_for_state(self, view: _FollowedView) -> None:
+        if self not in self._hub.behind or view.position < self.awaited_index:
+            self.awaited_index = view.position
+        self._behind[view] = self._hub.behind[self] = None
+
+    def _result_for_token(self, view: _FollowedView) -> SharedResult:
+        """The result that the view's token may see now. Raises `PermissionDenied`."""
+        if view.error is not None:
+            raise view.error
+        hub = self._hub
+        resolved = None if hub.access is None else hub.access.admit(view.query, view.token)
+        if view.result is None or resolved is not view.resolved:
+            result = hub.results.join(view, view.query, resolved, view.token)
+            if result is not view.result:
+                self.leave_result(view)
+            view.result, view.resolved, view.is_confirmed = result, resolved, False
+            # The next server must know these permissions too.
+            view.position = hub.machine.index
+        return view.result
+
+
+class Subscriptions:
+    """The subscriptions of one server. `run` must be running."""
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        consensus: Consensus,
+        reads: Reads,
+        access: Authorizer | None,
+        admit: Callable[[object, str], None],
+        recorder: Recorder,
+    ) -> None:
+        """`access` is None while access control is off. `admit` applies the rate limits."""
+        self.machine, self.access = machine, access
+        self._consensus, self._reads, self._admit = consensus, reads, admit
+        self.memory = Budget(BYTES_MAX, "views of agents")
+        self.results = SharedResults(machine, reads, self.memory, recorder)
+        self.waking = Backlog[_Subscription](lambda each: each.wake.set(), _WOKEN_PER_ITERATION)
+        self.by_token: dict[str, dict[_FollowedView, None]] = {}
+        #: The subscriptions that wait for the state to reach their `awaited_index`.
+        self.behind: dict[_Subscription, None] = {}
+        self._by_caller: dict[Caller, _Subscription] = {}
+        self._permissions_changed = asyncio.Event()
+        machine.topics.listen(self._note_changes)
+
+    async def run(self) -> None:
+        async with task_group() as group:
+            group.create_task(self.results.run())
+            if self.access is not None:
+                group.create_task(self._follow_permissions(self.access))
+            await self.waking.run()
+
+    def set_gauges(self, recorder: Recorder) -> None:
+        counts = [len(each.views) for each in self._by_caller.values() if not each.is_closed]
+        recorder.gauge("views.server.subscriptions", len(counts))
+        recorder.gauge("views.server.followed", sum(counts))
+        recorder.gauge("views.server.results", len(self.results))
+        recorder.gauge("views.server.bytes", self.memory.held)
+
+    # The calls
+
+    async def follow(self, caller: Caller, call: FollowCall) -> None:
+        """Add and remove views. A call that adds any counts as one read for the rate limits."""
+        if len(call.follow) > FOLLOWS_MAX:
+            raise RemoteProtocolError(f"one call may add {FOLLOWS_MAX} views at most")
+        queries = [_viewed_query(each.query) for each in call.follow]
+        if known := [query for query in queries if query is not None]:
+            self._admit(known[0], "stale")
+        tokens = dict.fromkeys(each.token for each in call.follow)
+        errors = {token: await self._preparation_error(token) for token in tokens}
+        subscription = self._begin(caller) if call.is_first else self._of(caller)
+        for number in call.unfollow:
+            if number in subscription.views:  # it may have ended here
+                subscription.remove(subscription.views[number])
+        for each, query in zip(call.follow, queries, strict=True):
+            view = _FollowedView(subscription, each, query or Query())
+            view.error = errors[each.token] if query else NotViewable("this query has no views")
+            self._of(caller).add(view)  # each may displace the subscription
+
+    async def next(self, caller: Caller) -> Updates:
+        return await self._of(caller).next()
+
+    def _begin(self, caller: Caller) -> _Subscription:
+        if caller in self._by_caller:
+            self._by_caller[caller].close()
+        else:
+            caller.on_end.append(lambda: self._by_caller.pop(caller).close())
+        self._by_caller[caller] = _Subscription(self)
+        return self._by_caller[caller]
+
+    def _of(self, caller: Caller) -> _Subscription:
+        subscription = self._by_caller.get(caller)
+        if subscription is None or subscription.is_closed:
+            raise NotFound(_ENDED)
+        return subscription
+
+    def forget(self, subscription: _Subscription) -> None:
+        self.waking.discard(subscription)
+        self.behind.pop(subscription, None)
+
+    # The state of this server
+
+    def leader_contact(self) -> tuple[bool, int]:
+        """Whether this server has a leader, and the milliseconds since it has heard one."""
+        is_known, last_contact_ms = self._reads.leader_contact("stale")
+        return is_known and last_contact_ms <= _CONTACT_MS_MAX, last_contact_ms
+
+    def is_behind(self, view: _FollowedView) -> bool:
+        """Whether an update from this server's state could take the view back in time."""
+        if not self._reads.may_answer(_STALE):
+            return True
+        if self.machine.index >= view.position:
+            return False
+        waited_s = asyncio.get_running_loop().time() - view.followed_at_s
+        return not (waited_s > LOST_S and self._consensus.try_lease_read())
+
+    def _note_changes(self, topics: frozenset[Topic]) -> None:
+        if PERMISSIONS_TOPIC in topics or ALL in topics:
+            self._permissions_changed.set()
+        if LEADERSHIP in topics:
+            for subscription in self._by_caller.values():
+                self.waking.add(subscription)
+        if self.behind:
+            index = self.machine.index
+            for subscription in [each for each in self.behind if each.awaited_index <= index]:
+                subscription.retry_behind()
+
+    # Tokens
+
+    async def _follow_permissions(self, access: Authorizer) -> None:
+        """Make views due when their permissions change. Agents know when a token expires."""
+        recheck_s = None if access.recheck_s == math.inf else access.recheck_s
+        while True:
+            await is_set_within(self._permissions_changed, recheck_s)
+            self._permissions_changed.clear()
+            for count, token in enumerate(list(self.by_token), 1):
+                await self._check_token(access, token)
+                if not count % _TOKENS_PER_ITERATION:
+                    await asyncio.sleep(0)
+            if self.by_token:
+                await asyncio.sleep(_TOKENS_PAUSE_S)
+
+    async def _check_token(self, access: Authorizer, token: str) -> None:
+        error = await self._preparation_error(token)
+        resolved = access.resolved(token, ignores_token=True)
+        for view in list(self.by_token.get(token, ())):
+            if error is not None:
+                view.fail(error)
+            elif view.resolved is not resolved:
+                view.notify()
+
+    async def _preparation_error(self, token: str) -> RegistryError | None:
+        """Look a token up in the primary datacenter, if that is needed."""
+        try:
+            if self.access is not None and self.access.needs_preparation(token):
+                await self.access.prepare(token, ignores_token=False)
+        except RegistryError as error:
+            return error
+        return None
+
+
+def _viewed_query(raw: bytes) -> Query | None:
+    """None for a query that has no views here. The agent may run a later version."""
+    if len(raw) > limits.BLOCKING_READ.maximum:
+        return None
+    try:
+        query = decode_query(raw)
+    except Corrupt:
+        return None
+    return query if type(query) in VIEWED_QUERIES else None

@@ -1,0 +1,358 @@
+"""The views of a client agent, with real servers. `tests/simulation` has them under faults."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.agent.client_backend import ClientBackend
+from registry.agent.server_or_client import ClientRole
+from registry.agent.telemetry.metrics import Metrics
+from registry.agent.views import kept, remote
+from registry.agent.views.remote import RemoteView, RemoteViews
+from registry.config.values import Acl, AgentConfig, Performance
+from registry.errors import NotFound, RateLimited, TokenNotFound
+from registry.rpc.connection import Connection, dial
+from registry.rpc.pool import Pool, RpcPoolSettings
+from registry.rpc.stream import Hello
+from registry.server.peers.calls import decode, encode
+from registry.server.server import Server
+from registry.server.views import subscriptions
+from registry.server.views.messages import (
+    FOLLOW,
+    NEXT,
+    Current,
+    Ended,
+    Follow,
+    FollowCall,
+    Piece,
+    TokenTerms,
+    Update,
+    Updates,
+)
+from registry.state.base import Query, ReadOptions
+from registry.state.catalog.commands import Register
+from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.queries import ListServices, NodeServices, ServiceNodes
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.kv import KvDelete, KvGet, KvSet
+from registry.state.machine import encode_query
+from registry.state.sessions import SessionList
+from registry.values.catalog import Service
+from registry.values.recorder import NullRecorder
+from support.guarded import Guarded, guarded_agent, rules
+from support.servers import LocalServer, cluster_of
+from support.waiting import until
+
+KEY, KEYS = KvGet(key=b"a"), KvList(prefix=b"")
+
+
+@asynccontextmanager
+async def views_at(addresses: Sequence[str], acl: Acl | None = None) -> AsyncIterator[RemoteViews]:
+    pool = Pool(Hello("dc1", "client"), RpcPoolSettings(silence_max_s=60))
+    backend = ClientBackend(pool, hold_timeout_s=30, count=lambda name: None)
+    backend.set_servers(addresses)
+    views = RemoteViews(backend, 16 << 20, NullRecorder(), acl)
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(each.run()) for each in (backend, views)]
+        try:
+            yield views
+        finally:
+            for task in tasks:
+                task.cancel()
+
+
+async def followed(views: RemoteViews, query: Query, token: str = "") -> RemoteView:
+    await views.open(query, token)
+    view = views.table.get((encode_query(query), token))
+    assert view is not None
+    await until(lambda: view.is_confirmed, "the server's confirmation")
+    return view
+
+
+def keys_of(view: RemoteView) -> list[bytes]:
+    return [key for key, _ in view.result.value]
+
+
+@pytest.fixture
+async def member() -> AsyncIterator[LocalServer]:
+    async with cluster_of(1) as cluster:
+        leader = await cluster.leader()
+        await leader.server.write(KvSet(key=b"a", value=b"1"))
+        yield leader
+
+
+@pytest.fixture
+def server(member: LocalServer) -> Server:
+    return member.server
+
+
+async def register(server: Server, node: str, port: int) -> None:
+    service = Service(id="web", name="web", port=port)
+    await server.write(Register(node=node, address="10.0.0.1", service=service))
+
+
+async def test_views_of_each_shape_follow_the_state(member: LocalServer, server: Server) -> None:
+    queries = [KEY, KEYS, KvKeys(prefix=b""), ListServices(), NodeServices(node="n1")]
+    queries += [ServiceHealth(name="web"), ServiceNodes(name="web")]
+    async with views_at([member.address]) as views:
+        opened = [await followed(views, query) for query in queries]
+
+        async def are_equal() -> bool:
+            read = [await server.read(query, ReadOptions(mode="stale")) for query in queries]
+            return [each.result.value for each in opened] == [each.value for each in read]
+
+        for port, command in enumerate([KvSet(key=b"b", value=b"2"), KvDelete(key=b"a")], 1):
+            await server.write(command)
+            await register(server, f"n{port}", port)
+            await until(are_equal)
+        assert [views.find(query, "") for query in queries] == opened
+
+
+async def test_rows_that_have_not_changed_stay_the_same(member: LocalServer) -> None:
+    await member.server.write(KvSet(key=b"a", value=bytes(1000)))
+    async with views_at([member.address]) as views:
+        first = (await views.open(KEYS, "")).result
+        view = await followed(views, KEYS)
+        assert view.use(first)
+        await member.server.write(KvSet(key=b"b", value=b"2"))
+        await view.changed(first.index)
+        assert (keys_of(view), view.use(first)) == ([b"a", b"b"], False)
+        assert view.result.value[0] is first.value[0]
+
+
+async def test_agents_share_a_result_and_it_ends_with_them(member: LocalServer) -> None:
+    results = member.server.subscriptions.results
+    async with views_at([member.address]) as one, views_at([member.address]) as other:
+        await followed(one, KEY)
+        await followed(other, KEY)
+        assert len(results) == 1
+    await until(lambda: not results)
+    assert member.server.subscriptions.memory.held == 0
+
+
+async def test_an_idle_view_is_dropped_on_both_sides(
+    member: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with views_at([member.address]) as views:
+        idle, awaited = await followed(views, KEY), await followed(views, KEYS)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(awaited.changed(awaited.result.index))
+            await until(lambda: awaited.waiters)
+            monkeypatch.setattr(kept, "IDLE_S", 0)
+            await member.server.write(KvSet(key=b"b", value=b"2"))
+        assert (idle.is_dropped, keys_of(awaited)) == (True, [b"a", b"b"])
+        await until(lambda: len(member.server.subscriptions.results) < 2)
+
+
+async def test_a_view_ages_in_an_outage_and_then_resumes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(remote, "AGE_S_MIN", 0)
+    async with cluster_of(1) as cluster, views_at(cluster.addresses) as views:
+        member = await cluster.leader()
+        view = await followed(views, KEY)
+        await cluster.kill(member)
+        await until(lambda: not view.is_confirmed)
+        assert view.age_s > 0
+        assert views.find(KEY, "") is view
+        cluster.restart(member)
+        await (await cluster.leader()).server.write(KvSet(key=b"a", value=b"2"))
+        await until(lambda: view.result.value and view.age_s == 0)
+
+
+async def test_a_view_ages_at_a_server_without_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(remote, "AGE_S_MIN", 0)
+    async with cluster_of(2) as cluster:
+        follower = await cluster.follower()
+        async with views_at([follower.address]) as views:
+            view = await followed(views, KEY)
+            await until(lambda: view.age_s == 0)
+            await cluster.kill(next(each for each in cluster.members if each is not follower))
+            await until(lambda: view.is_confirmed and view.age_s > 0)
+
+
+async def test_with_an_older_server_nothing_is_kept(member: LocalServer) -> None:
+    rpc = member.network.rpc
+    rpc.handlers = {name: each for name, each in rpc.handlers.items() if name != FOLLOW}
+    async with views_at([member.address]) as views:
+        view = await views.open(KEY, "")
+        await until(lambda: not views.covers(KEY))
+        assert (view.use(view.result), views.find(KEY, "")) == (False, None)
+        view = await views.open(KEY, "")
+        await member.server.write(KvSet(key=b"a", value=b"2"))
+        await view.changed(view.result.index)
+        assert view.result.value.value == b"2"
+
+
+@pytest.mark.parametrize("megabytes", [0, 1])
+def test_the_memory_of_views_is_configurable(megabytes: int) -> None:
+    config = AgentConfig(performance=Performance(view_cache_mb=megabytes))
+    assert ClientRole(config, "", None, Metrics()).views.covers(KEY) == bool(megabytes)
+
+
+# The server's side
+
+
+@asynccontextmanager
+async def subscribed(
+    member: LocalServer, query: Query, position: int = 0
+) -> AsyncIterator[Connection]:
+    connection = await dial(member.address, Hello("dc1", "client"))
+    try:
+        follow = Follow(1, encode_query(query), "", b"", position)
+        await connection.call(FOLLOW, encode(FollowCall(True, [], [follow])))
+        yield connection
+    finally:
+        connection.close()
+
+
+async def next_updates(connection: Connection) -> list[Update]:
+    while not (updates := decode(await connection.call(NEXT, b""), Updates).updates):
+        pass
+    return updates
+
+
+async def test_a_slow_agent_gets_only_the_latest_result(member: LocalServer) -> None:
+    async with subscribed(member, KEY) as slow, views_at([member.address]) as views:
+        await next_updates(slow)
+        view = await followed(views, KEY)
+        for value in (b"2", b"3", b"4"):
+            await member.server.write(KvSet(key=b"a", value=value))
+            await until(lambda: view.result.value.value == value)  # noqa: B023
+        piece, current = await next_updates(slow)
+        assert (type(piece), type(current)) == (Piece, Current)
+        assert current.version.digest == view.digest
+
+
+async def test_a_server_that_is_behind_sends_nothing_until_it_has_caught_up(
+    member: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(subscriptions, "LOST_S", 3600)
+    position = member.server.machine.index + 10
+    async with subscribed(member, KEY, position) as connection:
+        answer = decode(await connection.call(NEXT, b""), Updates)
+        assert (answer.updates, answer.is_behind) == ([], True)
+        for number in range(10):
+            await member.server.write(KvSet(key=b"a", value=b"%d" % number))
+        *_, current = await next_updates(connection)
+        assert current.version.index >= position
+
+
+async def test_a_leader_that_stays_behind_starts_the_view_again(
+    member: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(subscriptions, "LOST_S", -1)
+    async with subscribed(member, KEY, position=1 << 50) as connection:
+        *_, current = await next_updates(connection)
+        assert current.position <= member.server.machine.index
+
+
+async def test_a_server_ends_a_view_of_a_query_that_has_none(member: LocalServer) -> None:
+    async with subscribed(member, SessionList()) as connection:
+        assert [type(each) for each in await next_updates(connection)] == [Ended]
+
+
+async def test_a_server_without_memory_ends_views_and_subscriptions(member: LocalServer) -> None:
+    memory = member.server.subscriptions.memory
+    memory.total = 1000
+    async with subscribed(member, KEY) as connection:
+        assert [each.fault.kinds[0] for each in await next_updates(connection)] == ["Overloaded"]
+    memory.total = 100
+    async with subscribed(member, KEY) as connection:
+        with pytest.raises(NotFound):
+            await next_updates(connection)
+    assert memory.held == 0
+
+
+async def test_following_counts_for_the_rate_limit(member: LocalServer) -> None:
+    def refuse(*request: object) -> None:
+        raise RateLimited
+
+    member.limit = refuse
+    with pytest.raises(RateLimited):
+        async with subscribed(member, KEY):
+            pass
+
+
+# Access control
+
+
+@pytest.fixture
+async def agent(tmp_path: Path) -> AsyncIterator[Guarded]:
+    key_file = tmp_path / "keys"
+    key_file.write_text("AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=\n")
+    key_file.chmod(0o600)
+    async with guarded_agent(secrets={"key_file": str(key_file), "prefixes": ["s"]}) as agent:
+        for key in "ab":
+            await agent.ok(f"PUT kv/{key}", body=1)
+        yield agent
+
+
+def views_of(agent: Guarded, acl: Acl | None = None) -> Any:
+    return views_at([f"127.0.0.1:{agent.ports.server}"], acl)
+
+
+async def test_a_view_follows_the_policies_and_the_end_of_its_token(agent: Guarded) -> None:
+    issued = await agent.issue(rules(key="a:read"))
+    twin = await agent.ok("PUT acl/token", body={"Policies": [{"ID": issued.policy}]})
+    async with views_of(agent) as views:
+        view, of_twin, anonymous = [
+            await followed(views, KEYS, token) for token in (issued.secret, twin["SecretID"], "")
+        ]
+        assert [keys_of(each) for each in (view, of_twin, anonymous)] == [[b"a"], [b"a"], []]
+        gauges = (await agent.ok("GET agent/metrics"))["Gauges"]
+        assert [each["Value"] for each in gauges if each["Name"].endswith("server.results")] == [2]
+
+        policy = {"Name": "changed", "Rules": rules(key="b:read")}
+        await agent.ok(f"PUT acl/policy/{issued.policy}", body=policy)
+        await until(lambda: keys_of(view) == [b"b"])
+
+        await agent.ok(f"DELETE acl/token/{issued.accessor}")
+        await until(lambda: not view.use(view.result))
+        with pytest.raises(TokenNotFound):
+            await views.open(KEYS, issued.secret)
+        await agent.ok("PUT kv/bb", body=1)
+        await until(lambda: keys_of(of_twin) == [b"b", b"bb"])
+        assert (keys_of(view), keys_of(anonymous), len(views.table)) == ([b"b"], [], 2)
+
+
+async def test_a_secret_is_never_kept(agent: Guarded) -> None:
+    query = KvList(prefix=b"", reveals=True)
+    async with views_of(agent) as views:
+        view = await followed(views, query, "root")
+        await agent.ok("PUT kv/s", body=42)
+        await until(lambda: view.is_dropped)
+        assert keys_of(view) == [b"a", b"b"]
+        once = await views.open(KvGet(key=b"s", reveals=True), "root")
+        assert once.result.value.value.plain == b"42"
+        assert not views.table
+
+
+async def test_a_view_ends_when_its_token_expires(agent: Guarded) -> None:
+    issued = await agent.issue(rules(key="a:read"), ExpirationTTL="1h")
+    async with views_of(agent) as views:
+        view = await followed(views, KEY, issued.secret)
+        assert view.terms.expires_ms > time.time() * 1000
+        view.terms = TokenTerms(expires_ms=1)
+        assert views.find(KEY, issued.secret) is None
+        assert view.is_dropped
+
+
+@pytest.mark.parametrize(("policy", "is_served"), [("deny", False), ("extend-cache", True)])
+async def test_the_down_policy_limits_views_in_an_outage(
+    monkeypatch: pytest.MonkeyPatch, policy: str, is_served: bool
+) -> None:
+    monkeypatch.setattr(remote, "AGE_S_MIN", 0)
+    acl = Acl(enabled=True, down_policy=policy, token_ttl_ns=0)
+    async with cluster_of(1) as cluster, views_at(cluster.addresses, acl) as views:
+        member = await cluster.leader()
+        view = await followed(views, KEY)
+        await until(lambda: view.use(view.result))
+        await cluster.kill(member)
+        await until(lambda: not view.is_confirmed)
+        assert view.use(view.result) == is_served
