@@ -177,7 +177,11 @@ def _options(recovery: DBRecoveryMode, cache: Cache) -> Options:
     options.create_if_missing(True)
     options.set_wal_recovery_mode(recovery)
     options.set_block_based_table_factory(table)
-    options.set_compression_type(DBCompressionType.lz4())
+    # Most bytes of new tables are log entries and values that are soon deleted or overwritten.
+    # Compressing them at each merge would double the cost of a large write.
+    options.set_compression_per_level(
+        [DBCompressionType.none(), DBCompressionType.none(), DBCompressionType.lz4()]
+    )
     options.set_write_buffer_size(_WRITE_BUFFER_BYTES)
     options.set_max_write_buffer_number(_WRITE_BUFFERS)
     options.set_max_total_wal_size(_WAL_BYTES_MAX)
