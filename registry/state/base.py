@@ -42,6 +42,7 @@ class Transaction(Overlay):
 
     __slots__ = (
         "_mark",
+        "decoded",
         "deleted_nodes",
         "ended_sessions",
         "index",
@@ -56,6 +57,9 @@ class Transaction(Overlay):
         super().__init__(below)
         self.index = index
         self.now_ms = now_ms
+        #: Decoded rows that every command needs, by key. The machine passes them from batch to
+        #: batch, and may drop them at any time. Code that writes such a row must update it here.
+        self.decoded: dict[bytes, Any] = {}
         #: Topics in the order in which the commands touched them, with duplicates.
         self.touched: list[Topic] = []
         #: Number of keys that the current command released because their sessions ended
@@ -81,6 +85,7 @@ class Transaction(Overlay):
 
     def undo(self) -> None:
         self.rollback()
+        self.decoded.clear()
         del self.touched[self._mark :]
         self.status_changes, self.ended_sessions, self.deleted_nodes = [], [], []
 

@@ -216,6 +216,7 @@ class StateMachine:
         self.restores = Restores(store)
         self._applied_index = _applied_index(store)
         self._indexes = last_indexes(store)
+        self._decoded: dict[bytes, Any] = {}  # `Transaction.decoded` of the last written batch
         #: The index of the last change of each key, service and node.
         self.recent = RecentChanges(self.index)
         self.observers = {kind: kind() for kind in SCHEMA.observers}
@@ -269,6 +270,7 @@ class StateMachine:
             switched = self._switch(entries[at])
             return [*before, switched, *self.apply(entries[at + 1 :])]
         tx = Transaction(self._store)
+        tx.decoded.update(self._decoded)
         last = self._applied_index
         results: list[Any] = []
         for entry in entries:
@@ -335,7 +337,7 @@ class StateMachine:
         if self.journal is not None:
             self.journal.add_to_batch(batch, tx, applied_index + self._indexes.offset)
         self._store.write(batch)
-        self._applied_index = applied_index
+        self._applied_index, self._decoded = applied_index, tx.decoded
         if self.journal is not None:
             self.journal.batch_written()
         if tx.touched:
@@ -383,6 +385,7 @@ class StateMachine:
         """Update this object after the state in the store was replaced."""
         self._applied_index = _applied_index(self._store)
         self._indexes = last_indexes(self._store)
+        self._decoded = {}
         self.generation += 1
         if self.journal is not None:
             self.journal.state_replaced(self.index)

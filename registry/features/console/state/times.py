@@ -72,14 +72,17 @@ def after_command(tx: Transaction) -> None:
     The clocks of leaders differ, and a wrong clock may be set back. So only the distance between
     the times counts, not their order.
     """
-    raw = tx.get(_LAST)
-    last = Last(0, 0) if raw is None else _decode_last(raw)
+    last: Last | None = tx.decoded.get(_LAST)
+    if last is None:
+        raw = tx.get(_LAST)
+        last = tx.decoded[_LAST] = Last(0, 0) if raw is None else _decode_last(raw)
     # A time before 1970 cannot be stored, and an exception here would stop all servers.
     if tx.now_ms < 0 or abs(tx.now_ms - last.ms) < GAP_MS:
         return
     tx.put(_TIMES + encode_u64(tx.index), encode_u64(tx.now_ms))
-    tx.put(_LAST, _encode(Last(tx.now_ms, last.count + 1)))
-    if (last.count + 1) % THINNED_EVERY == 0:
+    last = tx.decoded[_LAST] = Last(tx.now_ms, last.count + 1)
+    tx.put(_LAST, _encode(last))
+    if last.count % THINNED_EVERY == 0:
         _thin(tx)
 
 

@@ -7,10 +7,13 @@ from bisect import bisect_right
 from itertools import pairwise
 
 import msgspec
+import pytest
 
 from registry.features.console.state.times import GAP_MS, THINNED_EVERY, ChangeTimes
 from registry.raft.messages import Entry, EntryKind
+from registry.state.base import Refused
 from registry.state.kv import KvSet
+from registry.state.machine import SCHEMA
 from support.state import START_MS, Replica
 
 MINUTE = 60_000
@@ -65,6 +68,29 @@ def test_the_times_do_not_depend_on_the_batches() -> None:
         one.apply(command)
     all_at_once.machine.apply(one.log)
     assert one.checksum() == all_at_once.checksum()
+
+
+def test_the_last_time_is_read_again_after_a_snapshot() -> None:
+    leader, follower = Replica(), Replica()
+    leader.apply(KvSet(key=b"a"))
+    follower.machine.apply(leader.log)
+    leader.now_ms += MINUTE
+    leader.apply(KvSet(key=b"b"))
+    follower.machine.restore([leader.dump()])
+    leader.apply(KvSet(key=b"c"))
+    follower.machine.apply(leader.log)
+    assert follower.checksum() == leader.checksum()
+
+
+def test_the_time_of_a_command_that_was_undone_is_forgotten(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    replica = Replica()
+    with monkeypatch.context() as patch:
+        patch.setattr(SCHEMA, "listeners", (*SCHEMA.listeners, lambda tx: 1 / 0))
+        assert isinstance(replica.apply(KvSet(key=b"a")), Refused)
+    replica.apply(KvSet(key=b"a"))
+    assert replica.ask(ChangeTimes()) == [(replica.index, START_MS)]
 
 
 def test_an_entry_with_a_time_before_1970_does_not_stop_the_server() -> None:
