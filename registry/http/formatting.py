@@ -20,6 +20,10 @@ from registry.runtime.background import Throttle, in_background
 #: Longer bodies are compressed in a thread: they take more than a millisecond.
 LONG_BODY_BYTES = 32 * 1024
 
+#: A shorter body fits into one packet with its head, so compression would save no time on the
+#: network. Just setting up zlib costs more than reading a key.
+COMPRESSED_BYTES_MIN = 1024
+
 #: Most responses are short. Compared to the default level, this one needs a third of the time and
 #: makes the result a few percent larger.
 LEVEL = 3
@@ -32,6 +36,9 @@ _GZIP_FORMAT = 31  # zlib's `wbits`
 _GZIP_HEADER = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\xff"
 #: RFC 1951: an empty block that is marked as the last one.
 _LAST_BLOCK = b"\x03\x00"
+
+#: Deflate, without name and time stamp, from an unknown system. Source: RFC 1952, section 2.3.
+_GZIP_HEAD = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
 
 _PLAIN_HEADERS = (("Vary", "Accept-Encoding"),)
 _GZIP_HEADERS = (*_PLAIN_HEADERS, ("Content-Encoding", "gzip"))
@@ -76,9 +83,8 @@ def _header_line(name: str, value: str) -> bytes:
     return b"\r\n%b: %b" % (name.encode("ascii"), text.encode("utf-8", "surrogateescape"))
 
 
-async def format_body(response: ApiResponse, pretty: bool, accept_encoding: str | None) -> None:
+async def format_body(response: ApiResponse, pretty: bool, gzip: bool) -> None:
     """Give the response its final body, and the headers that describe the encoding."""
-    gzip = accept_encoding is not None and accepts_gzip(accept_encoding)
     if response.pieces is not None:
         parts = _one_array(response.pieces, pretty)
 
@@ -92,17 +98,17 @@ async def format_body(response: ApiResponse, pretty: bool, accept_encoding: str 
             response.body, response.pieces = response.pieces[0], None
         response.headers += _GZIP_HEADERS if gzip else _PLAIN_HEADERS
     elif gzip and len(response.body) > LONG_BODY_BYTES:
-        await asyncio.to_thread(_format_whole_body, response, pretty, accept_encoding)
+        await asyncio.to_thread(_format_whole_body, response, pretty, gzip)
     else:
-        _format_whole_body(response, pretty, accept_encoding)
+        _format_whole_body(response, pretty, gzip)
 
 
-def _format_whole_body(response: ApiResponse, pretty: bool, accept_encoding: str | None) -> None:
+def _format_whole_body(response: ApiResponse, pretty: bool, gzip: bool) -> None:
     """Like `format_body`, in one step, for a response without pieces."""
     if response.body and response.is_json:
         response.body = _format_json(response.body, pretty) + (b"\n" if pretty else b"")
         response.is_json = False
-    if response.body and accept_encoding is not None and accepts_gzip(accept_encoding):
+    if response.body and gzip:
         response.body = compress(response.body, FILE_LEVEL if response.is_file else LEVEL)
         response.headers += _GZIP_HEADERS
     else:
@@ -138,7 +144,10 @@ def _weight(parameters: list[str]) -> float:
 
 def compress(body: bytes, level: int = LEVEL) -> bytes:
     """Return `body` as one gzip member. Without time stamp, so equal input has equal output."""
-    return zlib.compress(body, level, _GZIP_FORMAT)
+    if (size := len(body)) >= COMPRESSED_BYTES_MIN:
+        return zlib.compress(body, level, _GZIP_FORMAT)
+    stored = struct.pack("<BHH", 1, size, size ^ 0xFFFF)  # one final block: RFC 1951, 3.2.4
+    return _GZIP_HEAD + stored + body + struct.pack("<II", zlib.crc32(body), size)
 
 
 def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[tuple[bytes, bytes]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from functools import lru_cache
 
 #: `uri-host [ ":" port ]` (RFC 3986, section 3.2.2). An IPv6 address may have a zone.
 _HOST = re.compile(
@@ -42,7 +43,12 @@ def host_of(
 
 
 def _is_valid(host: str) -> bool:
-    if len(host) > _CHARACTERS_MAX or not (found := _HOST(host)):
+    return len(host) <= _CHARACTERS_MAX and _is_well_formed(host)
+
+
+@lru_cache(maxsize=32)  # clients know an agent by a few names
+def _is_well_formed(host: str) -> bool:
+    if not (found := _HOST(host)):
         return False
     try:
         return found[1] is None or bool(ipaddress.IPv6Address(found[1]))

@@ -42,7 +42,7 @@ from registry.http.cache.responses import ResponseCache
 from registry.http.cache.table import cache_key
 from registry.http.caching import CacheHeaders
 from registry.http.errors import to_response
-from registry.http.formatting import encode_head, format_body
+from registry.http.formatting import accepts_gzip, encode_head, format_body
 from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
@@ -322,7 +322,8 @@ class RequestPipeline:
     async def _finish(self, request: ApiRequest, response: ApiResponse) -> None:
         is_chosen = PRETTY.name in request.query.names
         pretty = PRETTY.of(request) if is_chosen else self._pretty_by_default
-        await format_body(response, pretty, request.headers.get("accept-encoding"))
+        gzip = accepts_gzip(request.headers.get("accept-encoding", ""))
+        await format_body(response, pretty, gzip)
         self._with_head(response)
 
     def _with_head(self, response: ApiResponse) -> ApiResponse:

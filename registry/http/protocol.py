@@ -473,7 +473,7 @@ class ApiProtocol(asyncio.Protocol):
         is_alone = len(self._queue) == 1 and exchange is not self._receiving
         if is_alone and len(exchange.target) <= _SHORT_URL_BYTES:
             cached = self._pipeline.cached_response(exchange.method, path, query, exchange.headers)
-        if cached is not None and self._send_early(cached):
+        if cached is not None and self._send_at_once(cached):
             exchange.is_answered = True
             self._finish(self._queue.popleft())
         else:
@@ -503,7 +503,7 @@ class ApiProtocol(asyncio.Protocol):
             match,
             self._client,
             body,
-            self._send_early,
+            self._send_at_once,
         )
 
     def _scope(self, exchange: _Exchange, path: bytes, query: bytes) -> Scope:
@@ -568,7 +568,7 @@ class ApiProtocol(asyncio.Protocol):
                 await self._send_stream(exchange, response, response.stream)
             except PermissionsChanged:
                 return  # the connection closes without the last chunk
-        elif not exchange.has_started:
+        elif not (exchange.has_started or self._send_at_once(response)):
             self._memory.begin_response(response)
             await self._send(exchange, response.body, response.head)
             for piece in response.pieces or ():
@@ -627,17 +627,15 @@ class ApiProtocol(asyncio.Protocol):
             await self._wait_for_progress()
         if not self._queue or self.transport.is_closing():
             return
-        if exchange.method == "HEAD":
-            part = b""
         if head:
             self._write(exchange, head, part)
-        else:
+        elif exchange.method != "HEAD":
             self.transport.write(part)
 
     def _needs_slices(self, body: bytes) -> bool:
         return self._is_tls and len(body) > _TLS_SLICE_BYTES
 
-    def _send_early(self, response: ApiResponse) -> bool:
+    def _send_at_once(self, response: ApiResponse) -> bool:
         """Write the response to the first request, or return False if that has to wait."""
         is_blocked = self._writing_paused or self.transport.is_closing()
         if not self._queue or is_blocked or response.pieces or self._needs_slices(response.body):
@@ -651,7 +649,9 @@ class ApiProtocol(asyncio.Protocol):
         if not exchange.keep_alive:
             head += b"Connection: close\r\n"
         head += b"Date: %b\r\n\r\n" % http_date(time.time() // 1)
-        if len(body) > _COPIED_BYTES_MAX:
+        if exchange.method == "HEAD":
+            self.transport.write(head)
+        elif len(body) > _COPIED_BYTES_MAX:
             self.transport.writelines((head, body))
         else:
             self.transport.write(head + body)

@@ -229,7 +229,7 @@ def test_no_accept_encoding_breaks_the_parser(header: str) -> None:
 
 
 def test_equal_responses_are_compressed_to_equal_bytes() -> None:
-    assert compress(b"x" * 100) == compress(b"x" * 100)
+    assert compress(b"x" * 2000) == compress(b"x" * 2000)
 
 
 @pytest.mark.parametrize(

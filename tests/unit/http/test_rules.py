@@ -14,6 +14,7 @@ from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import Acl, AgentConfig, HttpConfig
 from registry.errors import NoLeader, NoPath, Overloaded
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
+from registry.http.formatting import COMPRESSED_BYTES_MIN, compress
 from registry.http.params import DATACENTER
 from registry.http.pipeline import ERROR_LINES_MAX, RequestPipeline
 from registry.http.routing import Router
@@ -160,6 +161,13 @@ async def test_gzip(client: httpx.AsyncClient, accepted: str, zipped: bool) -> N
     assert answer.headers.get("Content-Encoding") == ("gzip" if zipped else None)
     assert answer.headers["Vary"] == "Accept-Encoding"
     assert answer.json() == "127.0.0.1:8300"
+
+
+@pytest.mark.parametrize("size", [1, 255, 256, COMPRESSED_BYTES_MIN - 1, COMPRESSED_BYTES_MIN])
+def test_a_short_body_is_valid_gzip_without_compression(size: int) -> None:
+    body = b"x" * size
+    assert gzip.decompress(compress(body)) == body
+    assert (body in compress(body)) is (size < COMPRESSED_BYTES_MIN)
 
 
 async def test_a_compressed_body_is_one_gzip_member_of_the_declared_length(server: Any) -> None:
