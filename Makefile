@@ -122,7 +122,7 @@ format: $(VENV)/.test  ## rewrite the sources in the house style
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-bench: $(VENV)/.run  ## speed and growth, with a picture in build/bench; VS=consul measures yours, too
+bench: $(VENV)/.run  ## speed beside a real Consul (VS=consul, else conda-forge's), with a picture in build/bench
 	PYTHONPATH=tests $(BIN)/python -m support.bench $(if $(VS),--vs '$(VS)') $(BENCH_ARGS)
 
 screenshots: $(VENV)/.test  ## pictures of every page in build/screenshots, and the documents' in examples/ui

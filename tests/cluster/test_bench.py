@@ -3,43 +3,29 @@
 from __future__ import annotations
 
 import json
-import os
+import shlex
 import shutil
-import signal
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 from support.bench.__main__ import main
-from support.bench.agents import OURS, cluster, lag_measured
-from support.bench.lag import LagTrace, summarize
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="the benchmark reads /proc"),
+    pytest.mark.skipif(not shutil.which("go"), reason="go is not installed"),
 ]
 
 
-@pytest.mark.skipif(not shutil.which("wrk"), reason="wrk is not installed")
-def test_a_short_run_survives_a_broken_peer(tmp_path: Path) -> None:
-    short = ["--only=kv_put_c1", "--rounds=1", "--seconds=1"]
-    assert main([*short, "--vs=broken=false", f"--out={tmp_path}"]) == 0
-    (row,) = json.loads((tmp_path / "results.json").read_text())["rows"]
-    assert len(row["ours"]) == len(row["hello"]) == 1
-    assert row["lag"]["longest_ms"] > 0
-    assert row["others"] == {"broken": []}
-    assert "FAILED" in (tmp_path / "results.md").read_text()
-    assert "kv_put_c1" in (tmp_path / "results.svg").read_text()
-
-
-def test_the_meter_sees_a_stall() -> None:
-    traces: list[LagTrace] = []
-    with cluster(OURS) as (agent,), lag_measured([agent], traces):
-        os.kill(agent.pid, signal.SIGSTOP)
-        time.sleep(0.2)  # the stall
-        os.kill(agent.pid, signal.SIGCONT)
-    lag = summarize(traces)
-    assert lag is not None
-    assert lag.p999_ms > 150
+def test_two_rows_with_the_registry_as_its_own_peer(tmp_path: Path) -> None:
+    peer = shlex.join([sys.executable, "-m", "registry"])
+    short = ["--only=put_traced,put_cas", "--seconds=0.1", "--network=127.15.99"]
+    assert main([*short, f"--vs={peer}", f"--out={tmp_path}"]) == 0
+    results = json.loads((tmp_path / "results.json").read_text())
+    assert list(results["rows"]) == ["put_traced", "put_cas"]
+    for row in results["rows"].values():
+        assert [figures["cpu_us"] > 0 for figures in row["ours"] + row["peer"]] == [True, True]
+    assert results["setting"]["peer"].startswith("registry ")
+    assert "history" in results["setting"]["plugins_hidden"]

@@ -1,4 +1,4 @@
-"""Real log engines for tests and for the benchmark, with their plugins from this repository."""
+"""Real log engines for tests, with their plugins from this repository."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """The benchmark behind `make bench`. `registry/docs/benchmarks.md` explains its figures.
 
-`workloads.py` and `scale.py` say what is measured, and `goals.py` what is expected. `__main__.py`
-runs them and saves the rows of `results.py`. `table.py` and `picture.py` need only these rows.
+It does to the registry and to a real Consul, *the peer*, what fleets do. Start at `rows`: its table
+lists the rows of each scene. A scene (`scenes.py`) starts the agents of one program, which is a
+*side* (`sides.py`). `runs.py` measures each row on both sides in turns. The load comes from the Go
+program in `load`. `tables.py` and `picture.py` need only the values of `results.py`.
 """

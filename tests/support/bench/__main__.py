@@ -1,124 +1,161 @@
-"""Measure the registry, print the table, and write results.json, results.md and results.svg.
-
-The exit status is 1 if a row could not be measured. A missed goal shows only in the table.
-"""
+"""The registry beside a real Consul. `registry/docs/benchmarks.md` explains rows and columns."""
 
 from __future__ import annotations
 
 import argparse
 import os
 import platform
-import re
 import resource
-import shlex
-import shutil
 import signal
 import sys
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
-from fnmatch import fnmatch
+from collections.abc import Sequence
+from contextlib import closing
+from datetime import date
+from fnmatch import fnmatchcase
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import msgspec
 
-from support.bench.goals import NAMES
-from support.bench.picture import svg
-from support.bench.results import BenchResults
-from support.bench.runs import BenchRun
-from support.bench.scale import ScaleRows
-from support.bench.table import cells, markdown
-from support.packages import PLUGIN_NAMES, ignore_plugins
+from support.bench import picture, programs, tables
+from support.bench.agents import Bench, Fleet
+from support.bench.generator import generate
+from support.bench.goals import REQUIRED
+from support.bench.programs import MissingProgram, Program
+from support.bench.results import Results, Setting, merge
+from support.bench.rows import NAMES, SCENES
+from support.bench.runs import run_scene
+
+BUILD = Path(__file__).resolve().parents[3] / "build"
+
+_ALL = [*NAMES]
 
 
-def _names(text: str) -> list[str]:
-    patterns = text.split(",")
-    for pattern in patterns:
-        if not any(fnmatch(name, pattern) for name in NAMES):
-            raise argparse.ArgumentTypeError(f"{pattern} is none of {', '.join(NAMES)}")
-    return [name for name in NAMES if any(fnmatch(name, pattern) for pattern in patterns)]
+def main(arguments: Sequence[str]) -> int:
+    """Return 0, 1 if a row failed, or 2 if the run was impossible. A missed goal is no failure."""
+    options = _parser().parse_args(arguments)
+    if options.list:
+        print(*_selected(options), sep="\n")
+        return 0
+    try:
+        results = merge([*map(_read, options.merge)]) if options.merge else _measure(options)
+    except (MissingProgram, OSError, ValueError) as error:
+        print(f"bench: {error}", file=sys.stderr)
+        return 2
+    _write(results, options.out)
+    print("", tables.setting_text(results), *tables.summary(results), sep="\n")
+    print(f"The report is in {options.out}.")
+    return int(results.has_failed)
 
 
-def _program(text: str) -> tuple[str, list[str]]:
-    """Return the label and the command. Its path is absolute, since agents run elsewhere."""
-    label, command = text.split("=", 1) if re.match(r"[\w.-]+=", text) else ("", text)
-    program, *arguments = shlex.split(command)
-    if (path := shutil.which(os.path.expanduser(program))) is None:
-        raise argparse.ArgumentTypeError(f"there is no program {program}")
-    return label or Path(path).name, [os.path.abspath(path), *arguments]
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser("make bench BENCH_ARGS=", description=__doc__)
+    add = parser.add_argument
+    add("--vs", metavar="COMMAND", help="the peer; else consul on the PATH, or conda-forge's")
+    add("--only", type=_rows, default=_ALL, metavar="ROWS", help="such as required,put_*")
+    add("--skip", type=_rows, default=[], metavar="ROWS")
+    add("--list", action="store_true", help="print the names of the rows")
+    add("--rounds", type=_positive, default=1, help="of each row (1); the median counts")
+    add("--required-rounds", type=_positive, default=3, help="at least, of a required row (3)")
+    add("--seconds", type=float, default=2.0, help="of one round (2)")
+    add("--plugins", type=_plugins, default=[], metavar="NAMES", help="installed ones to load")
+    add("--out", type=Path, default=BUILD / "bench", metavar="DIR")
+    add("--merge", type=Path, nargs="+", metavar="DIR", help="only combine these earlier runs")
+    add("--profile", action="store_true", help="write py-spy's stacks of the registry to --out")
+    add("--network", type=_loopback, default="127.15.0", help="of the agents (127.15.0)")
+    return parser
+
+
+def _rows(patterns: str) -> list[str]:
+    names = []
+    for pattern in patterns.split(","):
+        found = REQUIRED if pattern == "required" else [n for n in _ALL if fnmatchcase(n, pattern)]
+        if not found:
+            raise argparse.ArgumentTypeError(f"no row matches {pattern}; --list prints them")
+        names += found
+    return names
+
+
+def _plugins(names: str) -> list[str]:
+    if unknown := set(names.split(",")) - set(programs.installed_plugins()):
+        raise argparse.ArgumentTypeError(f"not installed: {', '.join(sorted(unknown))}")
+    return sorted(names.split(","))
 
 
 def _positive(text: str) -> int:
-    if not text.isdigit() or not int(text):
-        raise argparse.ArgumentTypeError("must be a whole number, at least 1")
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be at least 1")
     return int(text)
 
 
-def _parse(words: Sequence[str] | None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser("python -m support.bench", description=__doc__)
-    add = parser.add_argument
-    add("--only", type=_names, default=NAMES, metavar="ROWS", help="for example kv_get,trio_*")
-    add("--skip", type=_names, default=[], metavar="ROWS", help="leave these rows out")
-    add("--rounds", type=_positive, default=3, help="rounds of each workload (default: 3)")
-    add("--seconds", type=_positive, default=4, help="duration of a round (default: 4)")
-    vs = "also measure this program; can be repeated, the peer first"
-    add("--vs", type=_program, action="append", default=[], metavar="[LABEL=]COMMAND", help=vs)
-    add("--out", type=Path, default=Path("build/bench"), metavar="DIR", help="default: build/bench")
-    add("--update", action="store_true", help="keep the other rows of results.json")
-    add("--draw", type=Path, nargs="+", metavar="JSON", help="only merge these; later rows win")
-    add("--shrink", type=_positive, default=1, metavar="N", help="divide the large sizes by N")
-    add("--keep", type=Path, metavar="DIR", help="keep filled data directories for later runs")
-    given = parser.parse_args(words)
-    if len({"registry", "peer", "hello", *dict(given.vs)}) < 3 + len(given.vs):
-        parser.error("two columns would have the same name: use --vs LABEL=COMMAND")
-    if not given.draw and not (platform.system() == "Linux" and shutil.which("wrk")):
-        parser.error("the benchmark needs Linux and the program wrk (apt install wrk)")
-    return given
+def _loopback(network: str) -> str:
+    if not network.startswith("127."):
+        raise argparse.ArgumentTypeError("must begin with 127.")
+    return network
 
 
-def _measure(given: argparse.Namespace, stack: ExitStack) -> Iterator[BenchResults]:
-    """Yield each row as soon as it is measured."""
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # a socket for each watcher
-    ignore_plugins(PLUGIN_NAMES)  # `history` would record every write
-    description = (
-        f"{time.strftime('%Y-%m-%d')}, {len(os.sched_getaffinity(0))} cores, {platform.machine()}, "
-        f"Python {platform.python_version()}; rounds: {given.rounds} of {given.seconds} s."
+def _selected(options: argparse.Namespace) -> list[str]:
+    return [name for name in _ALL if name in options.only and name not in options.skip]
+
+
+def _measure(options: argparse.Namespace) -> Results:
+    """Run the selected rows. Writes the report after each one, so an interruption loses little."""
+    ours = programs.the_registry(options.plugins)
+    peer = programs.the_peer(options.vs, BUILD / "consul")
+    results = Results(_setting(options, ours, peer), [str(date.today())], [options.seconds])
+    rounds = {
+        name: max(options.rounds, options.required_rounds) if name in REQUIRED else options.rounds
+        for name in _selected(options)
+    }
+    options.out.mkdir(parents=True, exist_ok=True)
+    profiles = options.out if options.profile else None
+    start = time.monotonic()
+    with TemporaryDirectory(prefix="bench-") as temporary:
+        directory = Path(temporary)
+        generator = programs.build_generator(directory)
+        generate(generator, {"mode": "certs", "dir": temporary})
+        bench = Bench(directory, generator, options.seconds, options.network)
+        print(tables.terminal_head(), flush=True)
+        for scene in SCENES:
+            with (
+                closing(Fleet(ours, bench)) as our_fleet,
+                closing(Fleet(peer, bench)) as peer_fleet,
+            ):
+                for name, row in run_scene(scene, rounds, our_fleet, peer_fleet, profiles):
+                    results.rows[name] = row
+                    print(tables.terminal_line(name, row), flush=True)
+                    _write(results, options.out)
+    print(f"The run took {time.monotonic() - start:.0f} s.")
+    return results
+
+
+def _setting(options: argparse.Namespace, ours: Program, peer: Program) -> Setting:
+    cores = len(os.sched_getaffinity(0))
+    return Setting(
+        ours=ours.version(),
+        peer=peer.version(),
+        machine=f"{cores} cores ({platform.machine()}, Python {platform.python_version()})",
+        plugins_loaded=options.plugins,
+        plugins_hidden=[
+            name for name in programs.installed_plugins() if name not in options.plugins
+        ],
     )
-    scale = ScaleRows(stack, given.rounds * given.seconds, given.shrink, given.keep)
-    run = BenchRun(stack, dict(given.vs), given.rounds, given.seconds, scale)
-    for name in given.only:
-        if name not in given.skip:
-            row = run.measure(name)
-            texts = (f"{title}: {text}" for title, text in cells(row).items() if text)
-            print(*texts, sep=" | ", file=sys.stderr)
-            yield BenchResults([description], [row])
 
 
-def _load(path: Path) -> BenchResults:
-    return msgspec.json.decode(path.read_bytes(), type=BenchResults)
+def _read(directory: Path) -> Results:
+    return msgspec.json.decode((directory / "results.json").read_bytes(), type=Results)
 
 
-def _save(results: BenchResults, path: Path) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_bytes(msgspec.json.format(msgspec.json.encode(results)) + b"\n")
-    path.with_suffix(".md").write_text(markdown(results), encoding="utf-8")
-    path.with_suffix(".svg").write_text(svg(results), encoding="utf-8")
-
-
-def main(words: Sequence[str] | None = None) -> int:
-    given = _parse(words)
-    path = given.out / "results.json"
-    results = _load(path) if given.update and path.exists() else BenchResults()
-    with ExitStack() as stack:
-        # All files are read first, because one of them may be overwritten.
-        for part in [_load(file) for file in given.draw] if given.draw else _measure(given, stack):
-            results = results.merged(part)
-            _save(results, path)
-    print(markdown(results), end="")
-    return int(any(row.error for row in results.rows))
+def _write(results: Results, directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    (directory / "results.json").write_bytes(msgspec.json.format(msgspec.json.encode(results)))
+    (directory / "results.md").write_text(tables.markdown(results), encoding="utf-8")
+    (directory / tables.PICTURE).write_text(picture.svg(results), encoding="utf-8")
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the agents are stopped
-    sys.exit(main())
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # for the watchers
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the agents are stopped
+    sys.exit(main(sys.argv[1:]))

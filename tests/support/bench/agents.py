@@ -1,183 +1,195 @@
-"""Servers of any program that has Consul's agent flags, and what Linux tells about them."""
+"""Real agents of either program, each on a loopback address of its own with the default ports."""
 
 from __future__ import annotations
 
+import http.client
+import itertools
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
-import msgspec
+from support.bench.programs import Program
 
-from registry.client import AgentUnreachable, ApiError, Client, Settings
-from registry.testing.ports import free_ports
-from registry.testing.process import wait_until
-from support.bench import metered
-from support.bench.lag import LagTrace, percentile_ms
-from support.engines import engine_of, running_engine
+Config = dict[str, Any]
 
-HOST = "127.0.0.1"
+#: The management token of all scenes with access control.
+MASTER = "5eed0000-0000-4000-8000-000000000001"
 
-#: The registry of this environment. `-P` keeps the script's folder out of the import path.
-OURS = (sys.executable, "-P", metered.__file__)
+_COMMON: Config = {
+    "log_level": "warn",
+    "disable_update_check": True,
+    "ports": {"serf_wan": -1},
+    "performance": {"raft_multiplier": 5},
+    "retry_interval": "1s",
+    "limits": {"http_max_conns_per_client": 12000},
+}
 
 
-class BenchAgent:
-    """One server with its own directory and ports. `config` may be changed before `start`."""
+class Refused(RuntimeError):
+    """An agent answered with another status than 200."""
 
-    def __init__(self, command: Sequence[str], directory: Path, name: str) -> None:
-        self.command = command
-        self.directory = directory
-        self.data_dir = directory / "data"
-        self.http_port, self.serf_port, self.rpc_port, dns_port = free_ports(4)
-        self.url = f"http://{HOST}:{self.http_port}"
-        self.client = Client(Settings(address=f"{HOST}:{self.http_port}"))
-        ports = {"http": self.http_port, "serf_lan": self.serf_port, "server": self.rpc_port}
-        self.config: dict[str, object] = {
-            "node_name": name,
-            "data_dir": str(self.data_dir),
-            "server": True,
-            "bootstrap_expect": 1,
-            "bind_addr": HOST,
-            "client_addr": HOST,
-            "log_level": "warn",
-            "ports": {**ports, "dns": dns_port, "serf_wan": -1, "grpc": -1, "https": -1},
-            "performance": {"raft_multiplier": 1},
-            "limits": {"http_max_conns_per_client": 12000},
-        }
-        self.arguments: Sequence[str] = ()
-        self.ready_s = 0.0
-        self._process: subprocess.Popen[bytes] | None = None
 
-    @property
-    def pid(self) -> int:
-        """The id of the process. Raises RuntimeError, with the log, if the agent does not run."""
-        if self._process is None or self._process.poll() is not None:
-            raise RuntimeError(f"the agent has ended:\n{self.log()[-3000:]}")
-        return self._process.pid
+@dataclass(frozen=True)
+class Bench:
+    """What all agents of a run share."""
 
-    def log(self) -> str:
-        return (self.directory / "log").read_text(errors="replace")
+    directory: Path  # temporary; has the certificates and the agents' data
+    generator: Path
+    seconds: float  # the measured time of a round; some rows take a multiple
+    network: str  # the first three numbers of the agents' addresses
+    numbers: Iterator[int] = field(default_factory=itertools.count)
 
-    def start(self, join: Sequence[BenchAgent] = ()) -> None:
-        if join:
-            self.config["retry_join"] = [f"{HOST}:{other.serf_port}" for other in join]
-            self.config["retry_interval"] = "1s"
-        path = self.directory / "config.json"
-        path.write_text(json.dumps(self.config))
-        with (self.directory / "log").open("wb") as log:
-            self._process = subprocess.Popen(
-                [*self.command, "agent", "-config-file", str(path), *self.arguments],
+    def next_address(self) -> str:
+        return f"{self.network}.{next(self.numbers) % 250 + 1}"
+
+    def new_directory(self) -> Path:
+        return Path(tempfile.mkdtemp(dir=self.directory))
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the CPU time of all threads of a process."""
+    return time.clock_gettime(~pid << 3 | 2)  # the clock id of clock_getcpuclockid(3)
+
+
+def poll(what: str, test: Callable[[], object], seconds: float = 60, pause_s: float = 0.05) -> None:
+    """Call `test` until it is true, also after failed requests. Raises TimeoutError."""
+    deadline, last = time.monotonic() + seconds, None
+    while time.monotonic() < deadline:
+        try:
+            if test():
+                return
+        except (OSError, Refused, http.client.HTTPException) as error:
+            last = error
+        time.sleep(pause_s)
+    raise TimeoutError(f"{what}: not within {seconds:g} s ({last})")
+
+
+class Agent:
+    """One running agent."""
+
+    def __init__(self, program: Program, bench: Bench, name: str, config: Config) -> None:
+        self.name, self.ip = name, bench.next_address()
+        self.address = f"{self.ip}:8500"
+        self.is_server = bool(config.get("server"))
+        self.directory = bench.new_directory()
+        self._program = program
+        self._headers = {"X-Consul-Token": MASTER} if "acl" in config else {}
+        own = {"node_name": name, "data_dir": str(self.directory / "data")}
+        own |= {"bind_addr": self.ip, "client_addr": self.ip}
+        (self.directory / "config.json").write_text(json.dumps(own | _COMMON | config))
+        self._process = self._start()
+
+    def _start(self) -> subprocess.Popen[bytes]:
+        with (self.directory / "log").open("ab") as log:
+            return subprocess.Popen(
+                [*self._program.command, "agent", "-config-file", self.directory / "config.json"],
+                env=self._program.environment,
+                stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                cwd=self.directory,
                 start_new_session=True,
             )
 
-    def wait_ready(self) -> None:
-        """Wait for the first acknowledged write, and note the time of the wait in `ready_s`."""
-        began_s = time.perf_counter()
-        wait_until(lambda: bool(self.pid) and self._accepts_writes(), "a leader", seconds=40)
-        self.ready_s = time.perf_counter() - began_s
+    @property
+    def pid(self) -> int:
+        return self._process.pid
 
-    def _accepts_writes(self) -> bool:
-        with suppress(AgentUnreachable, ApiError):
-            if self.client.get("/v1/status/leader", timeout=2).json():
-                self.client.put("/v1/kv/warm", body=b"1", timeout=5)
-                return True
-        return False
+    def send(self, method: str, path: str, body: bytes | None, timeout: float = 90) -> bytes:
+        """Return the response's body. Raises Refused, OSError, or RuntimeError if it has ended."""
+        if self._process.poll() is not None:
+            log = (self.directory / "log").read_text(errors="replace")[-300:]
+            raise RuntimeError(f"{self.name} has ended with {self._process.returncode}: {log!r}")
+        with closing(http.client.HTTPConnection(self.address, timeout=timeout)) as connection:
+            connection.request(method, path, body, self._headers)
+            response = connection.getresponse()
+            data = response.read()
+        if response.status != 200:
+            raise Refused(f"{method} {path}: {response.status} {data[:150]!r}")
+        return data
 
-    def kill(self) -> None:
-        if self._process is not None and self._process.poll() is None:
-            os.killpg(self._process.pid, signal.SIGKILL)
-            self._process.wait()
+    def get(self, path: str) -> Any:
+        return json.loads(self.send("GET", path, None))
 
-    def cpu_s(self) -> float:
-        """The processor time of all threads. /proc has it only in steps of 10 ms."""
-        return time.clock_gettime(~self.pid << 3 | 2)  # what clock_getcpuclockid(3) returns
+    def get_bytes(self, path: str) -> bytes:
+        return self.send("GET", path, None)
 
-    def wake_ups(self) -> dict[str, int]:
-        """How often each thread has gone to sleep."""
-        counts = {}
-        for thread in Path(f"/proc/{self.pid}/task").iterdir():
-            with suppress(OSError):  # the thread has just ended
-                counts[thread.name] = _status(thread, "voluntary_ctxt_switches")
-        return counts
+    def put(self, path: str, body: object) -> bytes:
+        """Send bytes as they are, and other values as JSON."""
+        return self.send("PUT", path, body if type(body) is bytes else json.dumps(body).encode())
 
-    def wait_asleep(self) -> None:
-        """Wait until the main thread has no work. Until then, `cpu_s` may lack its last slice."""
-        path, deadline_s = Path(f"/proc/{self.pid}/status"), time.monotonic() + 60
-        while "State:\tS" not in path.read_text():
-            if time.monotonic() > deadline_s:
-                raise RuntimeError("the agent stays busy without requests")
-            time.sleep(0.0002)
+    def ready(self) -> Agent:
+        """Wait until a write through this agent succeeds."""
+        poll(f"a write through {self.name}", lambda: self.send("PUT", "/v1/kv/ready", b"1", 10))
+        return self
 
-    def resident_mib(self) -> float:
-        """The resident memory of the agent and its children."""
-        total_kib, pids = 0, [str(self.pid)]
-        while pids:
-            process = Path("/proc", pids.pop())
+    def pids(self) -> list[int]:
+        """Return the agent and its descendants."""
+        found = [self.pid]
+        for pid in found:
             with suppress(OSError):
-                total_kib += _status(process, "VmRSS")
-                pids += (process / "task" / process.name / "children").read_text().split()
+                for task in Path(f"/proc/{pid}/task").iterdir():
+                    found += map(int, (task / "children").read_text().split())
+        return found
+
+    def rss_mib(self) -> float:
+        total_kib = 0
+        for pid in self.pids():
+            with suppress(OSError):
+                status = Path(f"/proc/{pid}/status").read_text()
+                total_kib += sum(map(int, re.findall(r"VmRSS:\s+(\d+)", status)))
         return total_kib / 1024
 
+    def kill(self) -> None:
+        if self._process.poll() is None:
+            os.killpg(self.pid, signal.SIGKILL)
+            self._process.wait()
 
-def _status(process: Path, field: str) -> int:
-    found = re.search(rf"(?m)^{field}:\s+(\d+)", (process / "status").read_text())
-    return int(found[1]) if found else 0
-
-
-@contextmanager
-def new_agent(command: Sequence[str], name: str = "n1") -> Iterator[BenchAgent]:
-    """Yield an agent that is not started yet. Afterwards it is killed, and its files deleted."""
-    with tempfile.TemporaryDirectory(prefix="bench-") as directory:
-        agent = BenchAgent(command, Path(directory), name)
-        try:
-            yield agent
-        finally:
-            agent.kill()
+    def restart(self) -> None:
+        self.kill()
+        self._process = self._start()
 
 
-@contextmanager
-def cluster(command: Sequence[str], size: int = 1, engine: str = "") -> Iterator[list[BenchAgent]]:
-    """Yield new servers that accept writes, the leader first. A log engine is new, too."""
-    with ExitStack() as stack:
-        arguments = stack.enter_context(running_engine(engine)).founding_arguments if engine else ()
-        agents = [stack.enter_context(new_agent(command, f"n{n + 1}")) for n in range(size)]
-        for agent in agents:
-            agent.config["bootstrap_expect"] = size
-            agent.arguments = arguments
-            agent.start([other for other in agents if other is not agent])
-        for agent in agents:
-            agent.wait_ready()
-        assert not engine or engine_of(agents[0].client) == engine
-        leader = agents[0].client.get("/v1/status/leader").json()
-        yield sorted(agents, key=lambda agent: leader != f"{HOST}:{agent.rpc_port}")
+class Fleet:
+    """The running agents of one program in one scene."""
 
+    def __init__(self, program: Program, bench: Bench) -> None:
+        self.program, self.bench = program, bench
+        self.agents: list[Agent] = []
+        self._clients = itertools.count(1)
 
-@contextmanager
-def lag_measured(agents: Sequence[BenchAgent], traces: list[LagTrace]) -> Iterator[None]:
-    """Append the trace of the agent with the most lag in the block. Only ours have a meter."""
-    ours = [agent for agent in agents if agent.command == OURS]
-    for agent in ours:
-        _switch_meter(agent)
-    yield
-    if found := [msgspec.json.decode(_switch_meter(agent), type=LagTrace) for agent in ours]:
-        traces.append(max(found, key=lambda each: percentile_ms(each.late_ms, each.duration_ms)))
+    @property
+    def servers(self) -> list[Agent]:
+        return [agent for agent in self.agents if agent.is_server]
 
+    def pids(self) -> list[int]:
+        return [pid for agent in self.agents for pid in agent.pids()]
 
-def _switch_meter(agent: BenchAgent) -> bytes:
-    path = agent.directory / metered.FILE_NAME
-    path.unlink(missing_ok=True)
-    os.kill(agent.pid, metered.SWITCH)
-    agent.client.get("/v1/status/leader")  # the signal does not wake a sleeping loop
-    wait_until(path.exists, "an answer of the lag meter")
-    return path.read_bytes()
+    def start(self, config: Config) -> Agent:
+        name = f"s{len(self.servers) + 1}" if config.get("server") else f"c{next(self._clients)}"
+        self.agents.append(agent := Agent(self.program, self.bench, name, config))
+        return agent
+
+    def leave(self, agent: Agent) -> None:
+        """Remove an agent after it has begun to leave, so that the others do not probe it."""
+        with suppress(OSError, RuntimeError, http.client.HTTPException):
+            agent.send("PUT", "/v1/agent/leave", None, timeout=0.3)
+        self.kill(agent)
+
+    def kill(self, agent: Agent) -> None:
+        agent.kill()
+        self.agents.remove(agent)
+        shutil.rmtree(agent.directory, ignore_errors=True)
+
+    def close(self) -> None:
+        for agent in list(self.agents):
+            self.kill(agent)

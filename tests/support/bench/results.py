@@ -1,95 +1,128 @@
-"""The measured figures as the JSON file has them, and how they compare with the goals."""
+"""The figures of a run, as `results.json` stores them, and their arithmetic."""
 
 from __future__ import annotations
 
+import statistics
 from collections.abc import Sequence
-from statistics import median
 
-import msgspec
-
-from support.bench.goals import ENGINE_GOALS, GOALS, LAG_MS_MAX, LIMITS, NAMES, RAFT_SHARE
-from support.bench.lag import Lag
-
-#: The only unit in which a higher figure is better.
-RATE = "req/s"
+from msgspec import Struct
 
 
-class BenchRow(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One workload. The lists have a figure for each round."""
+class Figures(Struct, frozen=True, omit_defaults=True):
+    """One round of one row on one side. A figure is None if the row has none."""
 
-    name: str
-    unit: str = ""
-    ours: list[float] = []
-    hello: list[float] = []  # only for rates
-    others: dict[str, list[float]] = {}  # by the label of `--vs`; empty if that program failed
-    lag: Lag | None = None
-    detail: str = ""
-    error: str = ""  # why `ours` is empty
-    skipped: str = ""  # why the row cannot be measured on this machine
-    raft: list[float] = []  # for a row on a log engine: the same workload without it
+    cpu_us: float | None = None  # of all agents together, for one operation
+    rate: float | None = None  # operations a second
+    p50_ms: float | None = None
+    p99_ms: float | None = None
+    rss_mib: float | None = None
+    response_bytes: float | None = None
+    cpu_us_by_agent: dict[str, float] = {}
+    error: str = ""
+
+
+def median(rounds: Sequence[Figures]) -> Figures:
+    """Return the median of each figure, and the first error."""
+
+    def of(name: str) -> float | None:
+        known = [value for each in rounds if (value := getattr(each, name)) is not None]
+        return statistics.median(known) if known else None
+
+    error = next((each.error for each in rounds if each.error), "")
+    return Figures(of("cpu_us"), of("rate"), of("p50_ms"), of("p99_ms"), of("rss_mib"), error=error)
+
+
+class RowResult(Struct, frozen=True):
+    """The rounds of one row on both sides."""
+
+    ours: list[Figures]
+    peer: list[Figures]
+    took_s: float = 0  # with its preparation
 
     @property
-    def figure(self) -> float:
+    def our_median(self) -> Figures:
         return median(self.ours)
 
     @property
-    def times_hello(self) -> float | None:
-        return self.ahead_of(self.hello)
-
-    def ahead_of(self, theirs: Sequence[float]) -> float | None:
-        """How many times better our figures are: the median of the rounds. None without figures."""
-        if not (self.ours and theirs):
-            return None
-        pairs = zip(self.ours, theirs, strict=True)
-        return median(our / their if self.unit == RATE else their / our for our, their in pairs)
+    def peer_median(self) -> Figures:
+        return median(self.peer)
 
     @property
-    def times_peer(self) -> float | None:
-        """Compares with the recorded figure; if there is none, with the first other program."""
-        recorded = GOALS[self.name].peer
-        if recorded is None:
-            return self.ahead_of(next(iter(self.others.values()), []))
-        if self.unit == RATE:
-            return self.ahead_of([recorded * rate for rate in self.hello])
-        return self.ahead_of([recorded] * len(self.ours))
+    def ratio(self) -> float | None:
+        """The peer's CPU time divided by ours: above 1, we are ahead. None if we failed."""
+        ours, peer = self.our_median, self.peer_median
+        return peer.cpu_us / ours.cpu_us if peer.cpu_us and ours.cpu_us and not ours.error else None
 
     @property
-    def engine_rate_min(self) -> float:
-        return min(ENGINE_GOALS[self.name].rate, RAFT_SHARE * median(self.raft))
+    def errors(self) -> dict[str, str]:
+        """The first error of each side that failed, by "registry" and "peer"."""
+        both = {"registry": self.our_median.error, "peer": self.peer_median.error}
+        return {side: error for side, error in both.items() if error}
+
+
+class Spread(Struct, frozen=True):
+    """How changes of one kind of service reached the agents that watch it."""
+
+    what: str
+    watchers: int  # of one such service
+    last_agent_ms: list[float]  # for each change: from sending the write to its last watcher
+    servers_cpu_ms: float  # of all servers together in that time; the median
+    agents_cpu_ms: float  # the same of the one process that runs all agents
+
+
+class ScaleResult(Struct, frozen=True):
+    """The scale row. It has no peer."""
+
+    agents: int
+    instances: int
+    subscriptions: int = 0
+    subscribe_s: float = 0  # until all agents had their views
+    spreads: list[Spread] = []
+    idle_cores: float = 0  # of all servers together
+    rss_before_mib: float = 0  # of the largest server, with the catalog but no subscription
+    rss_mib: float = 0  # the same at the end
+    error: str = ""
+
+
+class Setting(Struct, frozen=True):
+    """What was compared, and where. Only results with equal settings belong in one report."""
+
+    ours: str
+    peer: str
+    machine: str
+    plugins_loaded: list[str]
+    plugins_hidden: list[str]
+
+
+class Results(Struct):
+    setting: Setting
+    dates: list[str]  # of the runs
+    seconds: list[float]  # their lengths of a round
+    rows: dict[str, RowResult] = {}
+    scale: ScaleResult | None = None
 
     @property
-    def verdict(self) -> str:
-        if self.skipped:
-            return "skipped"
-        if self.error:
-            return "FAILED"
-        lags = self.lag is not None and self.lag.p999_ms >= LAG_MS_MAX
-        return self._figure_verdict() + (", LAG" if lags else "")
-
-    def _figure_verdict(self) -> str:
-        if self.name in ENGINE_GOALS:
-            return "yes" if self.figure >= self.engine_rate_min else "NO"
-        if self.name in LIMITS:
-            return "yes" if self.figure < LIMITS[self.name] else "NO"
-        goal, ahead = GOALS[self.name], self.times_peer
-        if ahead is None:
-            return "no peer"
-        return "aim" if ahead >= goal.aim else "yes" if ahead >= goal.must else "NO"
-
-
-class BenchResults(msgspec.Struct, frozen=True):
-    """`runs` describes the machine and the options of each run that the rows come from."""
-
-    runs: list[str] = []
-    rows: list[BenchRow] = []
-
-    def merged(self, later: BenchResults) -> BenchResults:
-        """Return the rows of both. A later row replaces an earlier one, even a better one."""
-        rows = {row.name: row for row in (*self.rows, *later.rows)}
-        runs = list(dict.fromkeys((*self.runs, *later.runs)))
-        return BenchResults(runs, [rows[name] for name in NAMES if name in rows])
+    def ratios(self) -> dict[str, float]:
+        return {name: row.ratio for name, row in self.rows.items() if row.ratio is not None}
 
     @property
-    def labels(self) -> list[str]:
-        """The names of the other programs."""
-        return list(dict.fromkeys(label for row in self.rows for label in row.others))
+    def has_failed(self) -> bool:
+        return any(row.errors for row in self.rows.values()) or bool(
+            self.scale and self.scale.error
+        )
+
+
+def merge(parts: Sequence[Results]) -> Results:
+    """Combine partial runs. If several have a row, the last one counts.
+
+    Raises ValueError if their settings differ.
+    """
+    dates = sorted({date for part in parts for date in part.dates})
+    seconds = sorted({each for part in parts for each in part.seconds})
+    merged = Results(parts[0].setting, dates, seconds)
+    for part in parts:
+        if part.setting != merged.setting:
+            raise ValueError(f"the runs are not comparable: {merged.setting} and {part.setting}")
+        merged.rows |= part.rows
+        merged.scale = part.scale or merged.scale
+    return merged

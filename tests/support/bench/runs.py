@@ -1,115 +1,68 @@
-"""One run of the benchmark: which program is measured when."""
+"""Measures the rows of a scene on both sides, in turns."""
 
 from __future__ import annotations
 
 import time
-import traceback
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
-from dataclasses import dataclass
-from functools import cached_property
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
 
-from support.bench.agents import OURS, cluster
-from support.bench.goals import ENGINE_GOALS, EngineGoal
-from support.bench.hello import hello_server
-from support.bench.lag import LagTrace, summarize
-from support.bench.results import RATE, BenchRow
-from support.bench.scale import ScaleRows
-from support.bench.workloads import WORKLOADS, Round, Workload
-from support.bench.wrk import run_wrk
-from support.engines import missing
+from support.bench.agents import Fleet
+from support.bench.results import Figures, RowResult
+from support.bench.rows import Scene
+from support.bench.rows.row import Row
+from support.bench.sides import Side
 
-_HELLO_S = 1
-
-#: A new agent still has work in this time, such as its first sync with the catalog.
-_SETTLE_S = 3
+_A = TypeVar("_A")
+_T = TypeVar("_T")
 
 
-@dataclass
-class BenchRun:
-    """`others` has the commands of other programs by label. Shared processes end with `stack`."""
+def run_scene(
+    scene: Scene, rounds: Mapping[str, int], ours: Fleet, peer: Fleet, profiles: Path | None
+) -> Iterator[tuple[str, RowResult]]:
+    """Yield the result of each row of the scene that `rounds` names.
 
-    stack: ExitStack
-    others: Mapping[str, Sequence[str]]
-    rounds: int
-    seconds: int
-    scale: ScaleRows
+    Both sides start and store their data at the same time. Only one side has load during a round.
+    A failure becomes the error of its row, and the scene goes on.
+    """
+    rows = {name: row for name, row in scene.rows.items() if name in rounds}
+    if not rows:
+        return
+    with ThreadPoolExecutor(2) as pool:
+        sides = list(pool.map(partial(_attempt, scene.start), (ours, peer)))
+        for name, row in rows.items():
+            start = time.monotonic()
+            first, second = pool.map(partial(_attempt, partial(_prepare, row)), sides)
+            if profiles and isinstance(first, Side):
+                first = replace(first, profile=profiles / name)
+            count = rounds[name] if row.is_repeatable else 1
+            turns = [(_measure(row, first), _measure(row, second)) for _ in range(count)]
+            our_rounds, peer_rounds = map(list, zip(*turns, strict=True))
+            yield name, RowResult(our_rounds, peer_rounds, time.monotonic() - start)
 
-    def measure(self, name: str) -> BenchRow:
-        """Return a row of the table. A failure becomes a row, too, so that the run continues."""
-        try:
-            if name in ENGINE_GOALS:
-                return self._on_engine(name, ENGINE_GOALS[name])
-            if name in WORKLOADS:
-                return self._compare(name, WORKLOADS[name])
-            return self._idle_rows[name] if name.startswith("idle") else self.scale.measure(name)
-        except Exception as problem:
-            traceback.print_exc()
-            return BenchRow(name, error=f"{type(problem).__name__}: {problem}")
 
-    def _compare(self, name: str, workload: Workload) -> BenchRow:
-        """The programs and hello take turns, so that a drift of the machine hits all of them."""
-        traces: list[LagTrace] = []
+def describe(error: Exception) -> str:
+    return f"{type(error).__name__}: {error}"[:400]
 
-        def figure(command: Sequence[str]) -> float:
-            with cluster(command, workload.servers) as agents:
-                return workload.measure(Round(agents, self.seconds, traces))
 
-        ours, hello, working = [], [], dict(self.others)
-        others: dict[str, list[float]] = {label: [] for label in self.others}
-        for _ in range(self.rounds):
-            ours.append(figure(OURS))
-            if workload.unit == RATE:
-                hello.append(run_wrk(self._hello_url, _HELLO_S).rate)
-            for label in list(working):
-                try:
-                    others[label].append(figure(working[label]))
-                except Exception:
-                    traceback.print_exc()
-                    others[label].clear()
-                    del working[label]
-        return BenchRow(name, workload.unit, ours, hello, others, summarize(traces))
+def _prepare(row: Row, side: Side) -> Side:
+    row.prepare(side)
+    return side
 
-    def _on_engine(self, name: str, goal: EngineGoal) -> BenchRow:
-        """The engine and Raft take turns."""
-        if reason := missing(goal.engine):
-            return BenchRow(name, skipped=reason)
-        workload = WORKLOADS[goal.workload]
-        traces: list[LagTrace] = []
-        ours, raft = [], []
-        for _ in range(self.rounds):
-            with cluster(OURS, workload.servers, goal.engine) as agents:
-                ours.append(workload.measure(Round(agents, self.seconds, traces)))
-            with cluster(OURS, workload.servers) as agents:
-                raft.append(workload.measure(Round(agents, self.seconds, [])))
-        return BenchRow(name, RATE, ours, raft=raft, lag=summarize(traces))
 
-    @cached_property
-    def _hello_url(self) -> str:
-        url = self.stack.enter_context(hello_server())
-        run_wrk(url, _HELLO_S)  # the first requests are slower, which would flatter us
-        return url
+def _measure(row: Row, side: Side | Exception) -> Figures:
+    outcome = _attempt(row.measure, side)
+    return Figures(error=describe(outcome)) if isinstance(outcome, Exception) else outcome
 
-    @cached_property
-    def _idle_rows(self) -> dict[str, BenchRow]:
-        """All programs idle together, for one long time: short rounds would miss slow timers."""
-        seconds = 2 * self.rounds * self.seconds
-        with ExitStack() as stack:
-            commands = (OURS, *self.others.values())
-            agents = [stack.enter_context(cluster(command))[0] for command in commands]
-            time.sleep(_SETTLE_S)
-            before = [(agent, agent.wake_ups(), agent.cpu_s()) for agent in agents]
-            time.sleep(seconds)
-            wake_ups = [
-                sum(count - counts.get(thread, 0) for thread, count in agent.wake_ups().items())
-                for agent, counts, _ in before
-            ]
-            percents = [(agent.cpu_s() - cpu_s) * 100 for agent, _, cpu_s in before]
 
-        def row(name: str, unit: str, totals: Sequence[float]) -> BenchRow:
-            ours, *theirs = ([total / seconds] for total in totals)
-            others = dict(zip(self.others, theirs, strict=True))
-            return BenchRow(name, unit, ours, others=others, detail=f"one server, for {seconds} s")
-
-        rows = (row("idle_wake_ups", "/s", wake_ups), row("idle_cpu", "%", percents))
-        return {each.name: each for each in rows}
+def _attempt(step: Callable[[_A], _T], argument: _A | Exception) -> _T | Exception:
+    """Return the step's result or exception. The exception of an earlier step passes through."""
+    if isinstance(argument, Exception):
+        return argument
+    try:
+        return step(argument)
+    except Exception as error:
+        return error

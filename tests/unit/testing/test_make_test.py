@@ -70,8 +70,8 @@ def test_test_all_adds_the_slow_tests_but_no_campaign(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("reason", "required", "passes"),
     [
-        ("wrk is not installed", "", True),
-        ("wrk is not installed", "1", False),
+        ("dig is not installed", "", True),
+        ("dig is not installed", "1", False),
         ("no Docker engine is running", "1", True),
     ],
 )

@@ -1,0 +1,48 @@
+package main
+
+import (
+	"bytes"
+	"math/rand"
+	"regexp"
+)
+
+// requests checks every status and every plain body, and one in eight of the compressed bodies.
+func requests() {
+	path, body, expect, collect := parse(job.Path), parse(job.Body), parse(job.Expect), regexp.MustCompile(job.Collect)
+	var found []string
+	drive(func(int) func(int) bool {
+		c, b, done := newClient(job.Addr), []byte(nil), 0
+		return func(i int) bool {
+			r := i
+			if job.N > 0 {
+				r = rand.Intn(job.N)
+			}
+			if b = b[:0]; job.Batch == 0 {
+				b = body.fill(b, i, r)
+			} else {
+				for k := 0; k < job.Batch; k++ {
+					b = body.fill(append(b, ','), i*job.Batch+k, r)
+				}
+				b[0], b = '[', append(b, ']')
+			}
+			p := string(path.fill(nil, i, r))
+			if !c.ok(job.Method, p, token(r), b) {
+				return false
+			}
+			if done++; job.Expect != "" && (!c.zipped || done%8 == 1) {
+				want, text := expect.fill(nil, i, r), c.plain()
+				if n := bytes.Count(text, want); n == 0 || job.Times > 0 && n != job.Times || len(text) < job.Size {
+					fail("%s: %d times %q (want %d) in %d bytes: %q", p, n, want, job.Times, len(text), head(text))
+					return false
+				}
+			}
+			if job.Collect != "" {
+				mu.Lock()
+				found = append(found, string(collect.FindSubmatch(c.plain())[1]))
+				mu.Unlock()
+			}
+			return true
+		}
+	})
+	out["found"] = found
+}

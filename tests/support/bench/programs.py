@@ -1,0 +1,92 @@
+"""The programs that a run needs: the registry, the peer and the load generator."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from importlib.metadata import entry_points
+from pathlib import Path
+
+from registry.plugins.discovery import GROUP, IGNORE_VARIABLE
+
+_INSTALLERS = ("micromamba", "mamba", "conda")
+_LOAD_SOURCES = Path(__file__).parent / "load"
+
+
+class MissingProgram(Exception):
+    """A program is missing or does not run. The message says what to do, in one line."""
+
+
+@dataclass(frozen=True)
+class Program:
+    """A command with Consul's command line, and the environment that it runs in."""
+
+    command: list[str]
+    environment: Mapping[str, str]
+
+    def version(self) -> str:
+        """Return a text such as "Consul v1.7.3" or "registry 0.3.0". Raises MissingProgram."""
+        words = _output([*self.command, "version"], "VS must be Consul's command").split()
+        ours = [word for word in words if word.startswith("registry-")]
+        return ours[0].replace("-", " ", 1) if ours else " ".join(words[:2])
+
+
+def installed_plugins() -> list[str]:
+    return sorted(point.name for point in entry_points(group=GROUP))
+
+
+def the_registry(plugins: Collection[str]) -> Program:
+    """Return the registry of this environment. Of the installed plugins, it loads only these."""
+    hidden = ",".join(name for name in installed_plugins() if name not in plugins)
+    command = [str(Path(sys.executable).with_name("registry"))]
+    return Program(command, {**os.environ, IGNORE_VARIABLE: hidden})
+
+
+def the_peer(command: str | None, prefix: Path) -> Program:
+    """Return `command`, else `consul` on the path, else conda-forge's, installed in `prefix`.
+
+    Raises MissingProgram if there is neither Consul nor an installer.
+    """
+    if command:
+        return Program(shlex.split(command), os.environ)
+    return Program([shutil.which("consul") or str(_install_consul(prefix))], os.environ)
+
+
+def _install_consul(prefix: Path) -> Path:
+    consul = prefix / "bin" / "consul"
+    if consul.exists():
+        return consul
+    installer = next(filter(None, map(shutil.which, _INSTALLERS)), None)
+    if installer is None:
+        raise MissingProgram(
+            "no Consul to compare with: run `make bench VS=/path/to/consul`, "
+            "or put consul, micromamba, mamba or conda on the PATH"
+        )
+    print(f"installing conda-forge's consul in {prefix}", flush=True)
+    options = ["--yes", "--quiet", f"--prefix={prefix}", "--override-channels", "-c", "conda-forge"]
+    _output([installer, "create", *options, "consul"], "run `make bench VS=/path/to/consul`")
+    return consul
+
+
+def build_generator(directory: Path) -> Path:
+    """Compile the load generator into `directory` and return its file. Raises MissingProgram."""
+    file = directory / "load"
+    command = ["go", "build", "-C", str(_LOAD_SOURCES), "-buildvcs=false", "-o", str(file)]
+    _output(command, "the load generator needs Go 1.22 or newer")
+    return file
+
+
+def _output(command: list[str], remedy: str) -> str:
+    try:
+        done = subprocess.run(command, capture_output=True, text=True)
+    except OSError as error:
+        raise MissingProgram(f"{remedy} ({error})") from error
+    if done.returncode:
+        reason = " ".join(done.stderr.split())[-300:] or f"exit status {done.returncode}"
+        raise MissingProgram(f"{remedy} ({shlex.join(command[:2])} failed: {reason})")
+    return done.stdout

@@ -1,0 +1,143 @@
+"""Rows in which a client agent runs many health checks. An operation is one run of a check."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from support.bench.agents import Agent, Config, poll
+from support.bench.generator import Outcome
+from support.bench.results import Figures
+from support.bench.rows.row import Row
+from support.bench.sides import Side
+
+#: Seconds. In equal parts, they make 0.45 runs a second for each check.
+_USUAL_INTERVALS = (1, 2, 5, 10)
+
+#: The agent's first runs and its first sync with the catalog are not measured.
+_SETTLE_S = 2
+
+
+def probes(kind: str, count: int, every: Sequence[int] = _USUAL_INTERVALS, **fields: str) -> Row:
+    """Run `count` checks of the kind "http", "tcp" or "script", whose targets are healthy."""
+    intervals = [every[number % len(every)] for number in range(count)]
+
+    def measure(side: Side) -> Figures:
+        target = _Target(side, kind, intervals)
+        checks = [
+            target.definition(number) | fields | {"interval": f"{interval}s"}
+            for number, interval in enumerate(intervals)
+        ]
+        with target.listening() as process, _agent_with(side, checks) as agent:
+            time.sleep(_SETTLE_S)
+            with side.profiled():
+                # Only the agents count: the scripts' own CPU time is the same on both sides.
+                line = _exchange(process, [each.pid for each in side.fleet.agents])
+            figures = side.figures(msgspec.json.decode(line, type=Outcome))
+            return replace(figures, rss_mib=agent.rss_mib(), error=_blame(agent) or figures.error)
+
+    return Row(measure)
+
+
+def ttl_updates() -> Row:
+    """Update 500 of 1,000 TTL checks each second."""
+
+    def measure(side: Side) -> Figures:
+        with _agent_with(side, [{"ttl": "60s"}] * 1000) as agent:
+            figures = side.load(
+                addr=agent.address,
+                method="PUT",
+                path="/v1/agent/check/update/service:app<<i%1000>>",
+                body='{"Status":"passing","Output":"alive"}',
+                rate=500,
+                warm=2.1,  # each check has its output before the measured time
+            )
+            if agent.get("/v1/agent/checks")["service:app7"]["Output"] != "alive":
+                raise RuntimeError("an update was lost")
+            return replace(figures, rss_mib=agent.rss_mib())
+
+    return Row(measure)
+
+
+class _Target:
+    """What the checks probe: the load generator in the mode of `load/target.go`."""
+
+    def __init__(self, side: Side, kind: str, intervals: list[int]) -> None:
+        self._bench, self._kind, self._intervals = side.bench, kind, intervals
+        self._ip = side.bench.next_address()
+        self._marks: Path = side.bench.new_directory()
+        self._bash = shutil.which("bash")
+
+    def definition(self, number: int) -> Config:
+        match self._kind:
+            case "http":
+                return {"http": f"http://{self._ip}:20000/health/{number}"}
+            case "tcp":
+                return {"tcp": f"{self._ip}:{21000 + number}"}
+        return {"args": [self._bash, "-c", f"echo $EPOCHREALTIME >> {self._marks}/{number}"]}
+
+    @contextmanager
+    def listening(self) -> Iterator[subprocess.Popen[str]]:
+        job = {
+            "mode": "target",
+            "method": self._kind,
+            "addr": self._ip,
+            "dir": str(self._marks),
+            "intervals": self._intervals,
+            "seconds": self._bench.seconds * 2.5,
+        }
+        pipe = subprocess.PIPE
+        with subprocess.Popen(
+            [self._bench.generator], stdin=pipe, stdout=pipe, text=True
+        ) as process:
+            try:
+                _exchange(process, job)
+                yield process
+            finally:
+                process.kill()
+
+
+def _exchange(process: subprocess.Popen[str], message: object) -> str:
+    """Send one line of JSON to the target, and return its next line."""
+    assert process.stdout
+    print(json.dumps(message), file=process.stdin, flush=True)
+    line: str = process.stdout.readline()
+    if not line:
+        raise RuntimeError("the target of the checks has ended")
+    return line
+
+
+@contextmanager
+def _agent_with(side: Side, checks: list[Config]) -> Iterator[Agent]:
+    """Run a client agent with one service for each check. Enters when the catalog has them all."""
+    services = [
+        {
+            "id": f"app{number}",
+            "name": f"app{number % 100}",
+            "port": 10000 + number,
+            "check": {"status": "passing", **check},
+        }
+        for number, check in enumerate(checks)
+    ]
+    config = {"retry_join": [side.back.ip], "enable_local_script_checks": True}
+    agent = side.fleet.start(config | {"services": services})
+    try:
+        path = f"/v1/health/node/{agent.name}"
+        poll("the checks in the catalog", lambda: len(side.back.get(path)) > len(checks), 90, 0.5)
+        yield agent
+    finally:
+        side.fleet.leave(agent)
+
+
+def _blame(agent: Agent) -> str:
+    """Return an error if the agent reports a healthy target as not passing, else ""."""
+    bad = [each for each in agent.get("/v1/agent/checks").values() if each["Status"] != "passing"]
+    return f"{len(bad)} healthy targets are not passing: {bad[0]['Output'][:100]}" if bad else ""

@@ -1,0 +1,108 @@
+"""The benchmark's report, from made-up figures, and its choice of rows and peer."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from xml.etree import ElementTree
+
+import msgspec
+import pytest
+
+from support.bench import picture, programs, tables
+from support.bench.__main__ import main
+from support.bench.goals import GOALS
+from support.bench.results import Figures, Results, RowResult, ScaleResult, Setting, Spread
+from support.bench.rows import NAMES
+
+SETTING = Setting("registry 9", "Consul v8", "2 cores", ["yaml"], ["history"])
+BROKEN = Figures(cpu_us=1, error="<500>")
+
+
+def row(ours: list[float], peer: list[float]) -> RowResult:
+    return RowResult([Figures(each) for each in ours], [Figures(each) for each in peer])
+
+
+def results_of(setting: Setting = SETTING, /, **rows: RowResult) -> Results:
+    return Results(setting, ["2030-01-01"], [2], rows)
+
+
+def saved(results: Results, directory: Path) -> str:
+    directory.mkdir()
+    (directory / "results.json").write_bytes(msgspec.json.encode(results))
+    return str(directory)
+
+
+LINES = {
+    "medians": ("dns_a_3", row([9, 10, 99], [1, 20, 21]), "2.00 | required: 2, met | 10.0 / 20.0"),
+    "just missed": ("dns_a_3", row([1000], [1999]), "1.99 | required: 2, MISSED"),
+    "a loss": ("put_traced", row([40], [10]), "**0.25** | aim: 1, MISSED"),
+    "no goal": ("put_cas", row([10], [30]), "3.00 |  |"),
+    "one failed round": (
+        "client_renew",
+        RowResult([Figures(1), BROKEN, Figures(1)], [Figures(5)] * 3),
+        "**FAILED** | required: 1, MISSED",
+    ),
+    "only has to pass": ("outage_cached_dns", row([20], [10]), "**0.50** | required: pass, met"),
+    "failed peer": ("put_cas", RowResult([Figures(1)], [Figures(error="x")]), "– (peer failed)"),
+}
+
+
+@pytest.mark.parametrize(("name", "figures", "cells"), LINES.values(), ids=LINES)
+def test_a_line_of_the_table(name: str, figures: RowResult, cells: str) -> None:
+    assert f"| `{name}` | {cells}" in tables.markdown(results_of(**{name: figures}))
+
+
+def test_goals_name_rows_and_names_are_unique() -> None:
+    assert GOALS.keys() <= set(NAMES)
+    assert len(set(NAMES)) == len(NAMES)
+
+
+def test_partial_runs_become_one_report(tmp_path: Path) -> None:
+    first = results_of(dns_a_3=row([1] * 3, [8] * 3), put_cas=RowResult([BROKEN], [BROKEN]))
+    first.scale = ScaleResult(2000, 100, spreads=[Spread("web", 2000, [10, 20, 1500], 4, 5)])
+    second = results_of(put_cas=row([2], [1]))
+    parts = saved(first, tmp_path / "a"), saved(second, tmp_path / "b")
+    assert main(["--merge", *parts, f"--out={tmp_path}"]) == 0
+    report = " ".join((tmp_path / "results.md").read_text().split())
+    for text in (
+        "registry 9 beside Consul v8",
+        "plugins loaded: yaml. Hidden by REGISTRY_IGNORE_PLUGINS: history.",
+        "less CPU time in 1 of 2 rows with a ratio. The geometric mean of the ratios is 2.00",
+        "It needs more in: put_cas (0.50).",
+        "| 1.0 / 8.0 | | | | 3 |",
+        "| 2.0 / 1.0 | | | | 1 |",
+        "| web | 2,000 | 3 | 20.0 | 1,500 | MISSED |",
+    ):
+        assert text in report
+    assert main(["--merge", parts[0], f"--out={tmp_path}"]) == 1  # its failed row
+
+
+def test_runs_with_different_peers_are_not_merged(tmp_path: Path) -> None:
+    other = results_of(msgspec.structs.replace(SETTING, peer="Consul v7"))
+    parts = saved(results_of(), tmp_path / "a"), saved(other, tmp_path / "b")
+    assert main(["--merge", *parts, f"--out={tmp_path}"]) == 2
+
+
+def test_a_loss_is_as_long_as_the_inverse_win() -> None:
+    failed = RowResult([BROKEN], [BROKEN])
+    drawn = picture.svg(results_of(put_cas=row([8], [1]), acl_put=row([1], [8]), client_put=failed))
+    boxes = ElementTree.fromstring(drawn).findall("{*}rect[@height='11']")
+    (loss_x, loss), (win_x, win), (_, none) = (
+        (float(box.attrib["x"]), float(box.attrib["width"])) for box in boxes
+    )
+    assert loss == win > none == 0
+    assert loss_x + loss == pytest.approx(win_x)
+    assert "FAILED" in drawn
+
+
+def test_rows_are_chosen_by_patterns(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--list", "--only=required,put_c*", "--skip=*dns*,c*,outage_*"]) == 0
+    assert capsys.readouterr().out.split() == ["put_cas", "session_renew"]
+
+
+def test_without_consul_and_installer_the_error_says_what_to_do(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(programs.MissingProgram, match="make bench VS="):
+        programs.the_peer(None, tmp_path / "consul")
