@@ -171,6 +171,7 @@ class AgentParts:
             data_dir,
             tokens=tokens,
             resolver=resolver,
+            metrics=metrics,
         )
         self._own_backend = OwnBackend(role.backend, tokens) if config.acl.enabled else role.backend
         self.sync = AntiEntropy(

@@ -11,6 +11,8 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Protocol
 
+from registry.agent.overload import own_time, raise_if_exhausted
+from registry.errors import Overloaded
 from registry.programs.program import Program, start_error
 from registry.runtime.tasks import is_set_within
 
@@ -33,6 +35,12 @@ class Sink(Protocol):
 class CannotStart(Exception):
     """The program is missing or not executable; the text says which."""
 
+    def raise_if_exhausted(self) -> None:
+        """Raise `Overloaded` if the reason is a lack of files, memory or processes."""
+        raise_if_exhausted(self)
+        if isinstance(self.__cause__, BlockingIOError):  # EAGAIN of `fork`
+            raise Overloaded("no further process can be started") from self
+
 
 async def run_process(
     args: Sequence[str],
@@ -47,11 +55,12 @@ async def run_process(
     Cancelling this call ends the program and all its descendants first. The children of a check end
     with it; a handler may start programs in the background. Raises `CannotStart`.
     """
-    loop, exited = asyncio.get_running_loop(), asyncio.Event()
+    loop, started, exited = asyncio.get_running_loop(), asyncio.Event(), asyncio.Event()
 
-    def on_end() -> None:
+    def set_from_thread(*events: asyncio.Event) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(exited.set)
+            for event in events:
+                loop.call_soon_threadsafe(event.set)
 
     try:
         with _pipe_into(output) as (write_fd, drained):
@@ -63,11 +72,14 @@ async def run_process(
                     output=write_fd,
                     keeps_background=is_handler,
                     grace_s=HANDLER_GRACE_SECONDS if is_handler else 0,
-                    on_end=on_end,
+                    on_start=lambda: set_from_thread(started),
+                    on_end=lambda: set_from_thread(started, exited),
                 )
             finally:
                 os.close(write_fd)  # the program has its own copy
             try:
+                with own_time():  # programs start one after the other
+                    await started.wait()
                 await exited.wait()
             except BaseException:
                 program.stop()

@@ -30,7 +30,7 @@ class Program:
     `stdin` is a file descriptor, or the whole input. `output` gets standard output and standard
     error; None leaves them as ours. A program that `shares_terminal` stays in our process group, so
     it can read from the terminal and gets the signals of the keyboard. `deadline` is the first
-    value of `set_deadline`. Another thread calls `on_end`.
+    value of `set_deadline`. Another thread calls `on_start` if the program starts, and `on_end`.
 
     When the program exits by itself, its remaining children are stopped. With `keeps_background`
     they may run until this process ends, and daemons (which have a session of their own) for ever.
@@ -47,12 +47,13 @@ class Program:
         keeps_background: bool = False,
         grace_s: float = GRACE_S,
         deadline: tuple[float, float] = (inf, inf),
+        on_start: Callable[[], object] = lambda: None,
         on_end: Callable[[], object] = lambda: None,
     ) -> None:
-        """Raises `OSError` if this process is out of file descriptors."""
+        """Raises `OSError` if this process is out of file descriptors or threads."""
         #: Whether the deadline has stopped the program.
         self.has_expired = False
-        self._grace_s, self._on_end = grace_s, on_end
+        self._grace_s, self._on_start, self._on_end = grace_s, on_start, on_end
         self._status, self._errno = -int(signal.SIGKILL), 0
         self._ended, self._gone = threading.Event(), threading.Event()
         self._job = {
@@ -79,7 +80,13 @@ class Program:
             self._channel.close()
             raise
         _running.add(self)
-        threading.Thread(target=self._run, name="program", daemon=True).start()
+        try:
+            threading.Thread(target=self._run, name="program", daemon=True).start()
+        except RuntimeError as error:
+            _running.discard(self)
+            self._close_descriptors()
+            self._channel.close()
+            raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from error
 
     def wait(self) -> int:
         """Return the exit status; negative: the signal that ended the program.
@@ -151,6 +158,7 @@ class Program:
             for kind, *values in map(json.loads, lines):
                 if kind == "started":
                     pid = values[0]
+                    self._on_start()
                 elif kind == "failed":
                     raise OSError(values[0], "")
                 else:

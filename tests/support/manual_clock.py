@@ -65,6 +65,10 @@ class ManualClock:
         self._now = until
         await self.settle()
 
+    def stall(self, seconds: float) -> None:
+        """Let time pass while nothing runs. The timers that are due fire at the next `advance`."""
+        self._now += seconds
+
     def pending(self) -> int:
         """Return the number of active timers."""
         return sum(timer.callback is not None for _, _, timer in self._timers)

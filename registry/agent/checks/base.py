@@ -18,7 +18,7 @@ from typing import Protocol, runtime_checkable
 
 from registry.agent.access.tokens import AgentTokens
 from registry.agent.clock import Clock
-from registry.agent.http_clients import HttpClients
+from registry.agent.dialer import Dialer
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.protocols import Backend, PermissionsSource
 from registry.config.definitions import CheckDefinition
@@ -53,7 +53,7 @@ class CheckContext:
     local: LocalView
     backend: Backend | None  # None: no server can be reached
     clock: Clock
-    http: HttpClients
+    dialer: Dialer
     resolver: PermissionsSource | None = None  # None: no access control
     tokens: AgentTokens = field(default_factory=AgentTokens)
     is_from_file: bool = False

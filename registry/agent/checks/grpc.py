@@ -7,14 +7,18 @@ string (the service); a response has field 1, an enum (1 = SERVING).
 from __future__ import annotations
 
 import asyncio
-import socket
+import re
 import ssl
+from contextlib import closing
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
+from registry.agent.checks.base import BoundRunner
 from registry.agent.checks.tcp import split_address
+from registry.agent.overload import own_time, raise_if_exhausted, raise_if_out_of_files
 from registry.config import check_types
 from registry.config.definitions import CheckDefinition
+from registry.errors import Overloaded
 from registry.hooks import CheckResult
 from registry.runtime.tasks import import_in_thread
 from registry.values.catalog import CRITICAL, PASSING
@@ -26,6 +30,8 @@ METHOD = "/grpc.health.v1.Health/Check"
 SERVING = 1
 _FIELD_1_STRING, _FIELD_1_VARINT = 0x0A, 0x08
 _WIRE_VARINT, _WIRE_64, _WIRE_BYTES, _WIRE_32 = 0, 1, 2, 5
+#: grpcio has only a text for this error. With IPv6, it may also mean that no local address fits.
+_NO_LOCAL_PORT = re.compile(r"failed to connect to all .* ipv4:.*assign requested address")
 
 
 def encode_request(service: str) -> bytes:
@@ -82,13 +88,14 @@ def _decode_varint(raw: bytes, at: int) -> tuple[int, int]:
     raise ValueError("malformed health response")
 
 
-class GrpcRunner:
+class GrpcRunner(BoundRunner):
     """Makes one call on a new connection. The caller sets the deadline."""
 
     def __init__(self, definition: CheckDefinition) -> None:
         """Raises `ValueError` if grpcio is not installed."""
         if find_spec("grpc") is None:
             raise ValueError("gRPC checks need the package grpcio: install registry-agent[grpc]")
+        super().__init__(definition)
         self._given = definition.grpc
         self._target, _, self._service = definition.grpc.partition("/")
         self._use_tls = definition.grpc_use_tls
@@ -97,12 +104,14 @@ class GrpcRunner:
 
     async def run(self) -> CheckResult:
         # Importing grpcio takes 0.1 s and some MiB, so only agents with gRPC checks do it.
-        await import_in_thread("grpc.aio")
+        with own_time():
+            await import_in_thread("grpc.aio")
         import grpc.aio
 
         try:
             channel = await self._connect()
         except OSError as error:
+            raise_if_exhausted(error)
             text = f"rpc error: code = Unavailable desc = {error}"
             return CheckResult(CRITICAL, text)
         try:
@@ -111,6 +120,10 @@ class GrpcRunner:
             )
             status = await call(self._service)
         except grpc.aio.AioRpcError as error:
+            if error.code() == grpc.StatusCode.UNAVAILABLE:
+                raise_if_out_of_files()
+                if _NO_LOCAL_PORT.match(error.details() or ""):
+                    raise Overloaded("no local port is free") from error
             code = error.code().name.title().replace("_", "")
             return CheckResult(CRITICAL, f"rpc error: code = {code} desc = {error.details()}")
         finally:
@@ -132,38 +145,44 @@ class GrpcRunner:
             return grpc.aio.insecure_channel(self._target, options=options)
         roots = None
         if self._skip_verify:
-            roots, name = await asyncio.to_thread(_presented_certificate, self._target)
+            roots, name = await self._presented_certificate()
             options.append(("grpc.ssl_target_name_override", name))
         elif self._server_name:
             options.append(("grpc.ssl_target_name_override", self._server_name))
         credentials = grpc.ssl_channel_credentials(root_certificates=roots)
         return grpc.aio.secure_channel(self._target, credentials, options=options)
 
+    async def _presented_certificate(self) -> tuple[bytes, str]:
+        """Return the certificate that the target presents (PEM), and a name in it.
 
-def _presented_certificate(target: str) -> tuple[bytes, str]:
-    """Return the certificate that the target presents (PEM), and a name in it.
+        grpcio cannot skip verification. Trusting exactly this certificate, under its own name, has
+        the same effect.
+        """
+        host, port = split_address(self._target)
 
-    grpcio cannot skip verification. Trusting exactly this certificate, under its own name, has the
-    same effect.
-    """
-    host, port = split_address(target)
-    pem = ssl.get_server_certificate((host, port), timeout=10)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the chain need not end at a root
-    context.load_verify_locations(cadata=pem)
-    with (
-        socket.create_connection((host, port), timeout=10) as raw,
-        context.wrap_socket(raw) as connection,
-    ):
-        cert: Any = connection.getpeercert() or {}
+        async def handshake(context: ssl.SSLContext) -> Any:
+            transport, _ = await self.context.dialer.connect(asyncio.Protocol, host, port, context)
+            with closing(transport):
+                return transport.get_extra_info("ssl_object")
+
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        pem = ssl.DER_cert_to_PEM_cert((await handshake(context)).getpeercert(binary_form=True))
+        # Python decodes a certificate only if it has verified it.
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the chain need not end at a root
+        context.load_verify_locations(cadata=pem)
+        return pem.encode(), _name_in((await handshake(context)).getpeercert()) or host
+
+
+def _name_in(cert: dict[str, Any]) -> str:
     names = [
         value for kind, value in cert.get("subjectAltName", ()) if kind in ("DNS", "IP Address")
     ]
     common = [
         value for part in cert.get("subject", ()) for key, value in part if key == "commonName"
     ]
-    return pem.encode(), next(iter(names + common), host)
+    return str(next(iter(names + common), ""))
 
 
 CHECK_TYPE = check_types.GRPC.run_by(GrpcRunner, type_name="grpc")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from functools import partial
 
 from registry.agent.checks.base import BoundRunner
 from registry.agent.checks.tcp import connect, dial_text
@@ -21,6 +22,8 @@ _HEAD = struct.Struct(">BHBBI")  # length in three bytes, type, flags, stream
 _PAYLOAD = b"registry"
 #: Largest frame that a server may send before it receives other settings.
 _FRAME_BYTES_MAX = 16384
+#: Frames that may come before the acknowledgement. Our answers to them could fill the memory.
+_FRAMES_MAX = 1000
 
 
 class H2PingRunner(BoundRunner):
@@ -29,8 +32,10 @@ class H2PingRunner(BoundRunner):
     async def run(self) -> CheckResult:
         address = str(self.definition.plugin_settings["h2ping"])
         tls = self.definition.h2ping_use_tls
+        reader = asyncio.StreamReader()
+        protocol = partial(asyncio.StreamReaderProtocol, reader)
         try:
-            reader, writer = await connect(self, address, tls=tls, protocol="h2")
+            writer, _ = await connect(self, protocol, address, tls=tls, alpn="h2")
         except (OSError, ValueError) as error:
             text = dial_text(address, error)
             return CheckResult(CRITICAL, f"Failed to dial to {address}: {text}")
@@ -52,9 +57,9 @@ def frame(kind: int, flags: int = 0, payload: bytes = b"") -> bytes:
     return _HEAD.pack(len(payload) >> 16, len(payload) & 0xFFFF, kind, flags, 0) + payload
 
 
-async def _acknowledged(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _acknowledged(reader: asyncio.StreamReader, writer: asyncio.Transport) -> None:
     """Read until the server acknowledges our ping. Raises `EOFError`, `OSError`, `ValueError`."""
-    while True:
+    for _ in range(_FRAMES_MAX):
         high, low, kind, flags, _ = _HEAD.unpack(await reader.readexactly(_HEAD.size))
         length = high << 16 | low
         if length > _FRAME_BYTES_MAX:
@@ -66,6 +71,7 @@ async def _acknowledged(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
             writer.write(frame(SETTINGS, ACK))
         if kind == GOAWAY:
             raise ValueError("the server closed the connection")
+    raise ValueError("the server sends frames, but no acknowledgement")
 
 
 CHECK_TYPE = check_types.H2PING.run_by(H2PingRunner, type_name="h2ping")

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
+from functools import cached_property
 
 from registry.agent.checks.base import BoundRunner
-from registry.agent.http_clients import reason_of, send
+from registry.agent.http_client import TOKEN, HttpError, Request, make_request, send
 from registry.agent.output import OutputTail
 from registry.config import check_types
 from registry.hooks import CheckResult
@@ -16,11 +17,7 @@ from registry.values.quote import quote
 USER_AGENT = "Consul Health Check"
 ACCEPT = "text/plain, text/*, */*"
 
-#: The body determines these headers, so those of a definition are ignored.
-_FRAMING = frozenset({"content-length", "transfer-encoding"})
-
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
-_METHOD = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 
 class HttpRunner(BoundRunner):
@@ -30,67 +27,67 @@ class HttpRunner(BoundRunner):
     def _method(self) -> str:
         return self.definition.method or "GET"
 
-    @property
+    @cached_property
     def _redacted_url(self) -> str:
         return redact_url(self.definition.http)
 
-    async def run(self) -> CheckResult:
-        client = await self.context.http.get(verify=not self.definition.tls_skip_verify)
-        import httpx  # after `get`, which loads it in a thread
-
-        tail = OutputTail(self.context.output_bytes_max)
-        if not _METHOD.fullmatch(self._method):
+    @cached_property
+    def _request(self) -> Request | CheckResult:
+        """The request of all runs, or their result if the definition gives no valid request."""
+        definition = self.definition
+        if not TOKEN.fullmatch(self._method):
             return CheckResult(CRITICAL, f"net/http: invalid method {quote(self._method)}")
-        if reason := url_error(self.definition.http):
+        if reason := url_error(definition.http):
             return CheckResult(CRITICAL, f"parse {quote(self._redacted_url)}: {reason}")
-        if (scheme := scheme_of(self.definition.http)) not in ("http", "https"):
-            reason = f"unsupported protocol scheme {quote(scheme)}"
-            return CheckResult(CRITICAL, self._error_text(reason))
+        if (scheme := scheme_of(definition.http)) not in ("http", "https"):
+            return self._failure(f"unsupported protocol scheme {quote(scheme)}")
+        body = definition.body.encode()
         try:
-            request = httpx.Request(
-                self._method,
-                self.definition.http,
-                headers=self._headers(),
-                content=self.definition.body.encode() or None,
-                extensions=self._extensions(),
+            return make_request(self._method, definition.http, self._headers(), body)
+        except HttpError as error:
+            return self._failure(str(error))
+
+    @cached_property
+    def _secrets(self) -> list[str]:
+        """The credentials in the request's headers. Some targets repeat the request."""
+        assert isinstance(self._request, Request)
+        values = (value for name, value in self._request.headers if value and sounds_secret(name))
+        return [value.partition(" ")[2] or value for value in values]
+
+    async def run(self) -> CheckResult:
+        if isinstance(self._request, CheckResult):
+            return self._request
+        definition, tail = self.definition, OutputTail(self.context.output_bytes_max)
+        try:
+            code, phrase = await send(
+                self.context.dialer,
+                self._request,
+                tail,
+                verify=not definition.tls_skip_verify,
+                server_name=definition.tls_server_name,
+                follow=not definition.disable_redirects,
             )
-            request.method = self._method  # httpx converts the method to upper case
-            follow = not self.definition.disable_redirects
-            response = await send(client, request, tail, follow=follow)
-        except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
-            return CheckResult(CRITICAL, self._error_text(reason_of(error)))
+        except HttpError as error:
+            return self._failure(str(error))
         text = tail.text()
-        for name, value in request.headers.multi_items():  # some targets repeat the request
-            if value and sounds_secret(name):
-                text = text.replace(value.partition(" ")[2] or value, MASK)
-        status = f"{response.status_code} {response.reason_phrase}"
-        return CheckResult(
-            state_of(response.status_code),
-            f"HTTP {self._method} {self._redacted_url}: {status} Output: {text}",
-        )
+        for secret in self._secrets:
+            text = text.replace(secret, MASK)
+        output = f"HTTP {self._method} {self._redacted_url}: {code} {phrase} Output: {text}"
+        return CheckResult(state_of(code), output)
 
     def timed_out(self, timeout_ns: int) -> CheckResult:
         reason = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
-        return CheckResult(CRITICAL, self._error_text(reason))
-
-    def _extensions(self) -> dict[str, str]:
-        """Return the server name for TLS, if it differs from the host in the URL."""
-        name = self.definition.tls_server_name
-        return {"sni_hostname": name} if name else {}
+        return self._failure(reason)
 
     def _headers(self) -> list[tuple[str, str]]:
-        given = [
-            (name, value)
-            for name, values in self.definition.header.items()
-            for value in values
-            if name.lower() not in _FRAMING
-        ]
+        given = [(name, each) for name, values in self.definition.header.items() for each in values]
         names = {name.lower() for name, _ in given}
         defaults = (("User-Agent", USER_AGENT), ("Accept", ACCEPT))
         return given + [(name, value) for name, value in defaults if name.lower() not in names]
 
-    def _error_text(self, reason: str) -> str:
-        return f"{self._method.capitalize()} {quote(self._redacted_url)}: {reason}"
+    def _failure(self, reason: str) -> CheckResult:
+        request = f"{self._method.capitalize()} {quote(self._redacted_url)}"
+        return CheckResult(CRITICAL, f"{request}: {reason}")
 
 
 def scheme_of(url: str) -> str:

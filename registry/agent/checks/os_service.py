@@ -30,6 +30,7 @@ class OsServiceRunner(BoundRunner):
         try:
             await run_process((SYSTEMCTL, "is-active", "--", name), output)
         except CannotStart as error:
+            error.raise_if_exhausted()
             return CheckResult(CRITICAL, f"checks of OS services need systemd: {error}")
         state = output.text().strip()
         status = _STATES.get(state, CRITICAL)

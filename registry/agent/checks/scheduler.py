@@ -13,15 +13,13 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import cast
 
-from registry.agent.checks.base import Follower, Report, TellsTimeout, timed_out_text, timeout_of
+from registry.agent.checks.base import Follower, Report, timeout_of
+from registry.agent.checks.probes import Probes
 from registry.agent.clock import Clock, pause
 from registry.agent.local.records import CheckProgress, LocalCheck
-from registry.config.definition_rules import STATUSES
 from registry.config.definitions import CheckDefinition
-from registry.errors import RegistryError
-from registry.hooks import CheckResult, CheckRunner
+from registry.hooks import CheckResult
 from registry.redaction import redact_url
-from registry.runtime.shares import outgoing_slots
 from registry.values.catalog import CRITICAL, WARNING
 from registry.values.durations import SECOND
 
@@ -33,12 +31,16 @@ FIRST_RUN_S = (1.0, 2.0)
 FIRST_RUN_PART = (0.05, 1.0)
 #: Time between the first runs of checks that start together, and the longest wait for that.
 START_GAP_S, START_WAIT_S_MAX = 0.004, 10.0
+#: Runs begin at multiples of this time. They share a wake-up, which costs as much as a probe.
+TICK_S = 1 / 16
 #: A check that waits longer than this is one of a crowd.
 CROWD_WAIT_S = 0.2
 #: How often a `Follower` confirms its state, which shows the age of a stored one.
 CONFIRM_S = 30.0
 #: Pause before a `Follower` that failed is started again.
 FOLLOW_RETRY_SECONDS = 10.0
+#: Mean pause before a run is repeated that the agent's overload has left without a result.
+OVERLOAD_RETRY_S = 1.0
 
 Job = Callable[[], Coroutine[None, None, None]]
 
@@ -94,27 +96,6 @@ class StartQueue:
         return wait_s
 
 
-async def run_once(runner: CheckRunner, check_id: str, timeout_ns: int) -> CheckResult:
-    """Run the check once, with a time limit. Every error becomes a critical result."""
-    try:
-        async with outgoing_slots("checks"), asyncio.timeout(timeout_ns / SECOND):
-            result = await runner.run()
-    except TimeoutError:
-        logger.warning("Timed out running check: check=%s", check_id)
-        if isinstance(runner, TellsTimeout):
-            return runner.timed_out(timeout_ns)
-        return CheckResult(CRITICAL, timed_out_text(timeout_ns))
-    except RegistryError as error:  # its text already says in one line what is wrong
-        logger.error("check failed to run: check=%s error=%s", check_id, error)
-        return CheckResult(CRITICAL, str(error))
-    except Exception as error:
-        logger.exception("check failed to run: check=%s", check_id)
-        return CheckResult(CRITICAL, str(error) or type(error).__name__)
-    if not isinstance(result, CheckResult) or result.status not in STATUSES:
-        return CheckResult(CRITICAL, f"the check's kind returned no valid result: {result!r}")
-    return result
-
-
 async def run_check(
     check: LocalCheck,
     report: Report,
@@ -123,6 +104,7 @@ async def run_check(
     clock: Clock,
     rng: random.Random,
     starts: StartQueue,
+    probes: Probes,
 ) -> None:
     """Run a check at its interval until cancelled, or let it report by itself (`Follower`).
 
@@ -143,9 +125,15 @@ async def run_check(
                 ran(False)
     interval_s = period_s(definition)
     pause_s, head_start_s = _first_pause(progress, interval_s, clock.monotonic(), rng, starts)
+    timeout_ns, was_slow = timeout_of(definition), False
     while True:
-        await pause(clock, pause_s)
-        result = await run_once(runner, definition.id, timeout_of(definition))
+        due = round((clock.monotonic() + pause_s) / TICK_S) * TICK_S
+        await pause(clock, max(0.0, due - clock.monotonic()))
+        late_s = clock.monotonic() - due
+        result, was_slow = await probes.run(runner, definition.id, timeout_ns, late_s, was_slow)
+        if result is None:
+            pause_s = OVERLOAD_RETRY_S * rng.uniform(0.5, 1.5)
+            continue
         result = _without_credentials(result, definition)
         counters = progress.successes, progress.failures
         if (counted := counted_result(check, result)) is not None:

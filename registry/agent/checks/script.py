@@ -32,6 +32,7 @@ class ScriptRunner:
         try:
             status = await run_process(self._args, self._output)
         except CannotStart as error:
+            error.raise_if_exhausted()
             return CheckResult(CRITICAL, str(error))
         return CheckResult(EXIT_STATUSES.get(status, CRITICAL), self._output.marked_text())
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+from collections.abc import Callable
 
 from registry.agent.checks.base import BoundRunner
-from registry.agent.http_clients import os_error_text
+from registry.agent.dialer import P, os_error_text
+from registry.agent.overload import raise_if_exhausted
 from registry.config import check_types
 from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING
@@ -17,27 +19,26 @@ class TcpRunner(BoundRunner):
     """Opens a connection and closes it."""
 
     async def run(self) -> CheckResult:
+        address, tls = self.definition.tcp, self.definition.tcp_use_tls
         try:
-            _, writer = await connect(self, self.definition.tcp, tls=self.definition.tcp_use_tls)
+            transport, _ = await connect(self, asyncio.Protocol, address, tls=tls)
         except (OSError, ValueError) as error:
-            return CheckResult(CRITICAL, dial_text(self.definition.tcp, error))
-        writer.close()
-        return CheckResult(PASSING, f"TCP connect {self.definition.tcp}: Success")
+            return CheckResult(CRITICAL, dial_text(address, error))
+        transport.close()
+        return CheckResult(PASSING, f"TCP connect {address}: Success")
 
     def timed_out(self, timeout_ns: int) -> CheckResult:
         return CheckResult(CRITICAL, f"dial tcp {self.definition.tcp}: i/o timeout")
 
 
 async def connect(
-    runner: BoundRunner, address: str, *, tls: bool, protocol: str = ""
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Open a connection; with TLS, negotiate `protocol` (ALPN). Raises `OSError`, `ValueError`."""
+    runner: BoundRunner, protocol: Callable[[], P], address: str, *, tls: bool, alpn: str = ""
+) -> tuple[asyncio.Transport, P]:
+    """Open a connection; with TLS, negotiate `alpn`. Raises `OSError`, `ValueError`."""
     host, port = split_address(address)
-    if not tls:
-        return await asyncio.open_connection(host, port)
-    verify, name = not runner.definition.tls_skip_verify, runner.definition.tls_server_name
-    context = await runner.context.http.tls_context(verify=verify, protocol=protocol)
-    return await asyncio.open_connection(host, port, ssl=context, server_hostname=name or host)
+    dialer, verify = runner.context.dialer, not runner.definition.tls_skip_verify
+    context = await dialer.tls_context(verify=verify, protocol=alpn) if tls else None
+    return await dialer.connect(protocol, host, port, context, runner.definition.tls_server_name)
 
 
 def split_address(address: str) -> tuple[str, int]:
@@ -55,7 +56,11 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def dial_text(address: str, error: Exception, network: str = "tcp") -> str:
-    """Return why a connection could not be opened, in the words of Consul."""
+    """Return why a connection could not be opened, in the words of Consul.
+
+    Raises `Overloaded` if the reason is not the target.
+    """
+    raise_if_exhausted(error)
     if isinstance(error, socket.gaierror):
         return f"dial {network}: lookup {address.rpartition(':')[0]}: no such host"
     if isinstance(error, ssl.SSLError):

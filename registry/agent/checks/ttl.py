@@ -14,18 +14,27 @@ from registry.values.durations import SECOND
 _EXPIRED = "TTL expired"
 _BEFORE_OUTPUT = " (last output before timeout follows): "
 
+#: A timer that is later than this shows that the agent was stalled.
+STALL_S = 0.02
+#: After a stall, reports get at least this time to be read. A deadline is put off only so often.
+GRACE_S_MIN, GRACES_MAX = 0.25, 4
+
 
 class TtlRunner:
     """Holds the deadline of one check; each `refresh` moves it.
 
     `refresh` only changes the number. `follow` wakes up at the old deadline and then reads the new
     one, so that frequent reports cost neither a timer nor a wake-up each.
+
+    If the agent is stalled at the deadline, a report may wait in a socket. The application then
+    gets the lost time again, up to one TTL.
     """
 
     def __init__(self, definition: CheckDefinition) -> None:
         self._ttl_s = definition.ttl_ns / SECOND
         self._deadline: float | None = None  # None: expired
         self._last_output = ""
+        self._graces = 0
 
     def bind(self, context: CheckContext) -> None:
         self._clock = context.clock
@@ -38,11 +47,14 @@ class TtlRunner:
         if output == _EXPIRED:
             self._last_output = ""
         self._deadline = began + self._ttl_s
-        return self._expired() if self._deadline <= self._clock.monotonic() else None
+        if self._deadline > self._clock.monotonic():
+            return None
+        self._deadline = None
+        return self._expired()
 
     def refresh(self, output: str) -> None:
         """Restart the TTL after a report of the application."""
-        self._last_output = output
+        self._last_output, self._graces = output, 0
         was_expired = self._deadline is None
         self._deadline = self._clock.monotonic() + self._ttl_s
         if was_expired:
@@ -54,6 +66,9 @@ class TtlRunner:
                 await self._refreshed.wait()
             elif (left := self._deadline - self._clock.monotonic()) > 0:
                 await self._refreshed.wait(left)
+            elif -left > STALL_S and self._graces < GRACES_MAX:
+                self._graces += 1
+                self._deadline += -left + min(max(-left, GRACE_S_MIN), self._ttl_s)
             else:
                 self._deadline = None
                 report(self._expired())

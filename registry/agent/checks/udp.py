@@ -8,34 +8,37 @@ from __future__ import annotations
 import asyncio
 import socket
 
+from registry.agent.checks.base import BoundRunner
 from registry.agent.checks.tcp import dial_text, split_address
+from registry.agent.dialer import family_of
 from registry.config import check_types
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING
 
 
-class UdpRunner:
+class UdpRunner(BoundRunner):
     """Sends one datagram and waits for an answer until the check's timeout."""
 
     def __init__(self, definition: CheckDefinition) -> None:
+        super().__init__(definition)
         self._address, self._body = str(definition.plugin_settings["udp"]), definition.body.encode()
         self._is_sent = False
 
     async def run(self) -> CheckResult:
         self._is_sent = False
         try:
-            loop = asyncio.get_running_loop()
-            found = await loop.getaddrinfo(*split_address(self._address), type=socket.SOCK_DGRAM)
-            family, kind, protocol, _, address = found[0]
+            host, port = split_address(self._address)
+            address, *_ = await self.context.dialer.resolve(host)
             # Not `create_datagram_endpoint`: uvloop leaks its socket if it is cancelled, and does
             # not send an empty datagram.
-            with socket.socket(family, kind, protocol) as sock:
+            with socket.socket(family_of(address), socket.SOCK_DGRAM) as sock:
                 sock.setblocking(False)
-                sock.connect(address)
+                # Only this conversion keeps the zone of an IPv6 address. It asks no resolver.
+                sock.connect(socket.getaddrinfo(address, port, flags=socket.AI_NUMERICHOST)[0][4])
                 sock.send(self._body)
                 self._is_sent = True
-                await loop.sock_recv(sock, 1)
+                await asyncio.get_running_loop().sock_recv(sock, 1)
         except (OSError, ValueError) as error:
             return CheckResult(CRITICAL, dial_text(self._address, error, "udp"))
         return self._success()

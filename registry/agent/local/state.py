@@ -14,10 +14,11 @@ from msgspec.structs import replace
 
 from registry.agent.access.tokens import AgentTokens
 from registry.agent.checks.base import CheckContext
+from registry.agent.checks.probes import Probes
 from registry.agent.checks.scheduler import CheckScheduler, StartQueue, run_check
 from registry.agent.checks.ttl import TtlRunner
 from registry.agent.clock import Clock, LoopClock, Wakeup
-from registry.agent.http_clients import HttpClients, client_tls
+from registry.agent.dialer import Dialer, client_tls
 from registry.agent.local.change_queue import ChangeQueue, LocalChange
 from registry.agent.local.check_states import CheckState, CheckStates
 from registry.agent.local.maintenance import (
@@ -51,6 +52,7 @@ from registry.agent.local.records import (
 )
 from registry.agent.local.spellings import Spellings
 from registry.agent.protocols import Backend, PermissionsSource
+from registry.agent.telemetry.metrics import Metrics
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
@@ -111,12 +113,13 @@ class LocalState:
         rng: random.Random | None = None,
         tokens: AgentTokens | None = None,
         resolver: PermissionsSource | None = None,
+        metrics: Metrics | None = None,
     ) -> None:
         self.config = config
         self._tokens = tokens or AgentTokens()
         self._resolver = resolver
         self.node_name = config.node_name
-        self.http_clients = HttpClients(client_tls(config))
+        self.dialer = Dialer(client_tls(config))
         self.clock = clock or LoopClock()
         self.rng = rng or random.Random()
         #: The records by id; read-only for callers.
@@ -144,6 +147,7 @@ class LocalState:
         self._scheduler = CheckScheduler()
         self._changes = ChangeQueue(self._persistence, self.check, self._install)
         self._starts = StartQueue(self.clock, self.rng)
+        self._probes = Probes(metrics or Metrics(), LoopClock())  # targets answer in real time
         self._states = CheckStates(data_dir, self.checks, self.clock)
         #: The states from before a restart, until their checks are restored.
         self._stored_states: dict[str, CheckState] = {}
@@ -242,7 +246,7 @@ class LocalState:
                 group.create_task(self._states.run())
                 group.create_task(self._persistence.erase_old_values(self.clock))
         finally:
-            await self.http_clients.aclose()
+            self.dialer.close()
             await self._states.flush()
             await self._persistence.aclose()
 
@@ -256,7 +260,7 @@ class LocalState:
         """Apply reloaded settings. Running checks keep their old limits."""
         self.config = config
         if tls := client_tls(config):
-            self.http_clients.configure(tls)
+            self.dialer.configure(tls)
         if config.discard_check_output:
             for check in self.checks.values():
                 self._set_state(check, check.status, "")
@@ -564,7 +568,7 @@ class LocalState:
                     local=self,
                     backend=self._backend,
                     clock=self.clock,
-                    http=self.http_clients,
+                    dialer=self.dialer,
                     resolver=self._resolver,
                     tokens=self._tokens,
                     is_from_file=check.source == FROM_FILE,
@@ -587,7 +591,14 @@ class LocalState:
             self._states.note(check.check_id, is_urgent=has_counted)
 
         job = partial(
-            run_check, check, report, ran, clock=self.clock, rng=self.rng, starts=self._starts
+            run_check,
+            check,
+            report,
+            ran,
+            clock=self.clock,
+            rng=self.rng,
+            starts=self._starts,
+            probes=self._probes,
         )
         self._scheduler.start(check.check_id, job)
 

@@ -7,16 +7,16 @@ import logging
 import os
 from typing import Any
 
-from registry.agent.http_clients import HttpClients, reason_of, send
+from registry.agent.dialer import Dialer
+from registry.agent.http_client import HttpError, make_request, send
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
 from registry.config.definition_reader import WATCH_FIELDS
 from registry.config.definitions import WatchDefinition
-from registry.errors import ConfigError
+from registry.errors import ConfigError, Overloaded
 from registry.hooks import WatchHandler
 from registry.plugins import Plugins
 from registry.redaction import redact_url
-from registry.runtime.tasks import import_in_thread
 from registry.values.durations import SECOND, format_duration
 from registry.values.watch_views import PARAMETERS, WATCH_TYPES, watch_error
 
@@ -53,10 +53,9 @@ class HttpHandler:
 
     def __init__(self, definition: WatchDefinition) -> None:
         self._definition = definition
-        self.clients = HttpClients()  # an agent replaces them with its shared ones
+        self.dialer = Dialer()  # an agent replaces it with its shared one
 
     async def __call__(self, index: int, data: bytes) -> None:
-        httpx = await import_in_thread("httpx")
         path, timeout_ns = redact_url(self._definition.http_path), self._definition.http_timeout_ns
         try:
             async with asyncio.timeout(timeout_ns / SECOND):
@@ -67,29 +66,23 @@ class HttpHandler:
                 path,
                 format_duration(timeout_ns),
             )
-        except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
-            logger.error(
-                "Failed to invoke watch HTTP handler: path=%s error=%s", path, reason_of(error)
-            )
+        except (HttpError, Overloaded) as error:
+            logger.error("Failed to invoke watch HTTP handler: path=%s error=%s", path, error)
 
     async def _send(self, index: int, data: bytes) -> None:
-        import httpx
-
         definition = self._definition
-        client = await self.clients.get(verify=not definition.http_tls_skip_verify)
         headers = [
             (name, value) for name, values in definition.http_header.items() for value in values
         ]
         if all(name.lower() != "content-type" for name, _ in headers):
             headers.append(("Content-Type", "application/json"))
         headers.append(("X-Consul-Index", str(index)))
-        request = httpx.Request(
-            definition.http_method, definition.http_path, headers=headers, content=data
-        )
+        request = make_request(definition.http_method.upper(), definition.http_path, headers, data)
         output = OutputTail(OUTPUT_BYTES_MAX)
-        response = await send(client, request, output)
-        path, status = redact_url(definition.http_path), response.status_code
-        if not response.is_success:
+        verify = not definition.http_tls_skip_verify
+        status, _ = await send(self.dialer, request, output, verify=verify)
+        path = redact_url(definition.http_path)
+        if not 200 <= status <= 299:
             logger.error("watch HTTP handler failed: path=%s status=%d", path, status)
         logger.debug("watch handler output: path=%s output=%s", path, output.marked_text())
 

@@ -111,7 +111,7 @@ class Watches:
                 logger.warning(text, each.type)
                 continue
             if isinstance(handle, HttpHandler):
-                handle.clients = self._facade.local.http_clients
+                handle.dialer = self._facade.local.dialer
             made.append(Watch(each, handle))
         return made
 

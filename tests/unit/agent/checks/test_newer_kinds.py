@@ -12,11 +12,8 @@ from typing import Any
 
 import pytest
 
-from registry.agent.checks.base import CheckContext, NeedsContext
 from registry.agent.checks.h2ping import ACK, GOAWAY, PING, PREFACE, SETTINGS, frame
-from registry.agent.checks.scheduler import run_once
-from registry.agent.clock import LoopClock
-from registry.agent.http_clients import ClientTls, HttpClients
+from registry.agent.dialer import ClientTls, Dialer
 from registry.builtins import registry_check_types
 from registry.config.check_types import check_key
 from registry.config.decoding import DefinitionOrigin
@@ -25,8 +22,7 @@ from registry.config.definition_reader import read_check
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
-from support.local_agent import make_local
-from support.manual_clock import ManualClock
+from support.probes import bound, run_once
 
 KINDS = {kind.key: kind for kind in registry_check_types()}
 CLOSED = "127.0.0.1:9"
@@ -42,12 +38,8 @@ async def run(timeout_ns: int = 10 * SECOND, ca_file: str = "", **members: objec
     """Run the check that an HTTP body with these members defines."""
     definition = read(**members)
     runner = KINDS[check_key(definition)].create(definition)
-    clients = HttpClients(ClientTls(ca_file=ca_file))
-    if isinstance(runner, NeedsContext):
-        runner.bind(
-            CheckContext("c", "n1", 4096, make_local(ManualClock()), None, LoopClock(), clients)
-        )
-    return await run_once(runner, "c", timeout_ns)
+    with closing(Dialer(ClientTls(ca_file=ca_file))) as dialer:
+        return await run_once(bound(runner, dialer), timeout_ns)
 
 
 @asynccontextmanager

@@ -14,16 +14,12 @@ import pytest
 
 from registry.agent.checks import grpc as grpc_check
 from registry.agent.checks import http, tcp
-from registry.agent.checks.base import CheckContext
-from registry.agent.checks.scheduler import run_once
-from registry.agent.clock import LoopClock
-from registry.agent.http_clients import ClientTls, HttpClients
+from registry.agent.dialer import ClientTls, Dialer
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
 from support.authorities import FileAuthority
-from support.local_agent import make_local
-from support.manual_clock import ManualClock
+from support.probes import bound, run_once
 
 CLOSED = "127.0.0.1:9"
 
@@ -84,10 +80,10 @@ async def http_target(**options: object) -> AsyncIterator[Target]:
 
 
 @pytest.fixture
-async def clients() -> AsyncIterator[HttpClients]:
-    made = HttpClients()
+async def dialer() -> AsyncIterator[Dialer]:
+    made = Dialer()
     yield made
-    await made.aclose()
+    made.close()
 
 
 @pytest.fixture
@@ -96,13 +92,9 @@ async def target() -> AsyncIterator[Target]:
         yield made
 
 
-def http_runner(clients: HttpClients, url: str, **fields: object) -> http.HttpRunner:
+def http_runner(dialer: Dialer, url: str, **fields: object) -> http.HttpRunner:
     definition = CheckDefinition(id="c", http=url, interval_ns=SECOND, **fields)  # type: ignore[arg-type]
-    runner = http.HttpRunner(definition)
-    runner.bind(
-        CheckContext("c", "n1", 4096, make_local(ManualClock()), None, LoopClock(), clients)
-    )
-    return runner
+    return bound(http.HttpRunner(definition), dialer)
 
 
 @pytest.mark.parametrize(
@@ -117,28 +109,28 @@ def http_runner(clients: HttpClients, url: str, **fields: object) -> http.HttpRu
         ("500_Internal_Server_Error", "critical"),
     ],
 )
-async def test_http_status(clients: HttpClients, target: Target, status: str, state: str) -> None:
+async def test_http_status(dialer: Dialer, target: Target, status: str, state: str) -> None:
     url = f"http://{target.address}/status/{status}"
-    result = await http_runner(clients, url).run()
+    result = await http_runner(dialer, url).run()
     assert result.status == state
     assert result.output.startswith(f"HTTP GET {url}: {status.replace('_', ' ')} Output: ")
 
 
 @pytest.mark.parametrize("value", ["Bearer s3\n", " s3", "s3\x00", "s3\u00e4", "s3"])
 async def test_no_output_has_a_credential_from_a_header(
-    clients: HttpClients, target: Target, value: str
+    dialer: Dialer, target: Target, value: str
 ) -> None:
     url = f"http://{target.address}/echo"
     for name in ("Authorization", "X-Api-Key"):
-        output = (await http_runner(clients, url, header={name: (value,)}).run()).output
+        output = (await http_runner(dialer, url, header={name: (value,)}).run()).output
         assert "s3" not in output
         assert "xe4" not in output
 
 
-async def test_http_sends_method_headers_and_body(clients: HttpClients, target: Target) -> None:
+async def test_http_sends_method_headers_and_body(dialer: Dialer, target: Target) -> None:
     url = f"http://{target.address}/ok"
     runner = http_runner(
-        clients,
+        dialer,
         url,
         method="POST",
         header={"X-Probe": ["one", "two"], "Host": ["web.example"], "user-agent": ["me"]},
@@ -153,35 +145,35 @@ async def test_http_sends_method_headers_and_body(clients: HttpClients, target: 
     assert headers["user-agent"] == ["me"]
 
 
-async def test_http_sends_the_method_as_written(clients: HttpClients, target: Target) -> None:
-    await http_runner(clients, f"http://{target.address}/ok", method="probe").run()
+async def test_http_sends_the_method_as_written(dialer: Dialer, target: Target) -> None:
+    await http_runner(dialer, f"http://{target.address}/ok", method="probe").run()
     assert target.requests[0][0] == "probe /ok HTTP/1.1"
 
 
-async def test_http_default_headers(clients: HttpClients, target: Target) -> None:
-    await http_runner(clients, f"http://{target.address}/ok").run()
+async def test_http_default_headers(dialer: Dialer, target: Target) -> None:
+    await http_runner(dialer, f"http://{target.address}/ok").run()
     headers = target.requests[0][1]
     assert headers["user-agent"] == ["Consul Health Check"]
     assert headers["accept"] == ["text/plain, text/*, */*"]
 
 
-async def test_http_follows_redirects(clients: HttpClients, target: Target) -> None:
-    result = await http_runner(clients, f"http://{target.address}/moved").run()
+async def test_http_follows_redirects(dialer: Dialer, target: Target) -> None:
+    result = await http_runner(dialer, f"http://{target.address}/moved").run()
     assert result.status == "passing"
-    endless = await http_runner(clients, f"http://{target.address}/loop").run()
+    endless = await http_runner(dialer, f"http://{target.address}/loop").run()
     assert endless.status == "critical"
     assert endless.output.endswith(": stopped after 10 redirects")
 
 
-async def test_http_keeps_the_end_of_a_long_answer(clients: HttpClients, target: Target) -> None:
-    result = await http_runner(clients, f"http://{target.address}/large").run()
+async def test_http_keeps_the_end_of_a_long_answer(dialer: Dialer, target: Target) -> None:
+    result = await http_runner(dialer, f"http://{target.address}/large").run()
     body = result.output.partition("Output: ")[2]
     assert len(body) == 4096
     assert body.endswith("aend")
 
 
-async def test_http_connection_refused(clients: HttpClients) -> None:
-    result = await http_runner(clients, f"http://{CLOSED}/").run()
+async def test_http_connection_refused(dialer: Dialer) -> None:
+    result = await http_runner(dialer, f"http://{CLOSED}/").run()
     reason = f"dial tcp {CLOSED}: connect: connection refused"
     assert result == CheckResult("critical", f'Get "http://{CLOSED}/": {reason}')
 
@@ -202,17 +194,17 @@ async def test_http_connection_refused(clients: HttpClients) -> None:
         ),
     ],
 )
-async def test_http_reports_an_invalid_url(clients: HttpClients, url: str, output: str) -> None:
-    result = await run_once(http_runner(clients, url), "c", 10 * SECOND)
+async def test_http_reports_an_invalid_url(dialer: Dialer, url: str, output: str) -> None:
+    result = await run_once(http_runner(dialer, url), 10 * SECOND)
     assert result == CheckResult("critical", output)
 
 
-async def test_http_bad_method(clients: HttpClients) -> None:
-    result = await http_runner(clients, f"http://{CLOSED}/", method="B AD").run()
+async def test_http_bad_method(dialer: Dialer) -> None:
+    result = await http_runner(dialer, f"http://{CLOSED}/", method="B AD").run()
     assert result == CheckResult("critical", 'net/http: invalid method "B AD"')
 
 
-async def test_http_without_an_answer(clients: HttpClients) -> None:
+async def test_http_without_an_answer(dialer: Dialer) -> None:
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.close()
@@ -220,11 +212,11 @@ async def test_http_without_an_answer(clients: HttpClients) -> None:
     async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as server:
         host, port = server.sockets[0].getsockname()
         url = f"http://{host}:{port}/"
-        result = await run_once(http_runner(clients, url), "c", 10 * SECOND)
+        result = await run_once(http_runner(dialer, url), 10 * SECOND)
     assert result == CheckResult("critical", f'Get "{url}": EOF')
 
 
-async def test_https_to_a_plain_server(clients: HttpClients) -> None:
+async def test_https_to_a_plain_server(dialer: Dialer) -> None:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1)
         writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
@@ -233,33 +225,31 @@ async def test_https_to_a_plain_server(clients: HttpClients) -> None:
 
     async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
         host, port = server.sockets[0].getsockname()
-        runner = http_runner(clients, f"https://{host}:{port}/")
-        result = await run_once(runner, "c", 10 * SECOND)
+        runner = http_runner(dialer, f"https://{host}:{port}/")
+        result = await run_once(runner, 10 * SECOND)
     assert result.output.endswith(": http: server gave HTTP response to HTTPS client")
 
 
 @pytest.mark.parametrize("url", ["http://", "http://[::1", "http://h:0x/"])
-async def test_http_bad_urls_are_critical(clients: HttpClients, url: str) -> None:
-    result = await run_once(http_runner(clients, url), "c", SECOND)
+async def test_http_bad_urls_are_critical(dialer: Dialer, url: str) -> None:
+    result = await run_once(http_runner(dialer, url), SECOND)
     assert result.status == "critical"
     assert result.output
 
 
-async def test_a_response_that_is_not_http_is_critical(
-    clients: HttpClients, target: Target
-) -> None:
-    result = await http_runner(clients, f"http://{target.address}/garbage").run()
+async def test_a_response_that_is_not_http_is_critical(dialer: Dialer, target: Target) -> None:
+    result = await http_runner(dialer, f"http://{target.address}/garbage").run()
     assert result.status == "critical"
 
 
-async def test_http_timeout(clients: HttpClients, target: Target) -> None:
-    runner = http_runner(clients, f"http://{target.address}/slow")
-    result = await run_once(runner, "c", 100 * MILLISECOND)
+async def test_http_timeout(dialer: Dialer, target: Target) -> None:
+    runner = http_runner(dialer, f"http://{target.address}/slow")
+    result = await run_once(runner, 100 * MILLISECOND)
     assert result.status == "critical"
     assert "context deadline exceeded" in result.output
 
 
-async def test_http_certificates(tmp_path: Path, clients: HttpClients) -> None:
+async def test_http_certificates(tmp_path: Path, dialer: Dialer) -> None:
     """An unknown certificate is rejected, unless verification is off or its authority is
     trusted."""
     import ssl
@@ -269,37 +259,37 @@ async def test_http_certificates(tmp_path: Path, clients: HttpClients) -> None:
     server.load_cert_chain(files["cert_file"], files["key_file"])
     async with http_target(ssl=server) as target:
         url = f"https://{target.address}/ok"
-        refused = await http_runner(clients, url).run()
+        refused = await http_runner(dialer, url).run()
         assert refused.status == "critical"
         assert "certificate" in refused.output
-        assert (await http_runner(clients, url, tls_skip_verify=True).run()).status == "passing"
+        assert (await http_runner(dialer, url, tls_skip_verify=True).run()).status == "passing"
         for key in ("ca_file", "cert_file"):  # the second is no root, like an intermediate
-            trusting = HttpClients(ClientTls(ca_file=files[key]))
+            trusting = Dialer(ClientTls(ca_file=files[key]))
             assert (await http_runner(trusting, url).run()).status == "passing"
-            await trusting.aclose()
+            trusting.close()
 
 
-async def test_clients_are_shared(clients: HttpClients) -> None:
-    found = await asyncio.gather(*(clients.get(verify=True) for _ in range(3)))
+async def test_tls_contexts_are_shared(dialer: Dialer) -> None:
+    found = await asyncio.gather(*(dialer.tls_context(verify=True) for _ in range(3)))
     assert found[0] is found[1] is found[2]
-    assert await clients.get(verify=False) is not found[0]
+    assert await dialer.tls_context(verify=False) is not found[0]
 
 
-async def test_new_certificates_apply_to_all_connections(clients: HttpClients) -> None:
-    """A reload also counts while a client with the old files is being made."""
-    context = await clients.tls_context(verify=True, protocol="h2")
+async def test_new_certificates_apply_to_all_connections(dialer: Dialer) -> None:
+    """A reload also counts while a context with the old files is being made."""
+    context = await dialer.tls_context(verify=True, protocol="h2")
     async with asyncio.TaskGroup() as group:
-        making = group.create_task(clients.get(verify=True))
+        making = group.create_task(dialer.tls_context(verify=True))
         await asyncio.sleep(0)
-        clients.configure(ClientTls())
+        dialer.configure(ClientTls())
     old = making.result()
-    assert await clients.get(verify=True) is not old
-    assert await clients.tls_context(verify=True, protocol="h2") is not context
+    assert await dialer.tls_context(verify=True) is not old
+    assert await dialer.tls_context(verify=True, protocol="h2") is not context
 
 
-async def test_tcp(target: Target) -> None:
+async def test_tcp(dialer: Dialer, target: Target) -> None:
     definition = CheckDefinition(id="c", tcp=target.address)
-    assert await tcp.TcpRunner(definition).run() == CheckResult(
+    assert await bound(tcp.TcpRunner(definition), dialer).run() == CheckResult(
         "passing", f"TCP connect {target.address}: Success"
     )
 
@@ -316,8 +306,8 @@ async def test_tcp(target: Target) -> None:
         ("no-such-host.invalid:80", "dial tcp: lookup no-such-host.invalid: no such host"),
     ],
 )
-async def test_tcp_failures(address: str, text: str) -> None:
-    result = await tcp.TcpRunner(CheckDefinition(id="c", tcp=address)).run()
+async def test_tcp_failures(dialer: Dialer, address: str, text: str) -> None:
+    result = await bound(tcp.TcpRunner(CheckDefinition(id="c", tcp=address)), dialer).run()
     assert result == CheckResult("critical", text)
 
 
@@ -366,7 +356,7 @@ async def test_grpc(service: str, result: CheckResult) -> None:
     try:
         address = f"127.0.0.1:{port}{service}"
         runner = grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=address))
-        found = await run_once(runner, "c", 10 * SECOND)
+        found = await run_once(runner, 10 * SECOND)
         assert found == CheckResult(result.status, result.output.format(address))
     finally:
         server.stop(None).wait()
@@ -374,12 +364,12 @@ async def test_grpc(service: str, result: CheckResult) -> None:
 
 async def test_grpc_without_a_server() -> None:
     runner = grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=CLOSED))
-    result = await run_once(runner, "c", 10 * SECOND)
+    result = await run_once(runner, 10 * SECOND)
     assert result.status == "critical"
     assert result.output.startswith("rpc error: code = Unavailable")
 
 
-async def test_grpc_with_tls(tmp_path: Path) -> None:
+async def test_grpc_with_tls(dialer: Dialer, tmp_path: Path) -> None:
     files = FileAuthority(tmp_path).issue("localhost")
     certificate, key = (Path(files[name]) for name in ("cert_file", "key_file"))
     server = health_server({"": 1})
@@ -389,11 +379,9 @@ async def test_grpc_with_tls(tmp_path: Path) -> None:
     try:
         address = f"127.0.0.1:{port}"
         strict = CheckDefinition(id="c", grpc=address, grpc_use_tls=True)
-        assert (
-            await run_once(grpc_check.GrpcRunner(strict), "c", 10 * SECOND)
-        ).status == "critical"
+        assert (await run_once(grpc_check.GrpcRunner(strict), 10 * SECOND)).status == "critical"
         trusting = CheckDefinition(id="c", grpc=address, grpc_use_tls=True, tls_skip_verify=True)
-        found = await run_once(grpc_check.GrpcRunner(trusting), "c", 10 * SECOND)
+        found = await run_once(bound(grpc_check.GrpcRunner(trusting), dialer), 10 * SECOND)
         assert found == CheckResult("passing", f"gRPC check {address}: success")
     finally:
         server.stop(None).wait()

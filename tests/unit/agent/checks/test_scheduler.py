@@ -10,18 +10,21 @@ from contextlib import asynccontextmanager
 import pytest
 
 from registry.agent.checks.base import Report
+from registry.agent.checks.probes import Probes
 from registry.agent.checks.scheduler import (
     CheckScheduler,
     StartQueue,
     counted_result,
     run_check,
-    run_once,
 )
+from registry.agent.clock import LoopClock
 from registry.agent.local.records import LocalCheck
+from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import SECOND
 from support.manual_clock import ManualClock
+from support.probes import run_once
 
 PASS, WARN, FAIL = (CheckResult(each, each) for each in ("passing", "warning", "critical"))
 
@@ -56,10 +59,12 @@ async def running(
     runner: object, definition: CheckDefinition, clock: ManualClock, report: Report
 ) -> AsyncIterator[None]:
     check, rng = LocalCheck(definition, "", "api", runner), random.Random(1)  # type: ignore[arg-type]
-    starts = StartQueue(clock, rng)
+    starts, probes = StartQueue(clock, rng), Probes(Metrics(), LoopClock())
     async with asyncio.TaskGroup() as group:
         task = group.create_task(
-            run_check(check, report, lambda _: None, clock=clock, rng=rng, starts=starts)
+            run_check(
+                check, report, lambda _: None, clock=clock, rng=rng, starts=starts, probes=probes
+            )
         )
         yield
         task.cancel()
@@ -138,12 +143,12 @@ async def test_results_below_the_threshold_are_not_reported() -> None:
     [(ValueError("no such record"), "no such record"), (KeyError(), "KeyError")],
 )
 async def test_a_check_that_raises_is_critical(error: Exception, output: str) -> None:
-    assert await run_once(Scripted(error), "c", SECOND) == CheckResult("critical", output)
+    assert await run_once(Scripted(error), SECOND) == CheckResult("critical", output)
 
 
 @pytest.mark.parametrize("result", [None, "passing", CheckResult("odd", "")])
 async def test_an_invalid_result_is_critical(result: object) -> None:
-    found = await run_once(Scripted(result), "c", SECOND)  # type: ignore[arg-type]
+    found = await run_once(Scripted(result), SECOND)  # type: ignore[arg-type]
     assert found.status == "critical"
     assert "no valid result" in found.output
 
@@ -151,7 +156,7 @@ async def test_an_invalid_result_is_critical(result: object) -> None:
 async def test_a_check_without_timed_out_is_cancelled_at_its_timeout() -> None:
     runner = Scripted(PASS)
     runner.gate = asyncio.Event()
-    found = await run_once(runner, "c", SECOND // 20)
+    found = await run_once(runner, SECOND // 20)
     assert found == CheckResult("critical", "Timed out (50ms) running check")
     assert runner.running == 0
 

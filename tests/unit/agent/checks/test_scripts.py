@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from registry.agent.checks import docker, script
-from registry.agent.checks.scheduler import run_once
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
+from support.probes import run_once
 from support.waiting import until
 
 LIMIT = 4096
@@ -29,7 +29,7 @@ def shell(text: str) -> CheckDefinition:
 
 
 async def run(text: str, timeout_ns: int = 10 * SECOND) -> CheckResult:
-    return await run_once(script.ScriptRunner(shell(text)), "s", timeout_ns)
+    return await run_once(script.ScriptRunner(shell(text)), timeout_ns)
 
 
 @pytest.mark.parametrize(

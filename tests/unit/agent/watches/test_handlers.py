@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from registry.agent.http_clients import HttpClients
+from registry.agent.dialer import Dialer
 from registry.agent.watches.handlers import (
     ExecHandler,
     HttpHandler,
@@ -125,26 +125,26 @@ async def endpoint() -> AsyncIterator[Endpoint]:
 
 
 @pytest.fixture
-async def clients() -> AsyncIterator[HttpClients]:
-    made = HttpClients()
+async def dialer() -> AsyncIterator[Dialer]:
+    made = Dialer()
     yield made
-    await made.aclose()
+    made.close()
 
 
-def http_handler(clients: HttpClients, url: str, **fields: object) -> HttpHandler:
+def http_handler(dialer: Dialer, url: str, **fields: object) -> HttpHandler:
     definition = WatchDefinition(type="nodes", http_path=url, **fields)  # type: ignore[arg-type]
     assert handler_key(definition) == "http_handler_config"
     handler = KINDS["http_handler_config"].create(definition)
     assert isinstance(handler, HttpHandler)
-    handler.clients = clients
+    handler.dialer = dialer
     return handler
 
 
 async def test_an_endpoint_gets_the_data(
-    endpoint: Endpoint, clients: HttpClients, caplog: pytest.LogCaptureFixture
+    endpoint: Endpoint, dialer: Dialer, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.DEBUG, LOGGER):
-        await http_handler(clients, endpoint.url, http_header={"X-Who": ["me"]})(7, b'{"a":1}')
+        await http_handler(dialer, endpoint.url, http_header={"X-Who": ["me"]})(7, b'{"a":1}')
     line, headers, body = endpoint.requests[0]
     assert line == "POST /hook HTTP/1.1"
     assert (headers["x-consul-index"], headers["x-who"]) == ("7", "me")
@@ -153,26 +153,26 @@ async def test_an_endpoint_gets_the_data(
 
 
 async def test_method_and_failures_of_an_endpoint(
-    endpoint: Endpoint, clients: HttpClients, caplog: pytest.LogCaptureFixture
+    endpoint: Endpoint, dialer: Dialer, caplog: pytest.LogCaptureFixture
 ) -> None:
     endpoint.status = "500 Broken"
-    await http_handler(clients, endpoint.url, http_method="PUT")(7, b"1")
+    await http_handler(dialer, endpoint.url, http_method="PUT")(7, b"1")
     assert endpoint.requests[0][0].startswith("PUT ")
     assert "status=500" in caplog.text
 
 
 async def test_an_endpoint_that_does_not_answer(
-    endpoint: Endpoint, clients: HttpClients, caplog: pytest.LogCaptureFixture
+    endpoint: Endpoint, dialer: Dialer, caplog: pytest.LogCaptureFixture
 ) -> None:
     endpoint.hang = True
-    await http_handler(clients, endpoint.url, http_timeout_ns=50_000_000)(7, b"1")
+    await http_handler(dialer, endpoint.url, http_timeout_ns=50_000_000)(7, b"1")
     assert "did not answer in time" in caplog.text
     assert "50ms" in caplog.text
 
 
 @pytest.mark.parametrize("url", ["http://127.0.0.1:9/", "nonsense", "http://"])
 async def test_an_endpoint_that_cannot_be_reached(
-    clients: HttpClients, caplog: pytest.LogCaptureFixture, url: str
+    dialer: Dialer, caplog: pytest.LogCaptureFixture, url: str
 ) -> None:
-    await http_handler(clients, url)(7, b"1")
+    await http_handler(dialer, url)(7, b"1")
     assert "Failed to invoke watch HTTP handler" in caplog.text

@@ -1,0 +1,141 @@
+"""Runs single probes, and never blames a target for the agent's own overload.
+
+Overload makes a check late. It waits for a slot before its timeout starts, the timeout does not
+count stalls (`registry.agent.overload`), and a run that lacks a file or a port has no result.
+
+Three bounds apply, each first come, first served:
+
+* Slow checks, whose previous run took long, share three quarters of the next bound. So targets that
+  hang leave room for all others.
+* All probes in flight share the files that are reserved for checks.
+* Few probes are young. A probe stops being young when it ends or has waited a moment for its
+  target. So checks that are due together flood neither the event loop nor a target's backlog.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from contextlib import nullcontext
+
+from registry.agent.checks.base import TellsTimeout, timed_out_text
+from registry.agent.clock import Clock
+from registry.agent.overload import TargetTimeout, raise_if_exhausted
+from registry.agent.telemetry.metrics import Metrics
+from registry.config.definition_rules import STATUSES
+from registry.errors import Overloaded, RegistryError
+from registry.hooks import CheckResult, CheckRunner
+from registry.runtime import open_files
+from registry.values.catalog import CRITICAL
+from registry.values.durations import SECOND
+
+logger = logging.getLogger("registry.agent")
+
+#: How many probes may be young, and for how long.
+YOUNG_MAX = 64
+YOUNG_S = 0.025
+#: A run that takes this long, or its whole timeout, is slow.
+SLOW_S = 1.0
+#: A result that is later than this counts as late.
+LATE_S = 1.0
+#: An overload has ended after this time without a late check. The next one has its own warning.
+CALM_S = 300.0
+
+_NO_BOUND = nullcontext()
+
+
+class Probes:
+    """The probes of all checks of one agent."""
+
+    def __init__(self, metrics: Metrics, clock: Clock) -> None:
+        self._clock = clock
+        in_flight_max = open_files.outgoing_max("checks")
+        self._slow = asyncio.Semaphore(in_flight_max * 3 // 4)
+        self._in_flight = asyncio.Semaphore(in_flight_max)
+        self._young = asyncio.Semaphore(YOUNG_MAX)
+        metrics.declare(["agent.checks.late"])
+        self._late = metrics.counter("agent.checks.late")
+        self._last_late_at = -math.inf
+
+    async def run(
+        self,
+        runner: CheckRunner,
+        check_id: str,
+        timeout_ns: int,
+        late_s: float = 0.0,
+        was_slow: bool = False,
+    ) -> tuple[CheckResult | None, bool]:
+        """Run a check that has been due for `late_s`, as soon as the bounds allow.
+
+        Returns the result, or None if the agent is overloaded, and `was_slow` for the next run.
+        """
+        clock = self._clock
+        due = clock.monotonic() - late_s
+        async with self._slow if was_slow else _NO_BOUND, self._in_flight:
+            # A stall also causes errors: the target drops an idle connection, or a library has a
+            # timeout of its own. So such a failure gets a second attempt.
+            for _ in range(2):
+                await self._young.acquire()
+                began, youth = clock.monotonic(), _Youth(self._young, clock)
+                timeout = TargetTimeout(timeout_ns / SECOND, clock)
+                try:
+                    result = await _run_once(runner, check_id, timeout_ns, timeout)
+                except Overloaded as error:
+                    self._note_late(check_id, str(error))
+                    return None, was_slow
+                finally:
+                    youth.end()
+                if result.status != CRITICAL or timeout.lost_s <= LATE_S or timeout.has_expired:
+                    break
+        if (late_s := began - due + timeout.lost_s) > LATE_S:
+            self._note_late(check_id, f"delayed by {late_s:.1f}s")
+        return result, timeout.has_expired or clock.monotonic() - began - timeout.lost_s >= SLOW_S
+
+    def _note_late(self, check_id: str, reason: str) -> None:
+        self._late.add(1)
+        now = self._clock.monotonic()
+        if now - self._last_late_at > CALM_S:
+            text = "checks are late because this agent is overloaded: check=%s reason=%s"
+            logger.warning(text, check_id, reason)
+        self._last_late_at = now
+
+
+class _Youth:
+    """Releases a slot after `YOUNG_S`, or earlier at `end`."""
+
+    def __init__(self, slots: asyncio.Semaphore, clock: Clock) -> None:
+        self._slots, self._has_ended = slots, False
+        self._timer = clock.call_later(YOUNG_S, self.end)
+
+    def end(self) -> None:
+        if not self._has_ended:
+            self._has_ended = True
+            self._timer.cancel()
+            self._slots.release()
+
+
+async def _run_once(
+    runner: CheckRunner, check_id: str, timeout_ns: int, timeout: TargetTimeout
+) -> CheckResult:
+    """Run the check once. Every error but `Overloaded` becomes a critical result."""
+    try:
+        async with timeout:
+            result = await runner.run()
+    except TimeoutError:
+        logger.warning("Timed out running check: check=%s", check_id)
+        if isinstance(runner, TellsTimeout):
+            return runner.timed_out(timeout_ns)
+        return CheckResult(CRITICAL, timed_out_text(timeout_ns))
+    except Overloaded:
+        raise
+    except Exception as error:
+        raise_if_exhausted(error)
+        if isinstance(error, RegistryError):  # its text already says in one line what is wrong
+            logger.error("check failed to run: check=%s error=%s", check_id, error)
+        else:
+            logger.exception("check failed to run: check=%s", check_id)
+        return CheckResult(CRITICAL, str(error) or type(error).__name__)
+    if not isinstance(result, CheckResult) or result.status not in STATUSES:
+        return CheckResult(CRITICAL, f"the check's kind returned no valid result: {result!r}")
+    return result

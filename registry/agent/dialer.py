@@ -1,0 +1,240 @@
+"""Opens the connections of health checks and watch handlers: names, addresses and TLS."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import socket
+import ssl
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import chain, zip_longest
+from typing import TypeVar
+
+import msgspec
+
+from registry.agent.overload import own_time, raise_if_exhausted, raise_if_out_of_files
+from registry.config.tls import issued_file, load_authorities
+from registry.config.values import AgentConfig
+from registry.errors import Overloaded
+from registry.runtime.tasks import is_set_within, shielded
+
+#: Names that are looked up at the same time. Each takes a thread, which cannot be interrupted.
+LOOKUPS_MAX = 32
+#: The next address of a name is tried after this time without an answer (RFC 8305, section 5).
+NEXT_ADDRESS_S = 0.25
+
+P = TypeVar("P", bound=asyncio.Protocol)
+
+
+class ClientTls(msgspec.Struct, frozen=True):
+    """The files of the agent's certificate, for `enable_agent_tls_for_checks`; "" = not set."""
+
+    ca_file: str = ""
+    ca_path: str = ""
+    cert_file: str = ""
+    key_file: str = ""
+    is_issued: bool = False  # by `auto_encrypt`, so the file is missing at first
+
+
+def client_tls(config: AgentConfig) -> ClientTls | None:
+    """Checks use the files of the port between agents, as in Consul."""
+    if not config.enable_agent_tls_for_checks:
+        return None
+    rpc = config.tls.internal_rpc
+    if config.auto_encrypt.tls:
+        return ClientTls(rpc.ca_file, rpc.ca_path, str(issued_file(config)), is_issued=True)
+    return ClientTls(rpc.ca_file, rpc.ca_path, rpc.cert_file, rpc.key_file)
+
+
+class Dialer:
+    """Opens connections. Its methods raise `Overloaded` if this machine lacks files or ports.
+
+    Waits for the agent's own threads do not count for the caller's `TargetTimeout`.
+    """
+
+    def __init__(self, tls: ClientTls | None = None) -> None:
+        self._tls = tls
+        self._contexts: dict[tuple[bool, str], ssl.SSLContext] = {}
+        self._making = asyncio.Lock()
+        # Not the event loop's `getaddrinfo`: two lookups that hang take all its threads.
+        self._threads = ThreadPoolExecutor(LOOKUPS_MAX, "lookup")
+        self._free_threads = asyncio.Semaphore(LOOKUPS_MAX)
+        self._lookups: dict[str, asyncio.Future[list[str]]] = {}
+
+    def configure(self, tls: ClientTls | None) -> None:
+        """Use these files from the next connection on. They are read again: they may be renewed."""
+        self._tls, self._contexts = tls, {}
+
+    def close(self) -> None:
+        """Let the threads end, without waiting for them."""
+        self._threads.shutdown(wait=False)
+
+    async def connect(
+        self,
+        protocol: Callable[[], P],
+        host: str,
+        port: int,
+        tls: ssl.SSLContext | None = None,
+        server_name: str = "",
+    ) -> tuple[asyncio.Transport, P]:
+        """Open a TCP connection. Raises `OSError`, or `ValueError` for an invalid name."""
+        loop = asyncio.get_running_loop()
+        addresses = await self.resolve(host)
+        name = (server_name or host) if tls else None
+        if len(addresses) > 1:
+            sock = await _connect_to_any(addresses, port)
+            return await loop.create_connection(protocol, sock=sock, ssl=tls, server_hostname=name)
+        try:
+            return await loop.create_connection(
+                protocol, addresses[0], port, ssl=tls, server_hostname=name
+            )
+        except OSError as error:
+            _raise_if_own(error, addresses[0])
+            raise
+
+    async def resolve(self, host: str) -> list[str]:
+        """Return the IP addresses of a host. Concurrent calls for one name share a lookup."""
+        with suppress(OSError):
+            socket.inet_pton(family_of(host), host)
+            return [host]
+        if host not in self._lookups:
+            with own_time():
+                await self._free_threads.acquire()
+            self._begin_lookup(host)
+        return await shielded(self._lookups[host])
+
+    def _begin_lookup(self, host: str) -> None:
+        def end(_: object) -> None:
+            del self._lookups[host]
+            self._free_threads.release()
+
+        if host in self._lookups:  # another caller has had its turn first
+            self._free_threads.release()
+            return
+        try:
+            lookup = asyncio.get_running_loop().run_in_executor(self._threads, _look_up, host)
+        except RuntimeError as error:  # no thread can be started
+            self._free_threads.release()
+            raise Overloaded(str(error)) from error
+        self._lookups[host] = lookup
+        lookup.add_done_callback(end)
+
+    async def tls_context(self, *, verify: bool, protocol: str = "") -> ssl.SSLContext:
+        """Return a shared TLS context that negotiates `protocol` (ALPN).
+
+        The first call reads the certificates in a thread, which takes tens of milliseconds.
+        """
+        key = verify, protocol
+        if key in self._contexts:
+            return self._contexts[key]
+        with own_time():
+            async with self._making:
+                contexts = self._contexts  # `configure` may replace it during the wait
+                if key not in contexts:
+                    raise_if_out_of_files()  # OpenSSL would silently trust no authority
+                    context = await asyncio.to_thread(self._ssl_context, verify)
+                    if protocol:
+                        context.set_alpn_protocols([protocol])
+                    contexts[key] = context
+                return contexts[key]
+
+    def _ssl_context(self, verify: bool) -> ssl.SSLContext:
+        tls = self._tls or ClientTls()
+        if tls.ca_file or tls.ca_path:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # it may be an intermediate
+            load_authorities(context, tls.ca_file)
+            load_authorities(context, tls.ca_path)
+        else:
+            context = ssl.create_default_context()
+        if tls.cert_file and (not tls.is_issued or os.path.exists(tls.cert_file)):
+            context.load_cert_chain(tls.cert_file, tls.key_file or None)
+        if not verify:
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        return context
+
+
+def family_of(address: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in address else socket.AF_INET
+
+
+def _look_up(host: str) -> list[str]:
+    """Return the addresses, the best first, with IPv4 and IPv6 in turns. Blocks."""
+    try:
+        found = socket.getaddrinfo(host or None, 0, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise_if_exhausted(error)
+        raise_if_out_of_files()  # without a file, the C library reports an unknown name
+        raise
+    by_family: dict[int, list[str]] = {}
+    for family, *_, address in found:
+        text, _ = socket.getnameinfo(address[:4], socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
+        by_family.setdefault(family, []).append(text)  # with the zone of an IPv6 address
+    return list(dict.fromkeys(filter(None, chain(*zip_longest(*by_family.values())))))
+
+
+async def _connect_to_any(addresses: list[str], port: int) -> socket.socket:
+    """Return the first connection that succeeds, or raise the error of the first address."""
+    connected: list[socket.socket] = []
+    errors: dict[str, Exception] = {}
+    has_ended = asyncio.Event()
+
+    async def attempt(address: str) -> None:
+        try:
+            connected.append(await _connect_to(address, port))
+        except (OSError, Overloaded) as error:
+            errors[address] = error
+        has_ended.set()
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            untried, attempts = addresses[::-1], []
+            while not connected and len(errors) < len(addresses):
+                if untried:
+                    attempts.append(group.create_task(attempt(untried.pop())))
+                await is_set_within(has_ended, NEXT_ADDRESS_S if untried else None)
+                has_ended.clear()
+            for each in attempts:
+                each.cancel()
+        if connected:
+            return connected.pop(0)
+    finally:
+        for sock in connected:
+            sock.close()
+    own = (error for error in errors.values() if isinstance(error, Overloaded))
+    raise next(own, errors[addresses[0]])
+
+
+async def _connect_to(address: str, port: int) -> socket.socket:
+    try:
+        sock = socket.socket(family_of(address))
+        try:
+            sock.setblocking(False)
+            await asyncio.get_running_loop().sock_connect(sock, (address, port))
+        except BaseException:
+            sock.close()
+            raise
+    except OSError as error:
+        _raise_if_own(error, address)
+        raise
+    return sock
+
+
+def _raise_if_own(error: OSError, address: str) -> None:
+    """Raise `Overloaded` if this machine is the reason why a connection has failed."""
+    raise_if_exhausted(error)
+    if error.errno == errno.EADDRNOTAVAIL:
+        # Either all local ports are taken, or no local address fits, as for `::1` without IPv6.
+        # Only the second also stops a UDP socket, which sends nothing when it connects.
+        with suppress(OSError), socket.socket(family_of(address), socket.SOCK_DGRAM) as sock:
+            sock.connect((address, 9))
+            raise Overloaded("no local port is free") from error
+
+
+def os_error_text(error: OSError) -> str:
+    """Return the operating system's text for the error."""
+    return os.strerror(error.errno).lower() if error.errno else str(error) or "EOF"

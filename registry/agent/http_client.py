@@ -1,0 +1,344 @@
+"""The HTTP/1.1 client of health checks and watch handlers.
+
+Each request has a new connection: a target that accepts no connections any more must not look
+healthy. Proxies in the environment are ignored, and cookies are not kept. Only the end of a body
+stays in memory. httptools does the parsing: general clients need several times the CPU time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+import ssl
+import zlib
+from base64 import b64encode
+from collections.abc import Container, Iterator
+from dataclasses import dataclass
+from functools import cached_property, partial
+from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
+
+import httptools
+
+from registry.agent.dialer import Dialer, os_error_text
+from registry.agent.output import OutputTail
+from registry.agent.overload import raise_if_exhausted
+from registry.redaction import INVALID_URL
+
+REDIRECTS_MAX = 10
+#: The most bytes of a response in a row that are not its body: heads, trailers, chunk extensions.
+HEAD_BYTES_MAX = 100 * 1024
+#: Reading pauses when so many bytes wait for the task.
+UNREAD_BYTES_MAX = 64 * 1024
+#: A compressed body is expanded in pieces of this size, one in each turn of the event loop.
+PIECE_BYTES = 256 * 1024
+
+#: A method, or the name of a header (RFC 9110, section 5.6.2).
+TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_HEADER_VALUE = re.compile(r"(?![ \t])[\x01-\x09\x0e-\x7f]*(?<![ \t])")
+_END_OF_HEAD = re.compile(rb"\n\r?\n")
+_HOST = re.compile(r"[\w.~%:!$&'()*+,;=-]+")
+#: The characters of a path or query that are sent as they are, besides letters and digits.
+_UNESCAPED = "!$%&'()*+,/:;=?@[\\]^|"
+
+_PORTS = {"http": 80, "https": 443}
+_REDIRECTS = frozenset({301, 302, 303, 307, 308})
+#: The body determines these headers, so those of the caller are ignored.
+_FRAMING = frozenset({"content-length", "transfer-encoding"})
+#: OpenSSL's reasons if the server speaks plain HTTP.
+_PLAIN_HTTP = frozenset({"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE"})
+_INVALID_HEADER = "net/http: invalid header field: look for a line end or a special character"
+
+Headers = list[tuple[str, str]]
+
+
+class HttpError(Exception):
+    """A request has failed. The text is in the words of Consul, and has no credentials."""
+
+
+@dataclass(frozen=True, slots=True)
+class Url:
+    """The parts of a URL, in ASCII."""
+
+    scheme: str
+    host: str
+    port: int
+    target: str  # the path and the query
+
+    @property
+    def address(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def authority(self) -> str:
+        return self.address.removesuffix(f":{_PORTS[self.scheme]}")
+
+
+@dataclass(frozen=True)
+class Request:
+    """A valid request, from `make_request`. It can be sent many times."""
+
+    method: str
+    url: Url
+    headers: Headers
+    body: bytes
+
+    @cached_property
+    def encoded(self) -> bytes:
+        headers = self.headers
+        if all(name.lower() != "host" for name, _ in headers):
+            headers = [("Host", self.url.authority), *headers]
+        if self.body or self.method.upper() in ("POST", "PUT", "PATCH"):
+            headers = [*headers, ("Content-Length", str(len(self.body)))]
+        lines = "".join(f"{name}: {value}\r\n" for name, value in headers)
+        return f"{self.method} {self.url.target} HTTP/1.1\r\n{lines}\r\n".encode() + self.body
+
+
+def make_request(method: str, url: str, headers: Headers, body: bytes) -> Request:
+    """Return a request; a user in the URL becomes basic authentication. Raises `HttpError`."""
+    parsed, given = _parse_url(url), urlsplit(url)
+    headers = _without(headers, _FRAMING)
+    if not TOKEN.fullmatch(method):
+        raise HttpError("net/http: invalid method")
+    if not all(TOKEN.fullmatch(name) and _HEADER_VALUE.fullmatch(value) for name, value in headers):
+        raise HttpError(_INVALID_HEADER)
+    if given.username or given.password:
+        user = b64encode(unquote_to_bytes(f"{given.username}:{given.password or ''}")).decode()
+        headers = [*_without(headers, {"authorization"}), ("Authorization", f"Basic {user}")]
+    return Request(method, parsed, headers, body)
+
+
+async def send(
+    dialer: Dialer,
+    request: Request,
+    body: OutputTail,
+    *,
+    verify: bool,
+    server_name: str = "",
+    follow: bool = True,
+) -> tuple[int, str]:
+    """Send a request, `follow` redirects, and keep the end of the response in `body`.
+
+    Returns the status code and its phrase. Raises `HttpError`, or `Overloaded` like `Dialer`. The
+    caller sets the time limit.
+    """
+    for _ in range(REDIRECTS_MAX + 1):
+        url, tls = request.url, None
+        try:
+            if url.scheme == "https":
+                tls = await dialer.tls_context(verify=verify, protocol="http/1.1")
+            exchange = partial(_Exchange, request, follow)
+            transport, response = await dialer.connect(exchange, url.host, url.port)
+        except (OSError, ValueError) as error:
+            raise _failure(error, url, f"dial tcp {url.address}: connect") from error
+        try:
+            await response.send(tls, server_name or url.host)
+            await response.read_into(body)
+        except (OSError, ValueError, zlib.error) as error:
+            raise _failure(error, url, url.address) from error
+        finally:
+            transport.abort()
+        if response.location is None:
+            return response.code, response.phrase.decode("ascii", "ignore")
+        request = _redirected(request, response.code, response.location)
+    raise HttpError(f"stopped after {REDIRECTS_MAX} redirects")
+
+
+def _parse_url(text: str, base: Url | None = None) -> Url:
+    """Return the parts of a URL, which may be relative to `base`. Raises `HttpError`."""
+    try:
+        if base is not None:
+            text = urljoin(f"{base.scheme}://{base.authority}{base.target}", text)
+        parts = urlsplit(text)
+        host = parts.hostname or (base.host if base else "")
+        host = host if host.isascii() else host.encode("idna").decode()
+        if parts.scheme not in _PORTS or not _HOST.fullmatch(host):
+            raise HttpError(INVALID_URL)
+        path = parts.path or "/"
+        if "/." in path:  # resolve the segments "." and ".."
+            path = urlsplit(urljoin("http://h", f"/.{path}")).path
+        target = quote(path, _UNESCAPED)
+        if "?" in text.partition("#")[0]:
+            target += "?" + quote(parts.query, _UNESCAPED + "`{}")
+        port = _PORTS[parts.scheme] if parts.port is None else parts.port
+    except ValueError:
+        raise HttpError(INVALID_URL) from None  # the error may quote a password
+    return Url(parts.scheme, host, port, target)
+
+
+def _redirected(request: Request, code: int, location: bytes) -> Request:
+    """Return the next request. Credentials do not go to another server."""
+    old, method, body = request.url, request.method, request.body
+    new = _parse_url(location.decode("utf-8", "replace"), old)
+    if (code in (302, 303) and method not in ("GET", "HEAD")) or (code, method) == (301, "POST"):
+        method, body = "GET", b""
+    dropped = {"cookie"}
+    if (new.scheme, new.address) != (old.scheme, old.address):
+        dropped.add("host")
+        is_upgrade = (old.scheme, old.port, new.scheme, new.port) == ("http", 80, "https", 443)
+        if new.host != old.host or not is_upgrade:
+            dropped.add("authorization")
+    return Request(method, new, _without(request.headers, dropped), body)
+
+
+def _without(headers: Headers, names: Container[str]) -> Headers:
+    return [(name, value) for name, value in headers if name.lower() not in names]
+
+
+def _failure(error: Exception, url: Url, place: str) -> HttpError:
+    raise_if_exhausted(error)
+    if isinstance(error, ssl.SSLError):
+        if error.reason in _PLAIN_HTTP:
+            return HttpError("http: server gave HTTP response to HTTPS client")
+        return HttpError(f"tls: {error.reason or error}".lower())
+    if isinstance(error, socket.gaierror | UnicodeError):
+        return HttpError(f"dial tcp: lookup {url.host}: no such host")
+    if isinstance(error, OSError) and error.errno:
+        return HttpError(f"{place}: {os_error_text(error)}")
+    return HttpError(str(error) or "EOF")
+
+
+class _Exchange(asyncio.Protocol):
+    """Sends one request and parses its response. httptools calls the methods `on_…`."""
+
+    _transport: asyncio.Transport
+    _encrypted: asyncio.Transport | None = None
+
+    def __init__(self, request: Request, follow: bool) -> None:
+        self.code, self.phrase = 0, b""
+        #: Where a redirect leads that is to be followed. Its body is not read.
+        self.location: bytes | None = None
+        self._request, self._follow = request, follow
+        self._headers: dict[bytes, bytes] = {}
+        self._head: bytearray | None = bytearray()
+        self._head_bytes = self._unread_bytes = 0
+        self._unread: list[bytes] = []
+        self._is_complete = False
+        self._error: Exception | None = None
+        self._has_news = asyncio.Event()
+        self._parser = httptools.HttpResponseParser(self)
+        # These protect connections that are reused. Small health endpoints often break the rules.
+        self._parser.set_dangerous_leniencies(
+            lenient_version=True,
+            lenient_headers=True,
+            lenient_chunked_length=True,
+            lenient_optional_cr_before_lf=True,
+            lenient_spaces_after_chunk_size=True,
+        )
+
+    async def send(self, tls: ssl.SSLContext | None, server_name: str) -> None:
+        """Send the request. Raises `HttpError`, `OSError`, or `ValueError` for an invalid name."""
+        if self._transport.is_closing():
+            raise self._error or HttpError("EOF")
+        if tls is None:
+            return self._transport.write(self._request.encoded)
+        # TLS starts here, so that we can pause the socket below it. A paused TLS transport of
+        # uvloop loses the end of the response if the server closes the connection meanwhile.
+        self._encrypted = await asyncio.get_running_loop().start_tls(
+            self._transport, self, tls, server_hostname=server_name
+        )
+        assert self._encrypted is not None
+        self._encrypted.write(self._request.encoded)
+
+    async def read_into(self, body: OutputTail) -> None:
+        """Read the response. Raises `HttpError`, `OSError` or `zlib.error`."""
+        inflater = None
+        while True:
+            await self._has_news.wait()
+            self._has_news.clear()
+            data, is_complete, error = b"".join(self._unread), self._is_complete, self._error
+            self._unread, self._unread_bytes = [], 0
+            if data and (window_bits := _window_bits(self._headers, data)):
+                inflater = inflater or zlib.decompressobj(window_bits)
+                for piece in _inflated(inflater, data):
+                    body.write(piece)
+                    await asyncio.sleep(0)
+            else:
+                body.write(data)
+            if is_complete:
+                return
+            if error is not None:
+                raise error
+            if not self._has_news.is_set():
+                self._transport.resume_reading()
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self._transport = transport
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_complete or self._error is not None:
+            return
+        self._head_bytes += len(data)
+        self._unread_bytes += len(data)
+        try:
+            self._parser.feed_data(self._without_repeated_headers(data))
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            self._error = HttpError(f"malformed HTTP response: {error}")
+        if self._head_bytes > HEAD_BYTES_MAX:
+            self._error = HttpError(f"server response headers exceeded {HEAD_BYTES_MAX} bytes")
+        if self._unread_bytes > UNREAD_BYTES_MAX:
+            self._transport.pause_reading()
+        self._has_news.set()
+
+    def _without_repeated_headers(self, data: bytes) -> bytes:
+        """Collect the first head: httptools rejects a repeated `Content-Length`, unlike Consul."""
+        if self._head is None:
+            return data
+        searched = max(0, len(self._head) - 2)
+        self._head += data
+        if not (end := _END_OF_HEAD.search(self._head, searched)):
+            return b""
+        received, self._head = bytes(self._head), None
+        lines = dict.fromkeys(received[: end.start()].split(b"\n"))
+        return b"\n".join(lines) + received[end.start() :]
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if self._error is None and not self._is_complete:
+            is_framed = b"content-length" in self._headers or b"transfer-encoding" in self._headers
+            self._is_complete = bool(self.code) and not is_framed and error is None
+            self._error = error or HttpError("EOF")
+        self._has_news.set()
+        del self._parser  # it refers to this object, which would leave both to the collector
+
+    def on_status(self, phrase: bytes) -> None:
+        if not self.code:
+            self.phrase += phrase
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if not self.code:
+            self._headers[name.lower()] = value.strip()
+
+    def on_headers_complete(self) -> None:
+        if self.code:  # whatever follows the response is ignored
+            return
+        if 100 <= (code := self._parser.get_status_code()) < 200 and code != 101:
+            self.phrase, self._headers = b"", {}  # an interim response
+            return
+        self.code = code
+        if self._follow and code in _REDIRECTS:
+            self.location = self._headers.get(b"location")
+        has_no_body = self._request.method == "HEAD" or code in (101, 204, 304)
+        self._is_complete = has_no_body or self.location is not None
+
+    def on_body(self, data: bytes) -> None:
+        self._head_bytes = 0
+        if not self._is_complete:
+            self._unread.append(data)
+
+    def on_message_complete(self) -> None:
+        self._is_complete = bool(self.code)
+
+
+def _window_bits(headers: dict[bytes, bytes], start: bytes) -> int:
+    """Return zlib's `wbits` for a body that begins with `start`, or 0 if it is not compressed."""
+    encoding = headers.get(b"content-encoding", b"").lower()
+    if encoding == b"deflate":  # some servers omit zlib's header
+        return zlib.MAX_WBITS if start[0] & 0x8F == 8 else -zlib.MAX_WBITS
+    return zlib.MAX_WBITS | 16 if encoding == b"gzip" else 0
+
+
+def _inflated(inflater: zlib._Decompress, data: bytes) -> Iterator[bytes]:
+    """Expand data in pieces. Data after the end is dropped, because zlib would collect it."""
+    while not inflater.eof and (piece := inflater.decompress(data, PIECE_BYTES)):
+        yield piece
+        data = inflater.unconsumed_tail
