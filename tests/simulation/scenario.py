@@ -108,6 +108,8 @@ class Scenario:
         cluster = self.cluster
         await self._choose_start()(cluster)
         await Recovery(cluster).verify()
+        for workload in self._workloads:
+            await workload.prepare()
         watchers = [cluster.tester.spawn(check.watch()) for check in cluster.checks]
         async with asyncio.TaskGroup() as group:
             sources = [group.create_task(each(group)) for each in (self._load, self._break)]

@@ -18,6 +18,7 @@ EVENTS = [
     *("states compared", "reads checked", "inserts checked", "services resolved"),
     *("address changed", "disk hangs", "ended by its disk", "raft message duplicated", "upgraded"),
     *("restore under load 200", "commits checked", "dns compared", "stale watches answered"),
+    "views compared",
 ]
 
 
@@ -66,6 +67,12 @@ def test_a_missing_rule_is_noticed(rule: str, found_as: str) -> None:
 def test_a_renewal_that_is_not_honoured_is_noticed(rule: str, drill: str) -> None:
     options = f"--seeds 0-20 --seconds 1 --servers 3 --faults transfer {drill}"
     assert "FAILED session" in simulate(options, "--without", rule, status=1)
+
+
+@pytest.mark.slow
+def test_views_pass_a_lagging_server_and_show_no_hidden_row() -> None:
+    options = "--seeds 0-20 --seconds 20 --servers 3 --faults guarded_start crash lagging_server"
+    simulate(options, "--until", "rows hidden from a view", "lagging server passed")
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole
+from registry.agent.views.view import Views
 from registry.app.front_ends import front_ends
 from registry.config.finalize import HostFacts
 from registry.config.flags import AgentFlags
@@ -76,6 +77,7 @@ class Agent(Host):
     server: Server
     driver: RaftDriver
     backend: ClientBackend  # only of a client agent
+    views: Views
     _driver_process: Process | None = None
     _has_node = False  # right after a start, `node` is still that of the earlier process
     feature_level = PRETENDED_LEVEL
@@ -250,4 +252,5 @@ class _ObservedNode(AgentNode):
             self.agent.observe_leader_tasks(role.server)
         elif isinstance(role, ClientRole):
             self.agent.backend = role.backend
+        self.agent.views = role.views
         return role

@@ -63,5 +63,16 @@ async def old_start(cluster: Cluster) -> None:
     await plain_start(cluster)
 
 
-#: Each start with its relative frequency.
-STARTS = {plain_start: 11, late_start: 2, broken_start: 2, old_start: 5}
+async def guarded_start(cluster: Cluster) -> None:
+    """Access control is on, and requests without a token have the management token.
+
+    Not for runs with restores, which bring deleted policies back.
+    """
+    tokens = dict.fromkeys(("master", "agent", "default"), "root")
+    for agent in cluster.agents:
+        agent.keys["acl"] = {"enabled": True, "tokens": tokens}
+    await plain_start(cluster)
+
+
+#: Each start with its relative frequency. One with 0 must be named in `--faults`.
+STARTS = {plain_start: 11, late_start: 2, broken_start: 2, old_start: 5, guarded_start: 0}

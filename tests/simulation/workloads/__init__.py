@@ -7,6 +7,7 @@ from simulation.workloads.services import Services
 from simulation.workloads.sessions import SessionLives
 from simulation.workloads.stale_reads import StaleReads
 from simulation.workloads.transactions import TransactionHistories
+from simulation.workloads.views import Views
 from simulation.workloads.watches import BlockingReads
 
 WORKLOADS: list[type[Workload]] = [
@@ -17,4 +18,5 @@ WORKLOADS: list[type[Workload]] = [
     BlockingReads,
     StaleReads,
     SessionLives,
+    Views,
 ]

@@ -17,6 +17,9 @@ class Workload(ABC):
         self.cluster = cluster
         self.rng = cluster.scheduler.rng(type(self).__name__)
 
+    async def prepare(self) -> None:  # noqa: B027 - most workloads need nothing
+        """Called once, when the cluster works and before the first fault."""
+
     @abstractmethod
     async def step(self) -> None:
         """Make a few requests. Several steps may run at the same time."""
