@@ -9,6 +9,7 @@ results, and returns the reply. The other modules:
     records      makes records from nodes and service instances        (pure)
     messages     decodes questions; encodes replies and truncates them (pure)
     reply_cache  keeps replies until their views change
+    lookup_cache keeps the instances of prepared queries, if configured
     names_below  the query behind negative answers
     recursors    forwards other names to upstream DNS servers
     answering    runs the core's steps: views and reads, recursors, plugins, metrics

@@ -27,6 +27,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.lookups import InstanceLookup, LookupResult
 from registry.errors import ConfigError, NoPath, RegistryError, Unavailable
 from registry.features.dns import messages, recursors
+from registry.features.dns.lookup_cache import LookupCache
 from registry.features.dns.messages import DnsRequest, encode_error
 from registry.features.dns.reply_cache import ReplyCache, Source
 from registry.features.dns.resolver import (
@@ -93,6 +94,8 @@ class Answerer:
             if agent.plugins is not None
             else ()
         )
+        if rules.caches_lookups and (age_s := rules.age_max_s):
+            self._lookups = {kind: LookupCache(each, age_s) for kind, each in self._lookups.items()}
         self._options = (
             ReadOptions()
             if rules.age_max_s is None

@@ -72,9 +72,9 @@ ALIAS_RECORDS_MAX = 5
 #: Most records in an answer of any size.
 RECORDS_MAX = 4096
 
-#: Most instances that are encoded for reuse, which takes one step of the event loop. For a larger
-#: service, each question encodes only the instances that it draws.
-POOL_MAX = 1024
+#: Most SRV records in a pool, which is encoded in one step of the event loop. For a larger service,
+#: each question encodes only the records that it draws. Addresses are cheap and need no limit.
+SRV_POOL_MAX = 512
 
 _NODE_TYPES = (RdataType.A, RdataType.AAAA, RdataType.ANY, RdataType.CNAME, RdataType.TXT)
 _TRANSFERS = (RdataType.AXFR, RdataType.IXFR)
@@ -174,7 +174,16 @@ def draw(reply: Reply, records_max: int, rng: random.Random) -> Reply:
     if not reply.draws_max:
         return reply
     count = min(reply.draws_max, records_max + 1)
-    return Reply(rng.sample(reply.answers, count), are_instances=True)
+    return Reply(_sample(reply.answers, count, rng), are_instances=True)
+
+
+def _sample(items: Sequence[T], count: int, rng: random.Random) -> list[T]:
+    """Like `rng.sample`, at a third of its cost: the first steps of a Fisher-Yates shuffle."""
+    pool = list(items)
+    for at in range(count):
+        other = at + int(rng.random() * (len(pool) - at))
+        pool[at], pool[other] = pool[other], pool[at]
+    return pool[:count]
 
 
 def resolve_unknown(question: Question, rules: Rules, now_s: int) -> Steps[Reply | None]:
@@ -279,7 +288,7 @@ class _Search:
 
     def _shuffled(self, items: Sequence[T]) -> list[T]:
         self.is_reusable = False
-        return self.rng.sample(items, len(items))
+        return _sample(items, len(items), self.rng)
 
     # Forms of names
 
@@ -347,7 +356,8 @@ class _Search:
 
     def _may_pool(self, found: list[InstanceHealth]) -> bool:
         """Whether to encode all instances. Host names would each need a lookup."""
-        if not self.is_reusable or self.rules.filtering or len(found) > POOL_MAX:
+        is_large = self.rdtype == RdataType.SRV and len(found) > SRV_POOL_MAX
+        if not self.is_reusable or self.rules.filtering or is_large:
             return False
         return all(records.ip_of(records.place_of(each, wan=self.is_wan).address) for each in found)
 

@@ -20,7 +20,7 @@ class Rules:
     """TTLs are in seconds. `filtering`: at least one plugin filters DNS answers.
 
     `age_max_s` is the age up to which a view or a follower may answer. If it is None, only the
-    leader may.
+    leader may. `caches_lookups`: results of prepared queries are kept up to that age.
     """
 
     datacenter: str
@@ -39,6 +39,7 @@ class Rules:
     recursors: tuple[str, ...]
     recursor_timeout_s: float
     age_max_s: float | None
+    caches_lookups: bool
     shuffles_recursors: bool = False
     filtering: bool = False
 
@@ -66,6 +67,7 @@ class Rules:
             recursors=config.recursors,
             recursor_timeout_s=given.recursor_timeout_ns / SECOND,
             age_max_s=_age_max_s(given),
+            caches_lookups=given.use_cache and given.cache_max_age_ns > 0,
             shuffles_recursors=given.recursor_strategy == "random",
             filtering=filtering,
         )

@@ -175,10 +175,11 @@ async def test_tc_tells_whether_tcp_has_more(
 async def test_a_service_too_large_for_a_pool_is_still_shuffled(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resolver, "POOL_MAX", COUNT - 1)
-    client = Client(server, a_record_limit=3)
-    seen = [await client.data() for _ in range(40)]
-    assert (len(set().union(*seen)), client.lookups) == (COUNT, 40)
+    monkeypatch.setattr(resolver, "SRV_POOL_MAX", COUNT - 1)
+    client = Client(server)
+    responses = [await client.ask(WEB, "SRV", over_tcp=False) for _ in range(30)]
+    seen = {str(record) for each in responses for record in each.answer}
+    assert (len(seen), client.lookups) == (COUNT, 30)
 
 
 async def test_an_alias_follows_its_target(server: Server) -> None:
