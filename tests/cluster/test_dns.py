@@ -148,18 +148,19 @@ def test_queries_are_logged_and_counted(cluster: AgentCluster) -> None:
 def test_answers_do_not_need_a_leader(cluster: AgentCluster) -> None:
     """Must run last: it kills most of the cluster.
 
-    The remaining server answers from its own data.
+    The remaining server answers from its own data. Without it, the client agent has its views.
     """
     left, client = cluster.servers[0], cluster.clients[0]
     for server in cluster.servers[1:]:
         server.kill()
     wait_until(lambda: cluster_has_no_leader(left), "no leader")
     assert addresses(left) == [client.address]
-    wait_until(
-        lambda: addresses(client) == [client.address], "the client uses the remaining server"
-    )
+    new_name = f"{left.name}.node.consul"
+    wait_until(lambda: addresses(client, new_name) == [left.address], "the client uses the server")
     left.kill()
-    assert ask(client, "web.service.consul").rcode() == Rcode.SERVFAIL
+    assert addresses(client) == [client.address]
+    assert addresses(client, new_name) == [left.address]
+    assert ask(client, "never-asked.service.consul").rcode() == Rcode.SERVFAIL
 
 
 def cluster_has_no_leader(agent: AgentProcess) -> bool:
