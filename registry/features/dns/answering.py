@@ -160,13 +160,13 @@ class Answerer:
 
     async def _resolve(self, request: DnsRequest, rules: Rules) -> bytes:
         replies = self._replies  # a reload replaces them together with the rules
-        now_s, sources = int(time.time()), list[Source | None]()
-        steps = resolve(request.question(rules), rules, self._rng, now_s)
+        sources: list[Source | None] = []
+        steps = resolve(request.question(rules), rules, self._rng, int(time.time()))
         reply = await self._run_steps(steps, rules, sources)
         if reply is None:
             return await self._forward(request, rules)
         if reply.is_reusable and len(sources) == 1 and sources[0] is not None:
-            replies.put(request, reply, sources[0], now_s)
+            replies.put(request, reply, sources[0])
         return self._encode(request, reply, rules)
 
     async def _forward(self, request: DnsRequest, rules: Rules) -> bytes:

@@ -157,6 +157,13 @@ def soa_record(zone: WireName, soa: Soa, now_s: int) -> Record:
     return make_record(zone, times[3], RdataType.SOA, data)
 
 
+def with_serial(soa: Record, now_s: int) -> Record:
+    """Return an SOA record with another time as its serial number."""
+    _, *times = _SOA.unpack(soa.body[-_SOA.size :])
+    body = soa.body[: -_SOA.size] + _SOA.pack(now_s & 0xFFFFFFFF, *times)
+    return Record(soa.owner, soa.rdtype, body)
+
+
 def name_bytes(labels: Iterable[bytes]) -> bytes:
     return b"".join([len(label).to_bytes() + label for label in labels])
 

@@ -7,9 +7,11 @@ import weakref
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.agent.views.view import View
 from registry.features.dns.messages import DnsRequest
+from registry.features.dns.records import with_serial
 from registry.features.dns.resolver import Reply
 from registry.state.base import ReadResult
 from registry.values.bounded_dict import BoundedDict
@@ -26,14 +28,13 @@ Source = tuple[View, ReadResult]
 
 class _Entry(msgspec.Struct, frozen=True):
     reply: Reply
-    made_at_s: int
     # Weak, because the memory of a dropped view or a replaced result counts against no limit.
     view: weakref.ref[View]
     result: weakref.ref[ReadResult]
 
 
 class ReplyCache:
-    """Reusable replies by name, type and token. Times are seconds since 1970."""
+    """Reusable replies by name, type and token."""
 
     def __init__(self) -> None:
         self._entries = BoundedDict[tuple[bytes, int, str], _Entry](BYTES_MAX)
@@ -43,17 +44,19 @@ class ReplyCache:
         entry = self._entries.use((request.name.lower(), request.rdtype, token))
         if entry is None:
             return None
-        if entry.reply.authority and entry.made_at_s != int(time.time()):
-            return None  # the serial number of the SOA record is the time
         view, result = entry.view(), entry.result()
         if view is None or result is None or not view.use(result):
             return None
-        return entry.reply, view.age_s
+        reply = entry.reply
+        if reply.authority:  # the SOA record of a negative answer
+            (soa,) = reply.authority
+            reply = replace(reply, authority=[with_serial(soa, int(time.time()))])
+        return reply, view.age_s
 
-    def put(self, request: DnsRequest, reply: Reply, source: Source, made_at_s: int) -> None:
+    def put(self, request: DnsRequest, reply: Reply, source: Source) -> None:
         """Keep a reply that depends on nothing but `source`."""
         view, result = source
-        entry = _Entry(reply, made_at_s, weakref.ref(view), weakref.ref(result))
+        entry = _Entry(reply, weakref.ref(view), weakref.ref(result))
         key = request.name.lower(), request.rdtype, view.token
         self._entries.put(key, entry, len(request.name) + _size(reply))
 

@@ -215,7 +215,7 @@ async def test_the_serial_of_a_negative_answer_follows_the_clock(
     for step_s in (0, 0, 1):
         clock[0] += step_s
         assert (await client.ask(WEB, "AAAA")).authority[0][0].serial == int(clock[0])
-    assert client.lookups == 2
+    assert client.lookups == 1
 
 
 async def test_a_reload_drops_the_replies(server: Server) -> None:
