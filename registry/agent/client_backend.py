@@ -37,6 +37,7 @@ from registry.rpc.pool import Pool
 from registry.runtime.shares import CallBudget
 from registry.server.access.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
+from registry.server.peers.call_timeouts import CallTimeouts
 from registry.server.peers.calls import (
     Call,
     CommandCall,
@@ -88,6 +89,7 @@ class ClientBackend:
         """
         self._pool = pool
         self._calls = CallBudget()
+        self._timeouts = CallTimeouts()
         self._count = count
         self._hold_timeout_s = hold_timeout_s
         self._random = rng or random.Random()
@@ -186,12 +188,13 @@ class ClientBackend:
                 failed = 0
                 continue
             try:
-                connection = await hold.spend(self._pool.connect(server))
+                if (connection := self._pool.open_connection(server)) is None:
+                    connection = await hold.spend(self._pool.connect(server))
                 assert connection is not None, "without a limit of its own, it returns or raises"
                 if isinstance(call, KeysCall) and call.key and not connection.has_gossip_key:
                     raise Rejected(KEYS_NEED_KEY)
-                async with asyncio.timeout(limit_s):
-                    return await call.send(with_token(FairTarget(connection, self._calls), token))
+                sent = call.send(with_token(FairTarget(connection, self._calls), token))
+                return await self._timeouts.wait(server, sent, limit_s)
             except RateLimited as error:
                 self._count("client.rpc.failed")
                 refusal, refusals = error, refusals + 1

@@ -118,6 +118,7 @@ class RpcServer:
         self.handlers: dict[str, RpcHandler] = {}
         self.notices: dict[str, NoticeHandler] = {}
         self.count = recorder.count
+        self.count_request = recorder.counter("rpc.request").add
         #: None if callers need not be identified.
         self.identify = identify
         self.is_blocking = is_blocking
@@ -524,7 +525,7 @@ class _Session(asyncio.Protocol):
 
     async def _answer(self, request: stream.RpcRequest) -> None:
         assert self._caller is not None, "requests come after Hello"
-        self._server.count("rpc.request")
+        self._server.count_request(1)
         current_caller.set(() if self._caller.is_identified else self._path)
         body = b""
         try:
@@ -551,7 +552,7 @@ class _Session(asyncio.Protocol):
             self._stream.respond(request.id, body)
         finally:
             self.answering.pop(request.id, None)  # missing if it was cancelled
-        if len(body) > GATHERED_BYTES_MAX:
+        if len(body) > GATHERED_BYTES_MAX or not self.answering:  # no answer could share the write
             self._flush()
         elif not self._is_flush_due:
             self._is_flush_due = True

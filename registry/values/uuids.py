@@ -30,6 +30,8 @@ def strict_uuid_error(text: str) -> str | None:
 
 def loose_uuid_error(text: str) -> str | None:
     """The error if the text cannot be looked up as a UUID, or None."""
+    if _USUAL.fullmatch(text):
+        return None
     spelt = _bytes(text)
     if len(spelt) != _CHARACTERS:
         return "UUID must be 36 characters"

@@ -9,7 +9,7 @@ from registry.rpc.caller import Caller
 from registry.rpc.security import SecurityRules
 from registry.server.peers import calls
 
-KEYS_NEED_KEY = "gossip keys are only sent over a connection that the gossip key encrypts"
+KEYS_NEED_KEY = "gossip keys are only sent over a connection that proves the gossip key"
 
 _NOT_RELAYED = (calls.KeysCall.method, calls.CertificateCall.method)
 

@@ -34,6 +34,7 @@ from registry.raft.transfer import TransferInProgress
 from registry.rpc.pool import Pool
 from registry.runtime.shares import CallBudget
 from registry.server.consensus import Consensus
+from registry.server.peers.call_timeouts import CallTimeouts
 from registry.server.peers.calls import LeaderCall, with_token
 from registry.server.peers.fair_calls import FairTarget
 
@@ -45,10 +46,6 @@ MOVED_GRACE_S = 0.5
 #: Pause before the same leader is asked again after it was unreachable or said that it does not
 #: lead. A change of leader ends the pause.
 RETRY_S = 0.05
-
-#: Most answers come within milliseconds, and a timer costs as much as the rest of a call. So the
-#: requests get their timers together, this long after the first of them, if they still wait.
-_TIMERS_AFTER_S = 0.1
 
 #: The hold time is shortened at random by up to this part, so that held requests end one by one.
 _JITTER = 1 / 16
@@ -104,25 +101,14 @@ class Forwarding:
         self._random = random.Random()
         self._calls = CallBudget()
         self._changed = asyncio.Event()
-        #: Time limits of the requests that wait for another server, with the id of that server.
-        self._waiting: dict[asyncio.Timeout, str] = {}
-        #: Those that have no timer yet, with their deadline.
-        self._untimed: dict[asyncio.Timeout, float] = {}
-        self._are_timers_due = False
+        self._timeouts = CallTimeouts()
 
     def leader_changed(self) -> None:
         """Consensus has found another leader, or has lost the leader."""
         self._changed.set()
         self._changed = asyncio.Event()
-        leader = self.consensus.leader_id
-        if not leader:
-            return
-        self._start_timers()
-        grace_ends = asyncio.get_running_loop().time() + MOVED_GRACE_S
-        for waiting, server_id in self._waiting.items():
-            when = waiting.when()
-            if server_id != leader and when is not None and when > grace_ends:
-                waiting.reschedule(grace_ends)
+        if leader := self.consensus.leader_id:
+            self._timeouts.shorten(MOVED_GRACE_S, except_at=leader)
 
     async def wait_for_change(self) -> None:
         """Return at the next `leader_changed`."""
@@ -161,7 +147,7 @@ class Forwarding:
                         connection = await hold.spend(self.pool.connect(address))
                     assert connection is not None, "no time limit was set for this wait"
                     sent = forwarded.send(with_token(FairTarget(connection, self._calls), token))
-                    return await self._at(leader, sent, limit_s)
+                    return await self._timeouts.wait(leader, sent, limit_s)
             except (NotLeader, Unreachable):
                 refusal = None  # nothing was executed
             except TEMPORARY_REFUSALS as error:
@@ -184,23 +170,3 @@ class Forwarding:
     def _no_leader(self) -> NoLeader:
         outage = self.consensus.outage
         return NoLeader(outage) if outage else self.pool.no_leader()
-
-    async def _at(self, leader: str, answer: Awaitable[T], limit_s: float) -> T:
-        loop = asyncio.get_running_loop()
-        if not self._are_timers_due:
-            self._are_timers_due = True
-            loop.call_later(_TIMERS_AFTER_S, self._start_timers)
-        async with asyncio.Timeout(None) as waiting:
-            self._waiting[waiting] = leader
-            self._untimed[waiting] = loop.time() + limit_s
-            try:
-                return await answer
-            finally:
-                del self._waiting[waiting]
-                self._untimed.pop(waiting, None)
-
-    def _start_timers(self) -> None:
-        self._are_timers_due = False
-        for waiting, deadline in self._untimed.items():
-            waiting.reschedule(deadline)
-        self._untimed.clear()
