@@ -71,6 +71,10 @@ CAMPAIGNS = {
         "a cluster moves as a whole, 20 times to new addresses and 20 times among its own",
         _tests("tests/cluster/test_addresses.py -s"),
     ),
+    "cache": Campaign(
+        "a client agent's cached answers follow 400 failovers, restores and changes of tokens",
+        _tests("tests/cluster/test_cached_reads.py -s --timeout=3600"),
+    ),
     "catch-up": Campaign(
         "a follower that missed 100,000 writes catches up while 64 writers go on",
         _tests("tests/cluster/test_catch_up.py -s"),
