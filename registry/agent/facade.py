@@ -17,6 +17,7 @@ from registry.agent.gossip.events import Events, EventsElsewhere, LocalEvents
 from registry.agent.local.state import LocalState
 from registry.agent.process.logs import LogTap
 from registry.agent.protocols import Backend, Datacenters, Membership, PermissionsSource
+from registry.agent.result_cache import ResultCache
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views.view import Views
 from registry.config.reload_plan import ReloadReport
@@ -54,6 +55,8 @@ class AgentFacade:
     #: For PUT /v1/agent/leave. Leaves the cluster gracefully, then the process ends.
     leave: Callable[[], Awaitable[None]]
     metrics: Metrics = field(default_factory=Metrics)
+    #: Results of `?cached` reads that have no view.
+    results: ResultCache = field(default_factory=ResultCache)
     #: Whether every write records its client, even without a reason or an identity.
     wants_origin: bool = False
     events: Events = field(default_factory=LocalEvents)

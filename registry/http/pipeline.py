@@ -35,12 +35,11 @@ from registry.http.api import (
     ApiResponse,
     HttpError,
     decode_path,
-    read_and_render,
     text_response,
 )
 from registry.http.cache.responses import ResponseCache
 from registry.http.cache.table import cache_key
-from registry.http.caching import CacheHeaders
+from registry.http.cache.views import ViewResponder
 from registry.http.errors import to_response
 from registry.http.formatting import accepts_gzip, encode_head, format_body
 from registry.http.params import PRETTY
@@ -170,7 +169,6 @@ class RequestPipeline:
         self.agent = agent
         self._interceptors = interceptors
         self._response_cache: ResponseCache | None = None
-        self.cache_headers = CacheHeaders()
         self._shared = SingleFlight()
         self._log_limiter = LogLimiter(ERROR_LINES_MAX, report=_log_left_out)
         #: Tasks that send endless responses.
@@ -219,6 +217,7 @@ class RequestPipeline:
         if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
             finish = self._finish if self._middleware is None else None
             self._response_cache = ResponseCache(self.agent, finish)
+        self._responder = ViewResponder(self._response_cache)
 
     def _set_gauges(self, metrics: Metrics) -> None:
         if self._response_cache is not None:
@@ -359,7 +358,6 @@ class RequestPipeline:
         hosts, headers = self._allowed_hosts, incoming.headers
         is_observed = self._is_observed(headers)
         has_subjects = self._blocked or incoming.declared is not None
-        cache = self._response_cache
         request = ApiRequest(
             agent=agent,
             method=incoming.method,
@@ -374,7 +372,7 @@ class RequestPipeline:
             client=incoming.client,
             pattern=match.endpoint.pattern,
             shared=self._shared,
-            responder=read_and_render if cache is None else cache.respond,
+            responder=self._responder,
             send_early=None if is_observed else incoming.send_early,
         )
         try:
@@ -420,10 +418,7 @@ class RequestPipeline:
             raise HttpError(405, f"method {method} not allowed", (("Allow", endpoint.allow),))
         if self._writers and method not in READING:
             self._validate_writer(request.client[0])
-        request = resolve(request, endpoint.operations[method])
-        if request.is_cached:
-            return await self.cache_headers.respond(request, handler)
-        return await handler(request)
+        return await handler(resolve(request, endpoint.operations[method]))
 
     def _validate_writer(self, address: str) -> None:
         """Raise `HttpError` 403 unless the client is in an allowed network.

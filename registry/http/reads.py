@@ -8,6 +8,7 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
+from registry.agent.views.waiting import read_or_wait
 from registry.errors import NoPath
 from registry.http.api import (
     JSON_TYPE,
@@ -50,7 +51,7 @@ async def ask(
     if at_once:
         options = msgspec.structs.replace(options, min_index=0, wait_ms=0)
     try:
-        return await request.agent.read(query, options)
+        return await read_or_wait(request.agent, query, options)
     except NoPath as error:
         raise refused_read(NO_PATH.error()) from error
 
@@ -79,7 +80,7 @@ async def respond(
 
     `kind` is the type of the shown items, or None if the listing does not support filters.
     """
-    fits = await _valid_filter(request, kind)
+    fits = await valid_filter(request, kind)
     render = partial(_listed, query, show, fits)
     return await respond_cached(request, query, render, takes_pages=True)
 
@@ -123,11 +124,12 @@ async def ask_filtered(
     filter before reading or blocking. `kind` is the type of the shown items, or None if the
     listing does not support filters.
     """
-    fits = await _valid_filter(request, kind)
+    fits = await valid_filter(request, kind)
     return await ask(request, query, takes_pages=takes_pages), fits
 
 
-async def _valid_filter(request: ApiRequest, kind: type | None) -> Predicate | None:
+async def valid_filter(request: ApiRequest, kind: type | None) -> Predicate | None:
+    """Like `filter_of`, with the headers of a refused read in its error."""
     try:
         return await filter_of(request, kind) if kind else None
     except HttpError as error:

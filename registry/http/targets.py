@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from registry.errors import NoPath
 from registry.http.api import ApiRequest, HttpError
-from registry.http.caching import CacheControl
+from registry.http.caching import parse_cache_control
 from registry.http.errors import accepted, to_error
 from registry.http.operations import Operation, Parameter
 from registry.http.params import (
@@ -182,7 +182,7 @@ def _consistency(request: ApiRequest) -> tuple[str, int]:
     if consistent and (stale or _is_cached(request)):
         raise CONFLICTING_MODES.error("stale" if stale else "cached")
     if header := CACHE_CONTROL.text_of(request):
-        CacheControl.read(header)  # raises if the header is invalid
+        parse_cache_control(header)  # raises if the header is invalid
     if stale or consistent:
         return "stale" if stale else "consistent", max_stale_ns
     default_ns = request.agent.config.discovery_max_stale_ns

@@ -96,11 +96,17 @@ class Scene:
     def grant(self, token: str, services: list[str], nodes: list[str]) -> None:
         rules = [f'service "{name}" {{ policy = "read" }}' for name in services]
         rules += [f'node "{name}" {{ policy = "read" }}' for name in nodes]
-        rules += [f'key "{name}/{node}" {{ policy = "read" }}' for name in services for node in nodes]
+        rules += [
+            f'key "{name}/{node}" {{ policy = "read" }}' for name in services for node in nodes
+        ]
         policy = {"Name": token, "Rules": "\n".join(rules)}
         self.put(f"/v1/acl/policy/{self._policies[token]}", policy)
         if token not in self.grants:
-            body = {"AccessorID": _accessor(token), "SecretID": token, "Policies": [{"Name": token}]}
+            body = {
+                "AccessorID": _accessor(token),
+                "SecretID": token,
+                "Policies": [{"Name": token}],
+            }
             self.put("/v1/acl/token", body)
         self.grants[token] = {*services, *nodes}
         self.tolerated[token] |= self.grants[token]

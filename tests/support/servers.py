@@ -211,10 +211,13 @@ async def cluster_of(
 
 
 @asynccontextmanager
-async def client_of(addresses: list[str], **options: Any) -> AsyncIterator[ClientBackend]:
+async def client_of(
+    addresses: list[str], silence_max_s: float = 0.4, **options: Any
+) -> AsyncIterator[ClientBackend]:
     """Run the backend of a client agent that knows the servers at these addresses."""
     pool = Pool(
-        Hello(DATACENTER, "client"), RpcPoolSettings(ping_interval_s=0.1, silence_max_s=0.4)
+        Hello(DATACENTER, "client"),
+        RpcPoolSettings(ping_interval_s=0.1, silence_max_s=silence_max_s),
     )
     options.setdefault("hold_timeout_s", HOLD_S)
     options.setdefault("count", lambda name: None)

@@ -34,6 +34,7 @@ from registry.config.values import AgentConfig
 from registry.errors import NoLeader, Overloaded, RegistryError, TokenNotFound, Unavailable
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.task_supervisor import TaskSupervisor
+from registry.runtime.tasks import is_set_within
 from registry.state.acl.grants import Grant, ResolveToken, permissions_of
 from registry.state.base import ReadOptions
 from registry.values.bounded_dict import BoundedDict
@@ -48,6 +49,10 @@ KEPT_MAX: Final = 4096
 WAIT_MS: Final = 60_000
 #: Pause after that read has failed.
 RETRY_S: Final = 1.0
+#: How long a cached result waits for the renewal of its token.
+CACHE_HIT_WAIT_S: Final = 0.5
+#: For this long after a renewal has failed, it does not wait at all.
+OUTAGE_S: Final = 10.0
 #: Shortest time between two warnings about the down policy.
 WARNING_INTERVAL_S: Final = 10.0
 
@@ -86,7 +91,9 @@ class TokenResolver:
         #: Token -> the listeners, each with the permissions that it relies on.
         self._listeners: dict[str, dict[Callable[[], None], Permissions]] = {}
         self._followers = TaskSupervisor(self._follow)
-        self._renewing: set[str] = set()
+        #: The event of each token is set when its renewal has ended.
+        self._renewing: dict[str, asyncio.Event] = {}
+        self._down_until_s = -math.inf
         self._renewals: asyncio.Queue[str] = asyncio.Queue()  # has each kept token once at most
         tokens.listeners.append(self._end_old_master)
 
@@ -97,27 +104,34 @@ class TokenResolver:
             while True:
                 group.create_task(self._renew(await self._renewals.get()))
 
-    async def permissions(self, token: str) -> Permissions:
-        """Return the permissions of a token; "" is anonymous. Raises `TokenNotFound`,
-        `Overloaded`."""
+    async def permissions(self, token: str, *, for_cache_hit: bool = False) -> Permissions:
+        """Return the permissions of a token; "" is anonymous. Raises `TokenNotFound`, `Overloaded`.
+
+        `for_cache_hit`: they only decide whether the token gets a result that it has had before.
+        Then `extend-cache` applies as soon as the servers are slow, and not after the hold time.
+        """
         began_s = time.perf_counter()
         try:
-            return await self._resolve(token)
+            return await self._resolve(token, for_cache_hit)
         finally:
             self._time_resolving((time.perf_counter() - began_s) * 1000)
 
-    async def _resolve(self, token: str) -> Permissions:
+    async def _resolve(self, token: str, for_cache_hit: bool) -> Permissions:
         if self._is_master(token):
             return self._master_permissions
         kept = self._kept.get(token)
         if kept is not None and not self._is_server:
             is_fresh = self._clock.monotonic() < kept.fresh_until
             if is_fresh or self._acl.down_policy == "async-cache":
-                if not is_fresh and token not in self._renewing:
-                    self._renewing.add(token)
-                    self._renewals.put_nowait(token)
+                if not is_fresh:
+                    self._start_renewal(token)
                 self._count("acl.token.cache_hit")
                 return self._unexpired(kept)
+            if for_cache_hit and self._acl.down_policy == "extend-cache":
+                renewed = self._start_renewal(token)
+                if self._clock.monotonic() >= self._down_until_s:
+                    await is_set_within(renewed, CACHE_HIT_WAIT_S)
+                return self._unexpired(self._kept.get(token))
         self._count("acl.token.cache_miss")
         try:
             await self._look_up(token)
@@ -176,10 +190,19 @@ class TokenResolver:
             raise NoLeader
         return found.index or 1
 
+    def _start_renewal(self, token: str) -> asyncio.Event:
+        if token not in self._renewing:
+            self._renewing[token] = asyncio.Event()
+            self._renewals.put_nowait(token)
+        return self._renewing[token]
+
     async def _renew(self, token: str) -> None:
-        with suppress(RegistryError):  # the next request tries again
+        try:
             await self._look_up(token)
-        self._renewing.discard(token)
+            self._down_until_s = -math.inf
+        except RegistryError:  # the next request tries again
+            self._down_until_s = self._clock.monotonic() + OUTAGE_S
+        self._renewing.pop(token).set()
 
     def _keep(self, token: str, grant: Grant | None) -> None:
         before = self._kept.pop(token, None)

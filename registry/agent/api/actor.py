@@ -20,6 +20,7 @@ from registry.acl.permissions import (
 )
 from registry.agent.api.arguments import name_bytes
 from registry.agent.facade import AgentFacade
+from registry.agent.views.waiting import read_or_wait
 from registry.errors import (
     CommandRefused,
     Corrupt,
@@ -161,7 +162,9 @@ class Actor:
         valid = _validated(query, encode_query, decode_query)
         wait_s = min(wait_s, self.agent.config.max_query_time_ns / SECOND) if index else 0
         options = replace(self.options, min_index=index, wait_ms=math.ceil(wait_s * 1000))
-        found = await self.run(lambda: self.target().read(valid, options), blocks=bool(index))
+        found = await self.run(
+            lambda: read_or_wait(self.target(), valid, options), blocks=bool(index)
+        )
         value, index = _accepted(found.value), found.index or 1
         return Result(value, index, found.known_leader, found.last_contact_ms, found.filtered)
 

@@ -4,5 +4,5 @@
     view.result, view.age_s
 
 `view` has the contract. `local` implements it on a server, and `remote` on a client agent.
-`DESIGN.md` describes the subscription between them.
+`DESIGN.md` describes the subscription between them. `waiting` lets blocking reads wait on views.
 """

@@ -59,19 +59,27 @@ class KeptViews(Views, Generic[V]):
     def covers(self, query: Query) -> bool:
         return self._is_enabled and type(query) in VIEWED_QUERIES
 
+    def may_keep(self, query: Query, token: str) -> bool:
+        if not self.covers(query):
+            return False
+        key = encode_query(query), token
+        is_small = len(key[0]) <= limits.BLOCKING_READ.maximum and len(token) <= _TOKEN_LENGTH_MAX
+        return is_small and self._refused.get(key, 0) <= time.monotonic()
+
+    def kept(self, query: Query, token: str) -> V | None:
+        return self.table.get((encode_query(query), token))
+
     def find(self, query: Query, token: str) -> V | None:
-        view = self.table.get((encode_query(query), token))
+        view = self.kept(query, token)
         return view if view is not None and view.use(view.result) else None
 
     async def open(self, query: Query, token: str) -> View:
         if (view := self.find(query, token)) is not None:
             return view
-        key = encode_query(query), token
-        is_small = len(key[0]) <= limits.BLOCKING_READ.maximum and len(token) <= _TOKEN_LENGTH_MAX
-        if not (self.covers(query) and is_small) or self._refused.get(key, 0) > time.monotonic():
+        if not self.may_keep(query, token):
             return await super().open(query, token)
         self._recorder.count("views.load")
-        return await self._load_once(query, key)
+        return await self._load_once(query, (encode_query(query), token))
 
     def set_gauges(self, recorder: Recorder) -> None:
         recorder.gauge("views.count", len(self.table))

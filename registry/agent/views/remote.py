@@ -30,7 +30,7 @@ from registry.config.values import Acl
 from registry.errors import NotFound, PermissionDenied, RegistryError, Rejected
 from registry.rpc.faults import error_of
 from registry.runtime.backoff import Backoff
-from registry.runtime.tasks import is_set_within
+from registry.runtime.single_flight import SingleFlight
 from registry.server.views.messages import Current, Ended, Follow, Piece, TokenTerms, Updates
 from registry.server.views.rows import Version
 from registry.state.base import Query, ReadResult
@@ -93,17 +93,23 @@ class RemoteView(KeptView):
         return expires_ms / 1000 - time.time() if expires_ms else math.inf
 
     async def changed(self, min_index: int) -> None:
-        result = self.result
+        result, was_current = self.result, not self.age_s
         while self.result is result and result.index <= min_index and not self.is_dropped:
             left_s = self._left_s()
+            if was_current and (not self.is_confirmed or self._views.silence_s()):
+                left_s = min(left_s, AGE_S_MIN)  # unless a server takes over, it has an age then
             if not await self.wait_for_update(None if left_s == math.inf else left_s):
                 return
 
     async def wait_for_update(self, limit_s: float | None) -> bool:
-        """Wait until the view is confirmed, changed or dropped. False after the time limit."""
+        """Wait until the view is confirmed, changed, dropped or cut off. False on a timeout."""
         self.waiters += 1
         try:
-            return await is_set_within(self._updated, limit_s)
+            await self._views.waits.join(self._updated, self._updated.wait, limit_s)
+        except TimeoutError:
+            return False
+        else:
+            return True
         finally:
             self.waiters -= 1
 
@@ -144,6 +150,8 @@ class RemoteViews(KeptViews[RemoteView]):
         self._servers = backend
         #: The highest age at which a view is served, for tokens without and with roles.
         self.ages_s_max = _ages_s_max(acl or Acl())
+        #: Wakes the many waiters of one view over several iterations of the event loop.
+        self.waits = SingleFlight()
         self._numbers = itertools.count()
         self._by_number: dict[int, RemoteView] = {}
         self._terms = BoundedDict[str, TokenTerms](_TERMS_MAX)
@@ -278,6 +286,7 @@ class RemoteViews(KeptViews[RemoteView]):
             for view in self.table:
                 if view.is_confirmed:
                     view.note_current(at_s)
+                    view.wake_waiters()
 
 
 def _ages_s_max(acl: Acl) -> tuple[float, float]:

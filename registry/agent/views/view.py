@@ -34,6 +34,11 @@ class View:
         """0 while a server that has a leader keeps the view current, else the time since then."""
         return time.monotonic() - self._current_at_s
 
+    def result_now(self, mode: str) -> ReadResult:
+        """Return `result` as the answer to a read in this mode, with its age in whole seconds."""
+        age_s = int(self.age_s)
+        return replace(self.result, known_leader=not age_s, last_contact_ms=age_s * 1000, mode=mode)
+
     def use(self, result: ReadResult) -> bool:
         """Whether `result`, or anything derived from it, may be served. This counts as a use.
 
@@ -44,8 +49,8 @@ class View:
     async def changed(self, min_index: int) -> None:
         """Wait until the index of `result` is above `min_index`. Raises what a read raises.
 
-        It may return earlier, for example if the view is dropped. So callers loop, and `find` or
-        `open` the view again in each round.
+        It may return earlier, for example if the view is dropped, and on a client agent when it
+        begins to age. So callers loop, and `find` or `open` the view again in each round.
         """
         self.result = await self._views.read(self.query, self.token, min_index)
 
@@ -59,6 +64,14 @@ class Views:
     def covers(self, query: Query) -> bool:
         """Whether views of this query are kept. If not, an ordinary read is cheaper."""
         return False
+
+    def may_keep(self, query: Query, token: str) -> bool:
+        """Like `covers`, but also false if this query or its last result cannot be kept."""
+        return False
+
+    def kept(self, query: Query, token: str) -> View | None:
+        """Return the view if there is one, whether or not its result may be served now."""
+        return None
 
     def find(self, query: Query, token: str) -> View | None:
         """Return the view if its result may be served now. This counts as a use."""

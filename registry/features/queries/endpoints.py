@@ -18,7 +18,7 @@ from registry.features.queries.definitions import (
     ServiceQuery,
     Template,
 )
-from registry.features.queries.execution import execute
+from registry.features.queries.execution import QueryResult, execute
 from registry.features.queries.state import (
     CreateQuery,
     DeleteQuery,
@@ -43,6 +43,7 @@ from registry.http.api import (
     json_response,
 )
 from registry.http.bodies import json_body
+from registry.http.caching import fetch_or_cached
 from registry.http.endpoints.session import CreatedObject
 from registry.http.errors import accepted, to_error
 from registry.http.operations import (
@@ -355,12 +356,19 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     # Executing a query has no index to wait for.
     options = msgspec.structs.replace(request.options, min_index=0, wait_ms=0)
     forwarded = request.headers.get("x-forwarded-for", "").partition(",")[0].strip()
+    client = forwarded or request.client[0]
+
+    async def run() -> QueryResult:
+        ran = await execute(request.agent, query, options, client)
+        _found(request, ran.meta)  # an error is not cached
+        return ran
+
     try:
-        ran = await execute(request.agent, query, options, forwarded or request.client[0])
+        ran, headers = await fetch_or_cached(request, (query, options, client), run)
     except NoPath as error:
         raise refused_read(NO_PATH.error()) from error
     meta = ran.meta
-    execution: Execution = _found(request, meta)
+    execution: Execution = meta.value
     request.declare(subjects.of_service(execution.query.service.service))
     instances = list(execution.instances)
     is_sorted = near or execution.query.service.near
@@ -375,7 +383,9 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
         ran.failovers,
         *_about_read(meta),
     )
-    return read_response(query, meta, result)
+    response = read_response(query, meta, result)
+    response.headers += headers
+    return response
 
 
 async def _explain(request: ApiRequest, name: str) -> ApiResponse:

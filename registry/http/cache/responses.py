@@ -5,6 +5,7 @@
     a later use                           `_current`, after the pipeline's rules and the plugins
     another server has to answer          `_current`: equal reads of one iteration share one call
     a blocking read                       `_watch`: equal ones share one read
+    a view has the result                 `respond_from_view`: one encoding for each result
 
 One object serves one configuration. The pipeline replaces it after a reload, so a request that
 began before cannot leave an outdated response behind.
@@ -23,10 +24,11 @@ from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
+from registry.agent.views.view import View
 from registry.errors import NotLeader
 from registry.http.api import ApiRequest, ApiResponse, Render, read_and_render
 from registry.http.cache.table import CachedResponse, CacheKey, ResponseTable, cache_key
-from registry.http.cache.validity import ReadFromState
+from registry.http.cache.validity import ReadFromState, ReadFromView, Validity
 from registry.runtime.single_flight import SingleFlight
 from registry.server.reading.cache_validator import (
     CACHED_QUERIES,
@@ -38,6 +40,10 @@ from registry.state.kv import KvEntry
 
 #: How long the read of a group of watchers blocks before it starts again.
 _GROUP_WAIT_MS = 300_000
+
+#: Added to the parameters in the key of a response that is only for blocking reads. No query string
+#: has a space.
+_AFTER_WAIT = b" waited"
 
 
 class _Read(msgspec.Struct, frozen=True):
@@ -63,7 +69,7 @@ class _Blocking(msgspec.Struct, frozen=True):
 
 
 class ResponseCache:
-    """The cached responses and shared reads of one agent. Only a server caches."""
+    """The cached responses and shared reads of one agent. A client caches only from views."""
 
     def __init__(
         self,
@@ -121,6 +127,31 @@ class ResponseCache:
             return read_and_render(request, query, options, render)
         return self._share(_Read(request, query, render, key), options)
 
+    async def respond_from_view(
+        self, request: ApiRequest, view: View, render: Render, *, has_waited: bool
+    ) -> ApiResponse:
+        """Return `render` of the view's result.
+
+        Unless the request `has_waited`, `find` gives the response to later ones that do not block.
+        """
+        parameters = request.query.unblocked + (_AFTER_WAIT if has_waited else b"")
+        key = cache_key(request.raw_target[0], parameters, request.token, request.headers)
+        if (cached := self.find(key)) is None:
+            read = _Read(request, view.query, render, key)
+            cached = await self._shared.together((view, key), lambda: self._store_view(read, view))
+        response = _response_of(cached)
+        return response if self._finish is not None else _copy_for_plugins(response)
+
+    async def _store_view(self, read: _Read, view: View) -> CachedResponse:
+        self._misses += 1
+        result = view.result_now(read.request.options.mode)
+        validity = ReadFromView(view, result.last_contact_ms // 1000)
+        cached = await self._fill(CachedResponse(read.key, read.request.pattern), read, result)
+        if validity.use(_response_of(cached)):
+            self._table.add(cached)
+            self._complete(cached, validity)
+        return cached
+
     async def _share(self, read: _Read, options: ReadOptions) -> ApiResponse:
         """Return a response that other requests may get too."""
         if options.min_index:
@@ -176,13 +207,17 @@ class ResponseCache:
         except BaseException:
             self._table.drop(cached)
             raise
-        cached.validity = ReadFromState(
+        validity = ReadFromState(
             validator, options, agent.token, permissions, index, result.last_contact_ms
         )
+        self._complete(cached, validity)
+        return cached
+
+    def _complete(self, cached: CachedResponse, validity: Validity) -> None:
+        cached.validity = validity
         if self._finish is not None:
             _response_of(cached).headers.clear()  # saves memory: `head` has them
         self._table.complete(cached)
-        return cached
 
     async def _read_uncached(self, read: _Read, options: ReadOptions) -> CachedResponse:
         result = await read.request.agent.read(read.query, options)

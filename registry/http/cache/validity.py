@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from typing import Protocol
+from weakref import ref
 
 import msgspec
 
+from registry.agent.views.view import View
 from registry.http.api import LAST_CONTACT, ApiResponse
 from registry.server.reading.cache_validator import CacheValidator
 from registry.state.base import ReadOptions
@@ -51,6 +53,22 @@ class ReadFromState(msgspec.Struct, gc=False):
             self.contact_ms = contact_ms
         validator.count(1)
         return True
+
+
+class ReadFromView:
+    """The `Validity` of a response from a view's present result. It lasts while `Age` is true."""
+
+    __slots__ = ("_age_s", "_result", "_view")
+
+    def __init__(self, view: View, age_s: int) -> None:
+        # The table counts only the bytes of a response, so that must not keep old results alive.
+        self._view, self._result, self._age_s = ref(view), ref(view.result), age_s
+
+    def use(self, response: ApiResponse) -> bool:
+        view, result = self._view(), self._result()
+        if view is None or result is None:
+            return False
+        return view.use(result) and int(view.age_s) == self._age_s
 
 
 def _update_contact(response: ApiResponse, old_ms: int, new_ms: int) -> None:

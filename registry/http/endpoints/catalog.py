@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.bodies import json_body
+from registry.http.caching import fetch_or_cached
 from registry.http.operations import ErrorResponse, SuccessResponse, argument, rejections
 from registry.http.params import (
     CACHED,
@@ -26,6 +27,7 @@ from registry.http.reads import (
     read_response,
     respond,
     respond_cached,
+    valid_filter,
 )
 from registry.http.schemas.body_readers import object_schema
 from registry.http.schemas.catalog_bodies import (
@@ -113,8 +115,11 @@ async def deregister(request: ApiRequest) -> bool:
 async def datacenters(request: ApiRequest) -> ApiResponse:
     """List the known datacenters, the nearest first."""
     # `?dc=` is ignored: every datacenter gives the same list.
-    known = await request.agent.datacenters.known()
-    return json_response([each.name for each in known] or [request.agent.datacenter])
+    fetch = request.agent.datacenters.known
+    known, headers = await fetch_or_cached(request, request.pattern, fetch, is_public=True)
+    response = json_response([each.name for each in known] or [request.agent.datacenter])
+    response.headers += headers
+    return response
 
 
 @routes.get("/v1/catalog/nodes", *READ, NEAR, NODE_META, FILTER)
@@ -140,8 +145,12 @@ async def services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
 async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
     """The same, but only the instances that match the filter count."""
     query = ListInstances(node_meta=node_meta(request))
-    meta, fits = await ask_filtered(request, query, ServiceNodeView)
-    return read_response(query, meta, await tags_by_name(meta.value, fits))
+    fits = await valid_filter(request, ServiceNodeView)
+
+    async def render(meta: ReadResult) -> ReadResponse[dict[str, list[str]]]:
+        return read_response(query, meta, await tags_by_name(meta.value, fits))
+
+    return await respond_cached(request, query, render)
 
 
 async def tags_by_name(

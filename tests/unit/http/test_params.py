@@ -7,10 +7,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from registry.agent.result_cache import AgeLimits
 from registry.config.values import AgentConfig
 from registry.http.api import ApiRequest, HttpError
 from registry.http.bodies import decode_json
-from registry.http.caching import CacheControl
+from registry.http.caching import parse_cache_control
 from registry.http.errors import accepted
 from registry.http.formatting import accepts_gzip, compress
 from registry.http.operations import Operation
@@ -175,15 +176,17 @@ def test_a_read_without_an_index_never_blocks() -> None:
 @pytest.mark.parametrize(
     ("header", "expected"),
     [
-        ("", CacheControl()),
-        ("no-cache", CacheControl()),
-        ("Max-Age=30, must-revalidate", CacheControl(30, True)),
-        ("max-age=0", CacheControl(0, True)),
-        ("stale-if-error=60", CacheControl(stale_if_error_s=60)),
+        ("", AgeLimits()),
+        ("no-cache", AgeLimits()),
+        ("max-age=-1", AgeLimits()),
+        ("Max-Age=30", AgeLimits(30)),
+        ("must-revalidate, max-age=30", AgeLimits(0)),
+        ("max-age=0", AgeLimits(0)),
+        ("stale-if-error=60", AgeLimits(if_error_s=60)),
     ],
 )
-def test_cache_control(header: str, expected: CacheControl) -> None:
-    assert CacheControl.read(header) == expected
+def test_cache_control(header: str, expected: AgeLimits) -> None:
+    assert parse_cache_control(header) == expected
 
 
 @pytest.mark.parametrize(

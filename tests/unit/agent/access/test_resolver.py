@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from functools import partial
 from typing import Any, cast
 
 import pytest
@@ -26,12 +28,15 @@ class Cluster:
         self.grants = {"t": GRANT}
         self.error: Exception | None = None
         self.has_leader = True
+        self.answers = asyncio.Event()
+        self.answers.set()
         self.clock = ManualClock()
         acl = Acl(enabled=True, default_policy="deny", **keys)
         config = AgentConfig(node_name="n1", server=server, acl=acl)
         self.resolver = TokenResolver(config, AgentTokens(acl), cast("Any", self), clock=self.clock)
 
     async def read(self, query: ResolveToken, options: ReadOptions) -> ReadResult:
+        await self.answers.wait()
         if self.error is not None:
             raise self.error
         return ReadResult(
@@ -93,6 +98,38 @@ async def test_async_cache_answers_first_and_renews_afterwards() -> None:
         assert await cluster.allows()
         await cluster.clock.settle()
         assert not await cluster.allows()
+
+
+async def test_a_cache_hit_learns_of_a_revocation_after_the_ttl(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("registry.agent.access.resolver.CACHE_HIT_WAIT_S", 3600)
+    cluster = Cluster()
+    async with running(cluster.resolver):
+        assert await cluster.allows()
+        cluster.grants.clear()
+        await cluster.clock.advance(31)
+        with pytest.raises(TokenNotFound):
+            await cluster.resolver.permissions("t", for_cache_hit=True)
+
+
+async def test_a_cache_hit_does_not_wait_for_servers_that_are_away(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = Cluster()
+    hit = partial(cluster.resolver.permissions, "t", for_cache_hit=True)
+    async with running(cluster.resolver):
+        before = await hit()
+        await cluster.clock.advance(31)
+        cluster.error = NoLeader()
+        cluster.answers.clear()
+        monkeypatch.setattr("registry.agent.access.resolver.CACHE_HIT_WAIT_S", 0)
+        assert await hit() is before
+        cluster.answers.set()  # the renewal fails
+        await cluster.clock.settle()
+        cluster.answers.clear()
+        monkeypatch.setattr("registry.agent.access.resolver.CACHE_HIT_WAIT_S", 3600)
+        assert await hit() is before
 
 
 async def test_no_cache_extends_an_expired_token() -> None:

@@ -175,24 +175,11 @@ async def test_invalid_utf8_in_a_name_is_no_internal_error(api: Handlers, path: 
     assert b"internal error" not in response.body
 
 
-@pytest.mark.parametrize(
-    "path",
-    ["health/service", "health/connect", "health/ingress", "catalog/service", "catalog/connect"],
-)
-async def test_cached_reads_have_x_cache(api: Handlers, path: str) -> None:
-    for expected in ("MISS", "HIT"):
-        response = await api.request("GET", f"/v1/{path}/web?cached")
-        assert header(response, "X-Cache") == expected
-
-
-@pytest.mark.parametrize(("index", "said"), [("0", "HIT"), ("1", "HIT"), ("99", "MISS")])
-async def test_a_cached_read_that_blocks_is_a_miss(api: Handlers, index: str, said: str) -> None:
-    for name in ("n1", "n2"):
-        await register(api, Node=name, Service=WEB)
-    path = "/v1/health/service/web?cached"
-    await api.request("GET", path)
-    response = await api.request("GET", f"{path}&index={index}&wait=1ms")
-    assert header(response, "X-Cache") == said
+@pytest.mark.parametrize("path", ["health/ingress/web?", "catalog/services?filter=Node==n&"])
+async def test_a_cached_read_without_a_view_is_always_a_miss(api: Handlers, path: str) -> None:
+    for _ in range(3):
+        response = await api.request("GET", f"/v1/{path}cached")
+        assert (response.status, header(response, "X-Cache")) == (200, "MISS")
 
 
 async def test_an_invalid_filter_still_returns_index_headers(api: Handlers) -> None:

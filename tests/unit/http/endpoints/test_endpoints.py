@@ -16,6 +16,7 @@ import pytest
 
 from registry import builtins
 from registry.agent.gossip.events import AgentEvent
+from registry.agent.result_cache import ResultCache
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import (
     Acl,
@@ -28,7 +29,6 @@ from registry.config.values import (
 )
 from registry.errors import ConfigError
 from registry.hooks import Secret, hookimpl
-from registry.http.caching import CacheHeaders
 from registry.http.deadlines import Deadlines
 from registry.http.schemas.debug_config import render_config
 from registry.http.server import HttpServer
@@ -671,42 +671,9 @@ async def test_a_snapshot_with_an_unreadable_row_is_rejected(
 # Cached reads
 
 
-async def test_a_cached_read_is_a_miss_then_a_hit_with_current_data(serve: Any) -> None:
-    async with session_of(await serve()) as session:
-        path = "/v1/health/service/web?cached"
-        first = await session.get(path)
-        assert (first.headers["X-Cache"], "Age" in first.headers) == ("MISS", False)
-        second = await session.get(path)
-        assert (second.headers["X-Cache"], second.headers["Age"]) == ("HIT", "0")
-        body = {"Node": "n", "Address": "10.0.0.1", "Service": {"Service": "web"}}
-        assert (await session.put("/v1/catalog/register", json=body)).json() is True
-        third = await session.get(path)
-        assert [entry["Node"]["Node"] for entry in third.json()] == ["n"]
-        fresh = await session.get(path, headers={"Cache-Control": "max-age=0"})
-        assert fresh.headers["X-Cache"] == "HIT"  # every cached read returns current data
-        filtered = await session.get(path, params={"cached": "", "filter": "Node.Node == n"})
-        assert filtered.headers["X-Cache"] == "MISS"
-        assert "X-Cache" not in (await session.get("/v1/kv/a?cached")).headers
-
-
-async def test_a_cached_read_that_blocks_is_a_miss(serve: Any) -> None:
-    async with session_of(await serve()) as session:
-        path = "/v1/health/service/web?cached"
-        body: dict[str, Any] = {"Node": "n", "Address": "10.0.0.1"}
-        await session.put("/v1/catalog/register", json=body)
-        index = (await session.get(path)).headers["X-Consul-Index"]
-        late = await session.get(f"{path}&index={index}&wait=1ms")
-        assert (late.headers["X-Cache"], "Age" in late.headers) == ("MISS", False)
-        service = {"Service": {"Service": "web"}}
-        await session.put("/v1/catalog/register", json=body | service)
-        early = await session.get(f"{path}&index={index}&wait=60s")
-        assert (early.headers["X-Cache"], len(early.json())) == ("HIT", 1)
-
-
 async def test_age_of_a_hit_without_background_refresh(serve: Any) -> None:
     now_s = 1000.0
-    server = await serve()
-    server.request_pipeline.cache_headers = CacheHeaders(lambda: now_s)
+    server = await serve(results=ResultCache(lambda: now_s))
     async with session_of(server) as session:
 
         async def ask(control: str = "") -> tuple[str, str | None]:
@@ -716,8 +683,8 @@ async def test_age_of_a_hit_without_background_refresh(serve: Any) -> None:
 
         assert await ask("max-age=60") == ("MISS", None)
         now_s += 8.6
-        assert await ask() == ("HIT", "9")
-        assert await ask("max-age=9") == ("HIT", "9")
+        assert await ask() == ("HIT", "8")
+        assert await ask("max-age=9") == ("HIT", "8")
         assert await ask("max-age=8") == ("MISS", None)
         assert await ask("max-age=-1") == ("HIT", "0")
         assert await ask("must-revalidate") == ("MISS", None)

@@ -1,0 +1,81 @@
+"""Keeps results that nothing refreshes, for the `?cached` reads that have no view.
+
+The client says how old a result may be. Source: "Simple Caching" in Consul's API documentation.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple, TypeVar
+
+import msgspec
+
+from registry.errors import Unavailable
+from registry.values.bounded_dict import BoundedDict
+
+T = TypeVar("T")
+
+#: The encoded size of all results. The least recently used one is dropped.
+BYTES_MAX: Final = 4 << 20
+_ENTRY_BYTES: Final = 512
+
+#: No older result is returned.
+AGE_S_MAX: Final = 72 * 3600
+
+
+class AgeLimits(NamedTuple):
+    """The ages, in seconds, below which a client accepts a cached result."""
+
+    usual_s: float = math.inf
+    if_error_s: float = 0  # if no server answers
+
+
+class _Entry(NamedTuple):
+    value: Any
+    permissions: object
+    fetched_at_s: float
+
+
+class ResultCache:
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._entries = BoundedDict[bytes, _Entry](BYTES_MAX)
+
+    async def get(
+        self,
+        key: object,
+        fetch: Callable[[], Awaitable[T]],
+        limits: AgeLimits,
+        permissions: object = None,
+    ) -> tuple[T, float | None]:
+        """Return a cached result with its age in seconds, or that of `fetch` with None.
+
+        The `repr` of `key` names the result, which is only returned for the same `permissions`
+        object. Callers must not change it. Raises what `fetch` raises.
+        """
+        digest = hashlib.sha256(repr(key).encode()).digest()  # keeps no token, and no long name
+        if found := self._find(digest, permissions, limits.usual_s):
+            return found
+        began_s = self._clock()
+        try:
+            value = await fetch()
+        except Unavailable:
+            if found := self._find(digest, permissions, limits.if_error_s):
+                return found
+            raise
+        except Exception:
+            self._entries.pop(digest, None)  # the servers no longer give that result
+            raise
+        size = _ENTRY_BYTES + len(msgspec.msgpack.encode(value))
+        self._entries.put(digest, _Entry(value, permissions, began_s), size)
+        return value, None
+
+    def _find(self, digest: bytes, permissions: object, limit_s: float) -> tuple[Any, float] | None:
+        entry = self._entries.use(digest)
+        if entry is None or entry.permissions is not permissions:
+            return None
+        age_s = self._clock() - entry.fetched_at_s
+        return (entry.value, age_s) if age_s < min(limit_s, AGE_S_MAX) else None

@@ -1,0 +1,103 @@
+"""Blocking reads that wait on a view, so that a server holds nothing for them.
+
+Both waits return the view if its result answers the read. Otherwise they return the options, with
+the time that is left, for an ordinary read. Both raise what a read raises.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from contextlib import suppress
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from registry.agent.facade import AgentFacade
+from registry.agent.views.view import View, Views
+from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.queries import ServiceNodes
+from registry.state.kv import KvEntry
+from registry.state.results import result_type
+
+
+async def read_or_wait(agent: AgentFacade, query: Query, options: ReadOptions) -> ReadResult:
+    """Like `agent.read`, but a blocking read waits on a view if it may."""
+    found = await wait_while_current(agent, query, options) if options.min_index else options
+    if isinstance(found, ReadOptions):
+        return await agent.read(query, found)
+    # The caller may be a plugin, which must not get the view's own lists and dictionaries.
+    value = msgpack.decode(msgpack.encode(found.result.value), type=result_type(type(query)))
+    return replace(found.result_now("stale"), value=value)
+
+
+async def wait_while_current(
+    agent: AgentFacade, query: Query, options: ReadOptions
+) -> View | ReadOptions:
+    """Wait for a change on a client agent, with the guarantees of the read's mode.
+
+    The view only answers a stale read without a limit of age. For other reads it tells when to ask
+    a server. A server also takes over if the view is not current, or is behind the caller.
+    """
+    if agent.config.server or not _may_wait(query, options):
+        return options
+    views, token = agent.views, agent.token
+    if not views.may_keep(query, token):
+        return options
+    wait = _Wait(options)
+    view = await views.open(query, token)
+    while view.use(view.result) and not view.age_s and not _is_lock(view.result):
+        if view.result.index < options.min_index:
+            break
+        if view.result.index > options.min_index or wait.is_over:
+            if options.mode == "stale" and options.max_stale_ms is None:
+                return view
+            break
+        await wait.for_change(view)
+    return wait.rest()
+
+
+async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> View | ReadOptions:
+    """Wait like a cached read: the view also answers in an outage, within `max_stale_ms`."""
+    wait = _Wait(options)
+    first_index = view.result.index  # a lower one is that of another state
+    while first_index <= view.result.index <= options.min_index and not wait.is_over:
+        if not view.use(view.result):
+            return wait.rest()
+        await wait.for_change(view)
+        view = await views.open(view.query, view.token)
+    is_too_old = options.max_stale_ms is not None and view.age_s * 1000 > options.max_stale_ms
+    return wait.rest() if is_too_old else view
+
+
+def _may_wait(query: Query, options: ReadOptions) -> bool:
+    """A default read is repeated at the leader, so a view only pays if many clients share it."""
+    if options.mode == "default":
+        return isinstance(query, ServiceHealth | ServiceNodes)
+    return options.mode == "stale"
+
+
+def _is_lock(result: ReadResult) -> bool:
+    """Servers count the reads that wait for a lock."""
+    return isinstance(result.value, KvEntry) and bool(result.value.session)
+
+
+class _Wait:
+    """The wait time of one read, which begins now."""
+
+    def __init__(self, options: ReadOptions) -> None:
+        self._options = options
+        self._now_s = asyncio.get_running_loop().time
+        self._deadline_s = self._now_s() + options.wait_ms / 1000
+        self.is_over = not (options.min_index and options.wait_ms)
+
+    async def for_change(self, view: View) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(self._deadline_s) as limit:
+                await view.changed(self._options.min_index)
+        self.is_over = limit.expired()
+
+    def rest(self) -> ReadOptions:
+        left_ms = math.ceil((self._deadline_s - self._now_s()) * 1000)
+        return replace(self._options, wait_ms=max(0, left_ms))

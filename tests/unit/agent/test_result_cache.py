@@ -1,0 +1,64 @@
+"""The rules of `ResultCache`. The ages of `Cache-Control` are in `tests/unit/http`."""
+
+from __future__ import annotations
+
+import pytest
+
+from registry.agent.result_cache import BYTES_MAX, AgeLimits, ResultCache
+from registry.errors import NoLeader, PermissionDenied
+
+
+class Source:
+    def __init__(self) -> None:
+        self.now_s = 0.0
+        self.cache = ResultCache(lambda: self.now_s)
+        self.outcome: str | Exception = "first"
+
+    async def _fetch(self) -> str:
+        if isinstance(self.outcome, Exception):
+            raise self.outcome
+        return self.outcome
+
+    async def get(
+        self, *limits: float, key: object = "key", permissions: object = None
+    ) -> tuple[str, float | None]:
+        return await self.cache.get(key, self._fetch, AgeLimits(*limits), permissions)
+
+
+@pytest.fixture
+async def source() -> Source:
+    """It has a result that is 65 s old."""
+    source = Source()
+    assert await source.get() == ("first", None)
+    source.now_s, source.outcome = 65, "second"
+    return source
+
+
+async def test_an_old_result_is_only_returned_in_an_outage(source: Source) -> None:
+    source.outcome = NoLeader()
+    assert await source.get(30, 66) == await source.get(0, 66) == ("first", 65)
+    for limits in ((30,), (30, 64)):
+        with pytest.raises(NoLeader):
+            await source.get(*limits)
+    source.outcome = "second"
+    assert await source.get(30, 66) == ("second", None)
+
+
+async def test_a_refusal_drops_the_result(source: Source) -> None:
+    source.outcome = PermissionDenied()
+    for limits in ((0, 66), ()):
+        with pytest.raises(PermissionDenied):
+            await source.get(*limits)
+
+
+async def test_other_permissions_never_get_the_result(source: Source) -> None:
+    source.outcome = NoLeader()
+    with pytest.raises(NoLeader):
+        await source.get(66, 66, permissions=object())
+
+
+async def test_new_results_displace_old_ones(source: Source) -> None:
+    source.outcome = "x" * (BYTES_MAX // 4)
+    for key in range(4):
+        await source.get(key=key)
+    assert [(await source.get(key=key))[1] for key in (3, "key")] == [0, None]
