@@ -188,7 +188,7 @@ no effect: a server may rejoin after any time; delete the data_dir of a server t
     server_rejoin_age_max  duration
 no effect: every failed member is removed after reconnect_timeout, or by `registry force-leave`
     advertise_reconnect_timeout  duration
-no effect: client agents use blocking queries, which give the same answers as Consul's streaming
+no effect: client agents always keep their views current with one subscription to a server
     rpc.enable_streaming  bool
     use_streaming_backend  bool
 no effect: each kind of call to a server has its own time limit
@@ -196,7 +196,7 @@ no effect: each kind of call to a server has its own time limit
 no effect: a client that is too slow to send or to read is disconnected, whatever the total time
     http_config.read_timeout  duration
     http_config.write_timeout  duration
-no effect: the cache of this agent has no such limits
+no effect: servers pace the updates of views; performance.view_cache_mb limits their memory
     cache.entry_fetch_max_burst  int
     cache.entry_fetch_rate  float
 no effect: names of keys in the KV store are not restricted

@@ -18,21 +18,13 @@ from msgspec.structs import replace
 from registry.acl.filtering import is_anonymous
 from registry.acl.usage import RecordingPermissions
 from registry.errors import Overloaded, RegistryError
-from registry.runtime.background import in_background
 from registry.runtime.backlog import Backlog
 from registry.runtime.shares import Budget, Claim, current_caller
 from registry.runtime.tasks import task_group
 from registry.server.access.authorizer import ResolvedToken
 from registry.server.reading.reads import Reads
 from registry.server.views.history import History
-from registry.server.views.rows import (
-    ROWS_ON_LOOP_MAX,
-    Content,
-    Edit,
-    content_of,
-    edits,
-    view_topics,
-)
+from registry.server.views.rows import content_of, edits_between, view_topics
 from registry.state.base import Query
 from registry.state.machine import StateMachine, encode_query
 from registry.state.topics import Topic, TopicIndex
@@ -170,7 +162,7 @@ class SharedResults:
         if (history := result.history) is None:
             history = result.history = History(content)
         elif content.version != history.content.version:
-            history.advance(content, await _edits(history.content, content))
+            history.advance(content, await edits_between(history.content, content))
         result.touches_read, result.as_of = touches, max(as_of, answer.index)
         result.memory.resize(_RESULT_BYTES + history.size + _ROW_BYTES * len(content.rows))
 
@@ -185,11 +177,3 @@ def _filter_of(resolved: ResolvedToken) -> Hashable:
 def _fail(result: SharedResult, error: RegistryError) -> None:
     for follower in list(result.followers):
         follower.fail(error)
-
-
-async def _edits(old: Content, new: Content) -> list[Edit]:
-    if len(old.rows) + len(new.rows) <= 4 * ROWS_ON_LOOP_MAX:
-        return list(edits(old.rows, new.rows))
-    return await in_background(
-        lambda throttle: list(edits(throttle.through(old.rows), throttle.through(new.rows)))
-    )

@@ -31,8 +31,8 @@ VIEWED_QUERIES: Final = CACHED_QUERIES | {NodeServices}
 #: The largest result of a view, in encoded bytes.
 RESULT_BYTES_MAX: Final = 8 << 20
 
-#: More rows are encoded in the background. These take about two milliseconds.
-ROWS_ON_LOOP_MAX: Final = 512
+#: Larger results are handled in the background. Either limit takes about two milliseconds.
+ROWS_ON_LOOP_MAX, BYTES_ON_LOOP_MAX = 512, 512 << 10
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -96,14 +96,21 @@ def _shape(kind: type[Query]) -> tuple[object, Callable[[bytes], Any]]:
 async def content_of(result: ReadResult, bytes_max: int = RESULT_BYTES_MAX) -> Content:
     """Encode a result, a long one in the background. Uses up `Pages`. Raises `NotViewable`."""
     value = result.value
-    rows = rows_of(value)
-    is_long = isinstance(value, list | dict) and len(value) > ROWS_ON_LOOP_MAX
-    if is_long or isinstance(value, Pages):
-        return await in_background(lambda pace: _encoded(result, pace.through(rows), bytes_max))
-    return _encoded(result, rows, bytes_max)
+    has_many = isinstance(value, list | dict) and len(value) > ROWS_ON_LOOP_MAX
+    if not (has_many or isinstance(value, Pages)):
+        content = _encoded(result, rows_of(value), min(bytes_max, BYTES_ON_LOOP_MAX))
+        if content is not None:
+            return content
+    content = await in_background(
+        lambda throttle: _encoded(result, throttle.through(rows_of(value)), bytes_max)
+    )
+    if content is None:
+        raise NotViewable(f"the result has more than {bytes_max} bytes")
+    return content
 
 
-def _encoded(result: ReadResult, rows: Iterable[Any], bytes_max: int) -> Content:
+def _encoded(result: ReadResult, rows: Iterable[Any], bytes_max: int) -> Content | None:
+    """None if the rows have more bytes."""
     encoded, size = [], 0
     digest = hashlib.sha256(_encode((result.index, result.filtered)))
     for row in rows:
@@ -112,7 +119,7 @@ def _encoded(result: ReadResult, rows: Iterable[Any], bytes_max: int) -> Content
         encoded.append(raw := _encode(row))
         size += len(raw)
         if size > bytes_max:
-            raise NotViewable(f"the result has more than {bytes_max} bytes")
+            return None
         digest.update(raw)
     return Content(Version(digest.digest()[:16], result.index, result.filtered, size), encoded)
 
@@ -151,3 +158,13 @@ def edits(old: Iterable[bytes], new: Iterable[bytes]) -> Iterator[Edit]:
             run = Run(place, 1)
     if run is not None:
         yield run
+
+
+async def edits_between(old: Content, new: Content) -> list[Edit]:
+    """All `edits`, for long results in the background."""
+    rows, size = max(len(old.rows), len(new.rows)), max(old.version.size, new.version.size)
+    if rows <= ROWS_ON_LOOP_MAX and size <= BYTES_ON_LOOP_MAX:
+        return list(edits(old.rows, new.rows))
+    return await in_background(
+        lambda throttle: list(edits(throttle.through(old.rows), throttle.through(new.rows)))
+    )

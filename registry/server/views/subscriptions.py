@@ -125,6 +125,7 @@ class _Subscription:
         self.is_closed = True
         for view in list(self.views.values()):
             self.remove(view)
+        self._memory.release()
         if self._expiry is not None:
             self._expiry.cancel()
         self._sending = iter(())
@@ -150,7 +151,8 @@ class _Subscription:
         if not of_token:
             del self._hub.by_token[view.token]
         self._size -= view.size
-        self._memory.resize(self._size)
+        if not self.is_closed:
+            self._memory.resize(self._size)
 
     def leave_result(self, view: _FollowedView) -> None:
         if view.result is not None:

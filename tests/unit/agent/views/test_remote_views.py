@@ -127,6 +127,15 @@ async def test_rows_that_have_not_changed_stay_the_same(member: LocalServer) -> 
         assert view.result.value[0] is first.value[0]
 
 
+async def test_a_large_result_arrives_whole(member: LocalServer) -> None:
+    values = [bytes([number]) * 200_000 for number in range(4)]
+    async with views_at([member.address]) as views:
+        view = await followed(views, KvList(prefix=b"large/"))
+        writes = [KvSet(key=b"large/%d" % value[0], value=value) for value in values]
+        await asyncio.gather(*map(member.server.write, writes))
+        await until(lambda: [entry.value for _, entry in view.result.value] == values)
+
+
 async def test_agents_share_a_result_and_it_ends_with_them(member: LocalServer) -> None:
     results = member.server.subscriptions.results
     async with views_at([member.address]) as one, views_at([member.address]) as other:
