@@ -39,7 +39,7 @@ async def lagging_server(cluster: Cluster) -> None:
 
     async def write(value: bytes) -> None:
         async def error() -> str:
-            if seen and seen[-1] == (value, 0):
+            if (value, 0.0) in seen[-1:]:
                 return ""
             await cluster.http(cluster.rng.choice(others), "PUT", _PATH, value)
             return f"a view has {seen[-1:]}, not {value!r}"

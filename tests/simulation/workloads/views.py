@@ -56,7 +56,7 @@ class Views(Workload):
         self._token, self._policies = _TOKEN, dict(enumerate(ids[:_FOLDERS]))
 
     async def _create(self, kind: str, **fields: object) -> str:
-        cluster, ids = self.cluster, []
+        cluster, ids = self.cluster, list[str]()
 
         async def error() -> str:
             body = json.dumps({"Name": f"views{next(self._numbers)}", **fields})
