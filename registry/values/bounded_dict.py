@@ -40,10 +40,10 @@ class BoundedDict(MutableMapping[K, V]):
 
     def use(self, key: K) -> V | None:
         """Like `get`, but makes the entry the newest, so that the least recently used go first."""
-        if key not in self._entries:
+        if (entry := self._entries.get(key)) is None:
             return None
         self._entries.move_to_end(key)
-        return self[key]
+        return entry[0]
 
     def popitem(self) -> tuple[K, V]:
         """Remove and return the newest entry, as `dict` does."""

@@ -21,7 +21,7 @@ import dns.flags
 import dns.message
 from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
-from dns.rdatatype import RdataType
+from dns.rdatatype import PTR, RdataType
 
 from registry.agent.facade import AgentFacade
 from registry.agent.lookups import InstanceLookup, LookupResult
@@ -144,7 +144,7 @@ class Answerer:
 
     def _record(self, request: DnsRequest, started_ns: int) -> None:
         took_ns = time.perf_counter_ns() - started_ns
-        is_ptr = request.rdtype == RdataType.PTR
+        is_ptr = request.rdtype == PTR
         (self._ptr_timer if is_ptr else self._domain_timer).add(took_ns / MILLISECOND)
         if logger.isEnabledFor(logging.DEBUG):
             _log(request, took_ns)

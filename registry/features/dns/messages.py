@@ -13,10 +13,10 @@ from collections.abc import Sequence
 import dns.flags
 import dns.name
 import msgspec
-from dns.edns import OptionType
-from dns.opcode import Opcode
+from dns.edns import ECS
+from dns.opcode import QUERY
 from dns.rcode import Rcode
-from dns.rdatatype import RdataType
+from dns.rdatatype import OPT, SRV, TXT
 
 from registry.features.dns.names import zone_of
 from registry.features.dns.records import (
@@ -135,7 +135,7 @@ def read_question(packet: bytes, client: tuple[str, int], *, over_tcp: bool) -> 
     if len(packet) < HEADER_BYTES or packet[2] & 0x80:
         raise Unanswerable
     _, flags, questions, answers, authority, additional = _HEADER.unpack_from(packet)
-    if flags >> 11 != Opcode.QUERY:
+    if flags >> 11 != QUERY:
         raise Malformed(packet, Rcode.NOTIMP)
     # An IXFR question has a record in its authority section.
     is_short = answers == 0 and authority <= 1 and additional <= QUESTION_ADDITIONAL_MAX
@@ -147,8 +147,9 @@ def read_question(packet: bytes, client: tuple[str, int], *, over_tcp: bool) -> 
         edns = _read_edns(packet, end + _PAIR.size, authority, additional)
     except (ValueError, LookupError, struct.error) as error:
         raise Malformed(packet, Rcode.FORMERR) from error
-    announced = edns.payload if edns else 0
-    limit = MESSAGE_BYTES_MAX if over_tcp else min(max(UDP_BYTES, announced), DATAGRAM_BYTES_MAX)
+    limit = MESSAGE_BYTES_MAX if over_tcp else UDP_BYTES
+    if edns and edns.payload > limit:
+        limit = min(edns.payload, DATAGRAM_BYTES_MAX)
     name = packet[HEADER_BYTES:end]
     return DnsRequest(packet, client, over_tcp, name, rdtype, rdclass, edns, limit)
 
@@ -174,7 +175,7 @@ def _read_edns(packet: bytes, at: int, authority: int, additional: int) -> Edns 
         is_root, start = fields == at + 1, fields + RECORD_FIELDS.size
         if (at := start + size) > len(packet):
             raise ValueError("incomplete record")
-        if rdtype == RdataType.OPT:
+        if rdtype == OPT:
             if edns or number < authority or not is_root:  # RFC 6891, 6.1.1
                 raise ValueError("misplaced OPT record")
             edns = Edns(flags >> 16 & 0xFF, payload, _read_subnet(packet[start:at]))
@@ -189,7 +190,7 @@ def _read_subnet(options: bytes) -> Subnet | None:
         start = at + _PAIR.size
         if (at := start + size) > len(options):
             raise ValueError("incomplete option")
-        if code == OptionType.ECS and subnet is None:
+        if code == ECS and subnet is None:
             family, bits, _ = _SUBNET.unpack_from(options[start:at])
             prefix = options[start + _SUBNET.size : at]
             if not len(prefix) == (bits + 7) // 8 <= _ADDRESS_BYTES[family]:
@@ -228,7 +229,7 @@ def records_max(request: DnsRequest, rules: Rules) -> int:
     """Return how many instances an answer may have. The message size may allow fewer."""
     if request.bytes_max == UDP_BYTES:
         return rules.udp_answer_limit
-    most = SRV_RECORDS_MAX if request.rdtype == RdataType.SRV else RECORDS_MAX
+    most = SRV_RECORDS_MAX if request.rdtype == SRV else RECORDS_MAX
     return min(most, request.bytes_max // RECORD_BYTES_MIN)
 
 
@@ -257,30 +258,31 @@ class _Response:
 
     def fill(self, answers: Sequence[AnswerRecord]) -> bool:
         """Add these answers and the other sections of the reply. Return whether all of it fits."""
-        is_whole = all(map(self._add_answer, answers))
+        is_whole = self._add_answers(answers)
         for record in self._reply.authority:
             is_whole &= self._add(self._authority, record)
         return is_whole and self._add_additional(self._reply.additional)
 
-    def _add_answer(self, answer: AnswerRecord) -> bool:
-        record = answer.record
-        if not self._add(self.answers, record):
-            return False
-        self._answers_end += len(self.answers[-1])
-        if record.target and self._rules.compress and self._answers_end < _POINTER_MAX:
-            pointer = _POINTER | self._answers_end - len(record.target)
-            self._names.setdefault(record.target, pointer.to_bytes(2))
-        count = len(self._additional)
-        if not answer.additional or self._add_additional(answer.additional):
-            return True
-        if len(self.answers) > 1:
-            del self.answers[-1], self._additional[count:]
-            self._room = 0  # no later name may point into the dropped answer
-        return False
+    def _add_answers(self, answers: Sequence[AnswerRecord]) -> bool:
+        section = self.answers
+        for answer in answers:
+            if not self._add(section, answer.record):
+                return False
+            self._answers_end += len(section[-1])
+            target = answer.record.target
+            if target and self._rules.compress and self._answers_end < _POINTER_MAX:
+                self._names[target] = (_POINTER | self._answers_end - len(target)).to_bytes(2)
+            count = len(self._additional)
+            if answer.additional and not self._add_additional(answer.additional):
+                if len(section) > 1:
+                    del section[-1], self._additional[count:]
+                    self._room = 0  # no later name may point into the dropped answer
+                return False
+        return True
 
     def _add_additional(self, records: Sequence[Record]) -> bool:
         for record in records:
-            if record in self._seen or (self._omits_txt and record.rdtype == RdataType.TXT):
+            if record in self._seen or (self._omits_txt and record.rdtype == TXT):
                 continue
             if not self._add(self._additional, record):
                 return False
@@ -289,13 +291,15 @@ class _Response:
 
     def _add(self, section: list[bytes], record: Record) -> bool:
         """Append a record to a section if there is room for it."""
-        owner = self._names.get(record.owner) or self._shortened(record.owner)
-        size = len(record.owner or self._request.name) if self._is_small else len(owner)
-        size += len(record.body)
+        owner = record.owner
+        encoded = (self._names.get(owner) or self._shortened(owner)) + record.body
+        size = len(encoded)
+        if self._is_small:
+            size = len(owner or self._request.name) + len(record.body)
         if size > self._room:
             return False
         self._room -= size
-        section.append(owner + record.body)
+        section.append(encoded)
         return True
 
     def _shortened(self, name: WireName) -> bytes:
@@ -317,8 +321,9 @@ class _Response:
         additional = len(self._additional) + bool(self._opt)
         header = _HEADER.pack(number, flags, 1, len(self.answers), len(self._authority), additional)
         question = packet[HEADER_BYTES : HEADER_BYTES + len(self._request.name) + _PAIR.size]
-        sections = self.answers + self._authority + self._additional
-        return header + question + b"".join(sections) + self._opt
+        return b"".join(
+            [header, question, *self.answers, *self._authority, *self._additional, self._opt]
+        )
 
 
 def _opt_record(edns: Edns, reply: Reply) -> bytes:
@@ -330,6 +335,6 @@ def _opt_record(edns: Edns, reply: Reply) -> bytes:
     if (subnet := edns.subnet) is not None:
         scope = subnet.bits if reply.depends_on_subnet else 0
         value = _SUBNET.pack(subnet.family, subnet.bits, scope) + subnet.prefix
-        data = _PAIR.pack(OptionType.ECS, len(value)) + value
+        data = _PAIR.pack(ECS, len(value)) + value
     extended = reply.rcode >> 4 << 24
-    return b"\0" + RECORD_FIELDS.pack(RdataType.OPT, edns.payload, extended, len(data)) + data
+    return b"\0" + RECORD_FIELDS.pack(OPT, edns.payload, extended, len(data)) + data

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from socket import AF_INET, AF_INET6, inet_pton
 
 import msgspec
-from dns.rdataclass import RdataClass
-from dns.rdatatype import RdataType
+from dns.rdataclass import IN
+from dns.rdatatype import AAAA, CNAME, SOA, SRV, TXT, A
 
 from registry.config.values import Soa
 from registry.features.dns.names import labels_of
@@ -45,11 +45,11 @@ _WAN = "wan"
 
 _OUTER_BLANKS = re.compile(r"\A[ \t]+|(?<![ \t])[ \t]+\Z")
 
-_SRV = struct.Struct("!HHH")
-_SOA = struct.Struct("!IIIII")
+_SRV_FIELDS = struct.Struct("!HHH")
+_SOA_FIELDS = struct.Struct("!IIIII")
 
 
-class Record(msgspec.Struct, frozen=True, gc=False):
+class Record(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     """An encoded record. `body` is all that follows the owner.
 
     `target` is the name with which the data ends, if any. Later names in a packet can point to it.
@@ -120,7 +120,7 @@ def make_record(
     owner: WireName, ttl: int, rdtype: int, data: bytes = b"", target: WireName = b""
 ) -> Record:
     """Return a record whose data is `data`, followed by the name `target`. `ttl` is in seconds."""
-    fields = RECORD_FIELDS.pack(rdtype, RdataClass.IN, ttl, len(data) + len(target))
+    fields = RECORD_FIELDS.pack(rdtype, IN, ttl, len(data) + len(target))
     return Record(owner, rdtype, fields + data + target, target)
 
 
@@ -129,19 +129,19 @@ def address_record(owner: WireName, ttl: int, text: str) -> Record | None:
     ip = ip_of(text)
     if ip is None:
         return None
-    return make_record(owner, ttl, RdataType.A if len(ip) == 4 else RdataType.AAAA, ip)
+    return make_record(owner, ttl, A if len(ip) == 4 else AAAA, ip)
 
 
 def matches_type(record: Record, rdtype: int) -> bool:
     """Whether an address record has the requested type. TXT and ANY accept both families."""
-    types = (RdataType.A, RdataType.AAAA, RdataType.CNAME)
+    types = (A, AAAA, CNAME)
     return rdtype not in types or record.rdtype == rdtype
 
 
 def srv_record(owner: WireName, ttl: int, weight: int, port: int, target: WireName) -> Record:
     # The catalog accepts any integer; DNS has 16 bits.
-    data = _SRV.pack(1, min(max(0, weight), 0xFFFF), min(max(0, port), 0xFFFF))
-    return make_record(owner, ttl, RdataType.SRV, data, target)
+    data = _SRV_FIELDS.pack(1, min(max(0, weight), 0xFFFF), min(max(0, port), 0xFFFF))
+    return make_record(owner, ttl, SRV, data, target)
 
 
 def name_record(owner: WireName, ttl: int, rdtype: int, target: WireName) -> Record:
@@ -153,14 +153,14 @@ def soa_record(zone: WireName, soa: Soa, now_s: int) -> Record:
     """Return the SOA record. Its serial number is the time, since answers may change any time."""
     names = name_bytes([b"ns"]) + zone + name_bytes([b"hostmaster"]) + zone
     times = [min(each, TTL_MAX) for each in (soa.refresh, soa.retry, soa.expire, soa.min_ttl)]
-    data = names + _SOA.pack(now_s & 0xFFFFFFFF, *times)
-    return make_record(zone, times[3], RdataType.SOA, data)
+    data = names + _SOA_FIELDS.pack(now_s & 0xFFFFFFFF, *times)
+    return make_record(zone, times[3], SOA, data)
 
 
 def with_serial(soa: Record, now_s: int) -> Record:
     """Return an SOA record with another time as its serial number."""
-    _, *times = _SOA.unpack(soa.body[-_SOA.size :])
-    body = soa.body[: -_SOA.size] + _SOA.pack(now_s & 0xFFFFFFFF, *times)
+    _, *times = _SOA_FIELDS.unpack(soa.body[-_SOA_FIELDS.size :])
+    body = soa.body[: -_SOA_FIELDS.size] + _SOA_FIELDS.pack(now_s & 0xFFFFFFFF, *times)
     return Record(soa.owner, soa.rdtype, body)
 
 
@@ -191,7 +191,7 @@ def address_name(zone: WireName, text: str, datacenter: str) -> WireName | None:
 def meta_records(owner: WireName, ttl: int, meta: dict[str, str] | None) -> list[Record]:
     """Return a TXT record for each metadata pair, sorted by key."""
     return [
-        make_record(owner, ttl, RdataType.TXT, _txt_data(_txt_text(key, value)))
+        make_record(owner, ttl, TXT, _txt_data(_txt_text(key, value)))
         for key, value in sorted((meta or {}).items())
     ]
 
