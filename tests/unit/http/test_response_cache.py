@@ -177,6 +177,18 @@ async def test_a_blocking_read_never_takes_the_short_path(single: Server, name: 
             await until(lambda count=count: single.reads.blocking == count)
 
 
+async def test_a_cached_response_waits_for_room_in_the_send_buffer(single: Server) -> None:
+    async with api_of(single) as (api, wire):
+        await warm(wire, get("kv/a?raw"))
+        (connection,) = api.state.connections
+        connection.pause_writing()
+        with patch.object(connection, "_write") as write:
+            connection.data_received(get("kv/a?raw"))
+        connection.resume_writing()
+        assert ((await wire.response()).body, write.call_count) == (b"1", 0)
+        assert api.request_pipeline._response_cache._hits == 1
+
+
 async def test_the_short_path_finds_the_token_wherever_it_is_sent() -> None:
     async with guarded_agent() as api:
         await api.ok("PUT kv/a", body=1)
