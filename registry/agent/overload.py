@@ -67,6 +67,7 @@ class TargetTimeout:
         traceback: TracebackType | None,
     ) -> None:
         self._timer.cancel()
+        del self._timer  # its context refers to this object: a cycle for each probe
         _current.reset(self._token)
         self.lost_s += max(0.0, self._clock.monotonic() - self._due)
         try:

@@ -103,6 +103,7 @@ class GrpcRunner(BoundRunner):
         self._server_name = definition.tls_server_name
 
     async def run(self) -> CheckResult:
+        raise_if_out_of_files()  # grpcio aborts the process if it starts without a free file
         # Importing grpcio takes 0.1 s and some MiB, so only agents with gRPC checks do it.
         with own_time():
             await import_in_thread("grpc.aio")

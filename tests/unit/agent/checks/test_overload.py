@@ -257,6 +257,7 @@ def no_free_file() -> Iterator[None]:
         {"TCP": "localhost:9"},
         {"UDP": "127.0.0.1:9"},
         {"H2PING": "127.0.0.1:9", "H2PingUseTLS": False},
+        {"GRPC": "127.0.0.1:9"},
         {"OSService": "no-such-unit"},
         {"Args": ["false"]},
     ],
