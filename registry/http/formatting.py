@@ -32,8 +32,6 @@ LEVEL = 3
 FILE_LEVEL = 9
 
 _GZIP_FORMAT = 31  # zlib's `wbits`
-#: RFC 1952: deflate, no file name, no time stamp, unknown system.
-_GZIP_HEADER = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\xff"
 #: RFC 1951: an empty block that is marked as the last one.
 _LAST_BLOCK = b"\x03\x00"
 
@@ -167,7 +165,7 @@ def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[tuple[bytes, byte
 
 def _compressed(throttle: Throttle, parts: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
     """One gzip member. Each part is compressed by itself, so that other responses can use it."""
-    yield _GZIP_HEADER
+    yield _GZIP_HEAD
     checksum = size = 0
     for text, piece in parts:
         checksum, size = zlib.crc32(text, checksum), size + len(text)
