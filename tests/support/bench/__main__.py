@@ -9,7 +9,7 @@ import resource
 import signal
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from datetime import date
 from fnmatch import fnmatchcase
@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
-from support.bench import picture, programs, tables
+from support.bench import picture, programs, scale, tables
 from support.bench.agents import Bench, Fleet
 from support.bench.generator import generate
 from support.bench.goals import REQUIRED
@@ -29,7 +29,7 @@ from support.bench.runs import run_scene
 
 BUILD = Path(__file__).resolve().parents[3] / "build"
 
-_ALL = [*NAMES]
+_ALL = [*NAMES, scale.NAME]
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -56,9 +56,11 @@ def _parser() -> argparse.ArgumentParser:
     add("--only", type=_rows, default=_ALL, metavar="ROWS", help="such as required,put_*")
     add("--skip", type=_rows, default=[], metavar="ROWS")
     add("--list", action="store_true", help="print the names of the rows")
-    add("--rounds", type=_positive, default=1, help="of each row (1); the median counts")
-    add("--required-rounds", type=_positive, default=3, help="at least, of a required row (3)")
+    add("--rounds", type=_at_least(1), default=1, help="of each row (1); the median counts")
+    add("--required-rounds", type=_at_least(1), default=3, help="at least, of a required row (3)")
     add("--seconds", type=float, default=2.0, help="of one round (2)")
+    add("--agents", type=_at_least(1), default=2000, help="of the row scale (2000)")
+    add("--instances", type=_at_least(scale.INSTANCES_MIN), default=100_000, help="(100000)")
     add("--plugins", type=_plugins, default=[], metavar="NAMES", help="installed ones to load")
     add("--out", type=Path, default=BUILD / "bench", metavar="DIR")
     add("--merge", type=Path, nargs="+", metavar="DIR", help="only combine these earlier runs")
@@ -83,10 +85,13 @@ def _plugins(names: str) -> list[str]:
     return sorted(names.split(","))
 
 
-def _positive(text: str) -> int:
-    if int(text) < 1:
-        raise argparse.ArgumentTypeError("must be at least 1")
-    return int(text)
+def _at_least(least: int) -> Callable[[str], int]:
+    def number(text: str) -> int:
+        if int(text) < least:
+            raise argparse.ArgumentTypeError(f"must be at least {least}")
+        return int(text)
+
+    return number
 
 
 def _loopback(network: str) -> str:
@@ -126,6 +131,10 @@ def _measure(options: argparse.Namespace) -> Results:
                     results.rows[name] = row
                     print(tables.terminal_line(name, row), flush=True)
                     _write(results, options.out)
+        if scale.NAME in rounds:
+            with closing(Fleet(ours, bench)) as fleet:
+                results.scale = scale.run_scale(fleet, options.agents, options.instances, profiles)
+            print("", tables.scale_text(results.scale), sep="\n")
     print(f"The run took {time.monotonic() - start:.0f} s.")
     return results
 
@@ -154,8 +163,14 @@ def _write(results: Results, directory: Path) -> None:
     (directory / tables.PICTURE).write_text(picture.svg(results), encoding="utf-8")
 
 
+def _terminate(*_: object) -> None:
+    """End by an exception, which stops the agents. A second signal must not interrupt that."""
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    sys.exit(128 + signal.SIGTERM)
+
+
 if __name__ == "__main__":
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # for the watchers
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that the agents are stopped
+    signal.signal(signal.SIGTERM, _terminate)
     sys.exit(main(sys.argv[1:]))

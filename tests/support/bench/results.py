@@ -65,6 +65,7 @@ class Spread(Struct, frozen=True):
 
     what: str
     watchers: int  # of one such service
+    tokens: int  # the different ones of these watchers; each has a policy of its own
     last_agent_ms: list[float]  # for each change: from sending the write to its last watcher
     servers_cpu_ms: float  # of all servers together in that time; the median
     agents_cpu_ms: float  # the same of the one process that runs all agents

@@ -17,6 +17,7 @@ _WIDTHS = (20, 7, 22, 23, 17, 15, 13, 6)
 _SCALE_COLUMNS = (
     "a change of",
     "watchers",
+    "tokens",
     "changes",
     "last agent, median ms",
     "worst ms",
@@ -128,6 +129,7 @@ def scale_text(scale: ScaleResult) -> str:
         [
             spread.what,
             f"{spread.watchers:,}",
+            str(spread.tokens),
             str(len(spread.last_agent_ms)),
             number(statistics.median(spread.last_agent_ms)),
             number(worst := max(spread.last_agent_ms)),
