@@ -50,7 +50,9 @@ class LocalView(KeptView):
         self.permissions = None
 
     async def changed(self, min_index: int) -> None:
-        await self._views.read(self.query, self.token, min_index)
+        latest = await self._views.read(self.query, self.token, min_index)
+        if latest.index > self.result.index:
+            self.outdate()  # an index can rise without a write to the view's topics
         newer = await self._views.open(self.query, self.token)
         if self.is_dropped:
             self.result = newer.result

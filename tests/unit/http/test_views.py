@@ -13,6 +13,7 @@ import pytest
 
 from registry.agent.facade import AgentFacade
 from registry.agent.views import remote
+from registry.agent.views.local import LocalViews
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.waiting import read_or_wait
 from registry.agent.watches.sources import results
@@ -180,6 +181,27 @@ async def test_on_a_server_a_hit_has_each_write_and_follows_the_token() -> None:
         assert (await agent.send("GET query/q/execute?cached")).headers["X-Cache"] == "MISS"
         await agent.ok(f"DELETE acl/token/{token.accessor}")
         assert [await read(path) for path in paths] == [(403, None, False)] * 2
+
+
+async def test_on_a_server_a_cached_read_ends_if_only_the_index_has_risen(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The result of a hidden service has the index of all services, but not their topics."""
+    read, left = LocalViews.read, iter(range(10))
+
+    def counted(*arguments: Any) -> Any:
+        assert next(left, None) is not None, "an endless loop, which would not even yield"
+        return read(*arguments)
+
+    async with guarded_agent() as agent:
+        await agent.register("n1", "web")
+        path = "GET catalog/service/web?cached"
+        index = int((await agent.send(path, "")).headers["X-Consul-Index"])
+        await agent.register("n1", "other")
+        monkeypatch.setattr(LocalViews, "read", counted)
+        response = await agent.send(f"{path}&index={index}", "")
+        assert response.status_code == 200
+        assert int(response.headers["X-Consul-Index"]) > index
 
 
 # Blocking reads
