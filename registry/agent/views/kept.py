@@ -50,14 +50,14 @@ class KeptViews(Views, Generic[V]):
     def __init__(self, backend: Backend, bytes_max: int, recorder: Recorder) -> None:
         super().__init__(backend)
         self.table = ViewTable[V](bytes_max, self._dropped)
-        self._is_enabled = bytes_max > 0
+        self._bytes_max = bytes_max
         self._recorder = recorder
         self._loads = SingleFlight()
         #: The time until which each key is not kept.
         self._refused = BoundedDict[ViewKey, float](_REFUSED_BYTES_MAX)
 
     def covers(self, query: Query) -> bool:
-        return self._is_enabled and type(query) in VIEWED_QUERIES
+        return self._bytes_max > 0 and type(query) in VIEWED_QUERIES
 
     def may_keep(self, query: Query, token: str) -> bool:
         if not self.covers(query):
@@ -65,6 +65,9 @@ class KeptViews(Views, Generic[V]):
         key = encode_query(query), token
         is_small = len(key[0]) <= limits.BLOCKING_READ.maximum and len(token) <= _TOKEN_LENGTH_MAX
         return is_small and self._refused.get(key, 0) <= time.monotonic()
+
+    def is_half_full(self) -> bool:
+        return 2 * self.table.bytes >= self._bytes_max
 
     def kept(self, query: Query, token: str) -> V | None:
         return self.table.get((encode_query(query), token))

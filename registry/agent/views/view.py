@@ -69,6 +69,10 @@ class Views:
         """Like `covers`, but also false if this query or its last result cannot be kept."""
         return False
 
+    def is_half_full(self) -> bool:
+        """Whether the views take half of their memory."""
+        return False
+
     def kept(self, query: Query, token: str) -> View | None:
         """Return the view if there is one, whether or not its result may be served now."""
         return None

@@ -43,10 +43,13 @@ async def wait_while_current(
     if agent.config.server or not _may_wait(query, options):
         return options
     views, token = agent.views, agent.token
-    if not views.may_keep(query, token):
-        return options
     wait = _Wait(options)
-    view = await views.open(query, token)
+    if (view := views.find(query, token)) is None:
+        # Watchers can wait at a server. They must not displace the views that an outage needs, nor
+        # those of each other.
+        if views.is_half_full() or not views.may_keep(query, token):
+            return options
+        view = await views.open(query, token)
     while view.use(view.result) and not view.age_s and not _is_lock(view.result):
         if view.result.index < options.min_index:
             break

@@ -244,6 +244,13 @@ async def test_a_stale_read_that_does_not_block_asks_a_server(scene: Scene) -> N
     assert len(scene.calls) == 1
 
 
+async def test_watchers_leave_half_of_the_memory_to_other_views(scene: Scene) -> None:
+    for number in range(6):  # each view takes a seventh of the memory
+        await scene.member.server.write(KvSet(key=b"%d" % number, value=bytes(400_000)))
+        assert (await scene.http.get(f"/v1/kv/{number}?raw&stale&index=1")).is_success
+    assert len(scene.views.table) == 4
+
+
 async def test_a_watcher_leaves_a_view_that_is_cut_off(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
