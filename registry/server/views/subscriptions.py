@@ -68,6 +68,8 @@ LOST_S: Final = 2.0
 
 #: Tokens that are checked in one iteration, and the pause after all, in which changes gather.
 _TOKENS_PER_ITERATION, _TOKENS_PAUSE_S = 16, 0.1
+#: Tokens that are looked up in the primary datacenter at once. Requests need room too.
+_LOOKUPS_MAX: Final = 64
 
 _STALE: Final = ReadOptions(mode="stale")
 _ENDED: Final = "this connection has no subscription"
@@ -291,6 +293,8 @@ class Subscriptions:
             group.create_task(self.results.run())
             if self.access is not None:
                 group.create_task(self._follow_permissions(self.access))
+                if self.access.recheck_s < math.inf:
+                    group.create_task(self._follow_primary(self.access))
             await self.waking.run()
 
     def set_gauges(self, recorder: Recorder) -> None:
@@ -372,24 +376,37 @@ class Subscriptions:
 
     async def _follow_permissions(self, access: Authorizer) -> None:
         """Make views due when their permissions change. Agents know when a token expires."""
-        recheck_s = None if access.recheck_s == math.inf else access.recheck_s
         while True:
-            await is_set_within(self._permissions_changed, recheck_s)
+            await self._permissions_changed.wait()
             self._permissions_changed.clear()
             for count, token in enumerate(list(self.by_token), 1):
-                await self._check_token(access, token)
+                self._check_token(access, token)
                 if not count % _TOKENS_PER_ITERATION:
                     await asyncio.sleep(0)
             if self.by_token:
                 await asyncio.sleep(_TOKENS_PAUSE_S)
 
-    async def _check_token(self, access: Authorizer, token: str) -> None:
-        error = await self._preparation_error(token)
-        resolved = access.resolved(token, ignores_token=True)
-        for view in list(self.by_token.get(token, ())):
-            if error is not None:
+    async def _follow_primary(self, access: Authorizer) -> None:
+        """Look the tokens up again. A slow primary must not delay the changes of this state."""
+        while True:
+            await asyncio.sleep(access.recheck_s)
+            tokens = list(self.by_token)
+            for at in range(0, len(tokens), _LOOKUPS_MAX):
+                async with task_group() as group:
+                    for token in tokens[at : at + _LOOKUPS_MAX]:
+                        group.create_task(self._look_up_token(access, token))
+
+    async def _look_up_token(self, access: Authorizer, token: str) -> None:
+        if (error := await self._preparation_error(token)) is None:
+            self._check_token(access, token)
+        else:
+            for view in list(self.by_token.get(token, ())):
                 view.fail(error)
-            elif view.resolved is not resolved:
+
+    def _check_token(self, access: Authorizer, token: str) -> None:
+        resolved = access.resolved(token, ignores_token=True)
+        for view in self.by_token.get(token, ()):
+            if view.resolved is not resolved:
                 view.notify()
 
     async def _preparation_error(self, token: str) -> RegistryError | None:

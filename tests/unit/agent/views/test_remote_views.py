@@ -21,6 +21,8 @@ from registry.errors import NotFound, RateLimited, TokenNotFound
 from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
+from registry.server.access.authorizer import Authorizer
+from registry.server.acl.stored_grants import StoredGrants
 from registry.server.peers.calls import decode, encode
 from registry.server.server import Server
 from registry.server.views import subscriptions
@@ -328,6 +330,31 @@ async def test_a_view_follows_the_policies_and_the_end_of_its_token(agent: Guard
         await agent.ok("PUT kv/bb", body=1)
         await until(lambda: keys_of(of_twin) == [b"b", b"bb"])
         assert (keys_of(view), keys_of(anonymous), len(views.table)) == ([b"b"], [], 2)
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+async def test_a_slow_lookup_of_one_token_delays_no_other_revocation(
+    monkeypatch: pytest.MonkeyPatch, is_stored: bool
+) -> None:
+    """As outside the primary datacenter, where some tokens are stored and others looked up."""
+
+    async def look_up(self: Authorizer, token: str, ignores_token: bool) -> None:
+        if token == slow.secret:
+            await asyncio.Event().wait()
+        elif token in remote_tokens:
+            raise TokenNotFound
+
+    monkeypatch.setattr(StoredGrants, "recheck_s", 0.05)
+    async with guarded_agent() as agent, views_of(agent) as views:
+        slow, revoked = [await agent.issue(rules(key="a:read")) for _ in range(2)]
+        await followed(views, KEY, slow.secret)
+        view = await followed(views, KEY, revoked.secret)
+        remote_tokens = [slow.secret] if is_stored else [slow.secret, revoked.secret]
+        monkeypatch.setattr(Authorizer, "needs_preparation", lambda _, t: t in remote_tokens)
+        monkeypatch.setattr(Authorizer, "prepare", look_up)
+        if is_stored:
+            await agent.ok(f"DELETE acl/token/{revoked.accessor}")
+        await until(lambda: view.is_dropped)
 
 
 async def test_a_secret_is_never_kept(agent: Guarded) -> None:
