@@ -114,6 +114,7 @@ class _Subscription:
         self._behind: dict[_FollowedView, None] = {}
         #: The rest of the updates of one view.
         self._sending: Iterator[Update] = iter(())
+        self._sending_view: _FollowedView | None = None
         self._status: tuple[bool, bool] | None = None
         self._size = 0
         self._memory = Claim(hub.memory, current_caller.get(), self.close)
@@ -160,6 +161,8 @@ class _Subscription:
         if view.result is not None:
             self._hub.results.leave(view, view.result)
             view.result = None
+            if view is self._sending_view:
+                self._sending = iter(())  # only a result that has followers counts as memory
 
     def mark_due(self, view: _FollowedView) -> None:
         self._due[view] = None
@@ -212,7 +215,8 @@ class _Subscription:
                 updates.append(update)
                 size += size_of(update.edits) if type(update) is Piece else 0
             elif self._due:
-                self._sending = self._updates_of(self._due.popitem(last=False)[0])
+                self._sending_view = view = self._due.popitem(last=False)[0]
+                self._sending = self._updates_of(view)
                 size += _VIEW_BYTES
             else:
                 break

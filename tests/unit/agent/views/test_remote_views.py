@@ -240,6 +240,17 @@ async def test_a_slow_agent_gets_only_the_latest_result(member: LocalServer) -> 
         assert current.version.digest == view.digest
 
 
+async def test_a_server_keeps_no_pieces_of_a_view_that_has_ended(member: LocalServer) -> None:
+    """They would count against no limit."""
+    for key in (b"large/1", b"large/2"):
+        await member.server.write(KvSet(key=key, value=bytes(subscriptions.ANSWER_BYTES)))
+    async with subscribed(member, KvList(prefix=b"large/")) as connection:
+        assert [type(each) for each in await next_updates(connection)] == [Piece]
+        other = Follow(2, encode_query(KEY), "", b"", 0)
+        await connection.call(FOLLOW, encode(FollowCall(False, [1], [other])))
+        assert {each.view for each in await next_updates(connection)} == {2}
+
+
 async def test_a_server_that_is_behind_sends_nothing_until_it_has_caught_up(
     member: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
