@@ -19,7 +19,7 @@ import pytest
 
 from registry.client import Response
 from registry.testing.agent_cluster import AgentCluster
-from registry.testing.process import wait_until
+from registry.testing.process import AgentProcess, wait_until
 from support.campaign import size
 from support.seeds import seed_from
 
@@ -125,8 +125,8 @@ class Scene:
         service, node = rng.choice(SERVICES), rng.choice(NODES)
         status = rng.choice(("passing", "warning", "critical"))
         client, key = self.cluster.leader().client, f"{service}/{node}"
-        node_check = {"Node": node, "Address": address_of(node)}
-        node_check["Check"] = {"CheckID": "node", "Status": status}  # type: ignore[assignment]
+        check = {"CheckID": "node", "Status": status}
+        node_check = {"Node": node, "Address": address_of(node), "Check": check}
         changes: list[Callable[[], object]] = [
             *[partial(self.register, service, node, status)] * 4,
             partial(self.put, "/v1/catalog/register", node_check),
@@ -157,14 +157,27 @@ class Scene:
             self.tolerated[token] |= names
 
     def kill_leader(self) -> None:
-        self._kill(self.cluster.leader())
+        self.start_servers()
+        self.cluster.leader().kill()
 
     def kill_follower(self) -> None:
-        self._kill(self.rng.choice(self.cluster.followers()))
+        self.start_servers()
+        self.rng.choice(self.cluster.followers()).kill()
 
-    def _kill(self, server: Any) -> None:
-        self.cluster.start()
-        server.kill()
+    def start_servers(self) -> None:
+        """Wait until all have caught up: a stale read there could still know a revoked token."""
+        servers = self.cluster.start(wait=False).servers
+        wait_until(lambda: all(each.is_ready() for each in servers), "the servers", seconds=90)
+        for server in servers:  # gossip alone needs half a minute after an outage
+            self.agent.client.put(f"/v1/agent/join/{server.address}:{server.ports['serf_lan']}")
+        mark = self.rng.randbytes(8)
+        self.cluster.leader().client.kv_put("mark", mark)
+
+        def has_mark(server: AgentProcess) -> bool:
+            found = server.client.get("/v1/kv/mark?raw&stale", accept=range(600))
+            return found.body == mark
+
+        wait_until(lambda: all(map(has_mark, servers)), "all servers have the last write")
 
     # Answers
 
@@ -246,7 +259,7 @@ def test_cached_answers_converge_and_show_nothing_hidden(scene: Scene) -> None:
 
 def test_cached_answers_outlast_all_servers(scene: Scene) -> None:
     token, health, execute = TOKENS[0], "/v1/health/service/app-0", "/v1/query/app/execute"
-    scene.cluster.start()
+    scene.start_servers()
     scene.fill()
     body = {"Name": "app", "Service": {"Service": "app-0"}}
     scene.cluster.leader().client.request("POST", "/v1/query", json_body=body)
@@ -266,6 +279,6 @@ def test_cached_answers_outlast_all_servers(scene: Scene) -> None:
     assert scene.resolve("app-1") == nodes
     assert cached(execute).headers["x-cache"] == "HIT"
 
-    scene.cluster.start()
+    scene.start_servers()
     scene.register("app-0", "host-3", "warning")
     scene.converge()
