@@ -28,6 +28,8 @@ GATHERED_BYTES_MAX = 4096
 
 #: How often an idle peer is pinged.
 IDLE_PING_S = 10.0
+#: How often a peer is pinged that owes only the answers to long polls.
+LONG_POLL_PING_S = 4.0
 
 
 class Declined(Unreachable):
@@ -66,6 +68,7 @@ class Connection(asyncio.Protocol):
         #: Done when the peer has said Hello; fails with `Unreachable`.
         self.opened: asyncio.Future[None] = self._loop.create_future()
         self._answers: dict[int, asyncio.Future[bytes]] = {}
+        self._long_polls = 0  # among the open calls
         self._writable = asyncio.Event()
         self._writable.set()
         self._reason = "it was closed"
@@ -74,6 +77,7 @@ class Connection(asyncio.Protocol):
         self._pinged_at: float | None = None  # when the unanswered ping was sent, if there is one
         #: Loop times: when TCP connected, and when the peer was last heard and last used.
         self.opened_at = self.heard_at = self.used_at = self._loop.time()
+        self._asked_at = self.used_at  # like `used_at`, without long polls
         self._on_end: list[Callable[[], None]] = []
         #: Whether the peer closed the connection, as happens when its process ends.
         self.ended_by_peer = False
@@ -111,8 +115,10 @@ class Connection(asyncio.Protocol):
         else:
             self._loop.call_soon(call)
 
-    async def call(self, method: str, body: bytes) -> bytes:
+    async def call(self, method: str, body: bytes, *, is_long_poll: bool = False) -> bytes:
         """Send a request and return the answer. Cancelling the call cancels the request.
+
+        A long poll is open nearly all the time. It causes few pings, and notices silence later.
 
         Raises `Unreachable` if nothing was sent, `ConnectionLost` if the connection ended before
         the answer, and any `RegistryError` that the peer raised.
@@ -125,6 +131,10 @@ class Connection(asyncio.Protocol):
         answer: asyncio.Future[bytes] = self._loop.create_future()
         self._answers[request_id] = answer
         self.used_at = self._loop.time()
+        if is_long_poll:
+            self._long_polls += 1
+        else:
+            self._asked_at = self.used_at
         if len(body) > GATHERED_BYTES_MAX:
             self._flush()
         elif not self._is_flush_due:
@@ -133,6 +143,8 @@ class Connection(asyncio.Protocol):
         try:
             return await answer
         finally:
+            if is_long_poll:
+                self._long_polls -= 1
             if self._answers.pop(request_id, None) is not None:
                 self._stream.cancel(request_id)
                 self._flush()
@@ -143,7 +155,7 @@ class Connection(asyncio.Protocol):
             return False
         for body in bodies:
             self._stream.notice(method, body)
-        self.used_at = self._loop.time()
+        self.used_at = self._asked_at = self._loop.time()
         self._flush()
         return True
 
@@ -158,8 +170,8 @@ class Connection(asyncio.Protocol):
             if now - self._pinged_at > silence_max_s:
                 self._end(f"no sign of life for {silence_max_s:g} s")
             return
-        expected = self.calls_open > 0 or self.used_at >= self.heard_at
-        if expected or now - self.heard_at > IDLE_PING_S:
+        expected = self.calls_open > self._long_polls or self._asked_at >= self.heard_at
+        if expected or now - self.heard_at > (LONG_POLL_PING_S if self.calls_open else IDLE_PING_S):
             self._pinged_at = now
             self._pings += 1
             self._stream.ping(self._pings)
@@ -173,7 +185,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        self.opened_at = self.heard_at = self.used_at = self._loop.time()
+        self.opened_at = self.heard_at = self.used_at = self._asked_at = self._loop.time()
         self._transport.set_write_buffer_limits(high=SEND_BUFFER_BYTES)
         self._flush()
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from registry.errors import NoLeader, RateLimited
-from registry.rpc.connection import Connection
+from registry.rpc.connection import LONG_POLL_PING_S, Connection
 from registry.runtime.tasks import task_group
 from registry.server.peers.calls import decode, encode
 from registry.server.views.messages import (
@@ -26,8 +26,8 @@ from registry.server.views.messages import (
 #: elections are over by then, and not all agents move at once.
 PATIENCE_S = (4.0, 8.0)
 
-#: The pool pings a server that owes an answer twice a second. Silence is longer than this.
-SILENT_S: Final = 4.0
+#: A server is silent if it is not heard for this long: it has not answered a ping.
+SILENT_S: Final = LONG_POLL_PING_S + 2.0
 
 #: Time limit of a call, for a server that answers pings but no calls.
 CALL_LIMIT_S: Final = 2 * HEARTBEAT_S
@@ -115,4 +115,4 @@ class Subscription:
 
     async def _call(self, method: str, body: bytes) -> bytes:
         async with asyncio.timeout(CALL_LIMIT_S):
-            return await self._connection.call(method, body)
+            return await self._connection.call(method, body, is_long_poll=method == NEXT)

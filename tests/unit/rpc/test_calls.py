@@ -8,6 +8,7 @@ import random
 import socket
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from functools import partial
 from typing import Any, NoReturn
 
 import pytest
@@ -293,6 +294,39 @@ async def test_a_silent_peer_is_disconnected() -> None:
             with pytest.raises(ConnectionLost, match=r"no sign of life for 0\.05 s"):
                 await connection.call("echo", b"")
             assert not connection.ended_by_peer
+
+
+@pytest.mark.parametrize("cause", ["another call", "its own interval"])
+async def test_a_long_poll_causes_no_ping_before(
+    cause: str, address: str, handlers: Handlers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_pinged() -> bool:
+        connection.check(silence_max_s=-1)
+        connection.check(silence_max_s=-1)  # ends it if the first check has sent a ping
+        return connection.has_ended
+
+    async def wait(is_long_poll: bool) -> None:
+        with pytest.raises(ConnectionLost):
+            await connection.call("wait", b"1", is_long_poll=is_long_poll)
+
+    async def is_heard_after(time_s: float) -> bool:
+        await connection.call("echo", b"", is_long_poll=True)
+        return connection.heard_at > time_s
+
+    monkeypatch.setattr("registry.rpc.connection.LONG_POLL_PING_S", 3600)
+    connection = await dial(address, CLIENT)
+    async with asyncio.TaskGroup() as group:
+        await until(partial(is_heard_after, connection.used_at))
+        group.create_task(wait(is_long_poll=True))
+        await until(lambda: handlers.waiting == 1)
+        assert not is_pinged()
+        if cause == "another call":
+            group.create_task(wait(is_long_poll=False))
+            await until(lambda: handlers.waiting == 2)
+            await until(partial(is_heard_after, connection.used_at))
+        else:
+            monkeypatch.setattr("registry.rpc.connection.LONG_POLL_PING_S", -1)
+        assert is_pinged()
 
 
 async def test_a_closed_connection_is_distinguished_from_a_silent_peer(handlers: Handlers) -> None:
