@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.rules import UNNAMED
 from registry.values.acl import ANONYMOUS_SECRET
 
@@ -52,3 +52,12 @@ class FilteringPermissions(Permissions):
 
     def reads_all(self, resource: str) -> bool:
         return self._permissions.reads_all(resource)
+
+    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+        return self._permissions.hides_some(resource, prefix)
+
+    def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
+        return self._permissions.hides_all(resource, prefix)
+
+    def explain(self, permission: Permission) -> Decision:
+        return self._permissions.explain(permission)

@@ -21,7 +21,7 @@ VIEW_RULES = {
     "view-resume": Rule(
         "an agent does not follow its views at the next server",
         [(RemoteViews._subscribe, "subscription.follow(view.as_follow())", "pass")],
-        Seed(0, f"--seconds 10 {_RAFT} crash"),
+        Seed(1, f"--seconds 10 {_RAFT} crash"),
     ),
     "view-permissions": Rule(
         "a view keeps the permissions that its token had at first",

@@ -1,14 +1,21 @@
 """Keeps the results that agents follow current. Each is read once per change, for all of them.
 
-A result belongs to a query and to the rules that filter it, not to a token. So agents whose tokens
-have the same policies share it.
+A `SharedResult` belongs to a query. It has an `Audience` for each set of rules, and a variant for
+each distinct content. After a change, the query runs for one audience, and a trace notes what it
+asks of the permissions. Each further audience only answers those questions. It needs a read of its
+own only if no audience has answered alike.
+
+Audiences share rows and edits, but not their history: an earlier variant may have had rows that
+only one of them may see.
 """
 
 from __future__ import annotations
 
 import asyncio
+import dataclasses
+import hashlib
 import logging
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
@@ -16,15 +23,16 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from registry.acl.filtering import is_anonymous
+from registry.acl.tracing import NAMES_PER_STEP, Trace, TracedPermissions
 from registry.acl.usage import RecordingPermissions
 from registry.errors import Overloaded, RegistryError
 from registry.runtime.backlog import Backlog
-from registry.runtime.shares import Budget, Claim, current_caller
+from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
 from registry.runtime.tasks import task_group
 from registry.server.access.authorizer import ResolvedToken
 from registry.server.reading.reads import Reads
 from registry.server.views.history import History
-from registry.server.views.rows import content_of, edits_between, view_topics
+from registry.server.views.rows import Content, Edit, content_of, edits_between, view_topics
 from registry.state.base import Query
 from registry.state.machine import StateMachine, encode_query
 from registry.state.topics import Topic, TopicIndex
@@ -32,15 +40,18 @@ from registry.values.recorder import Recorder
 
 logger = logging.getLogger("registry.server")
 
-#: Reads that start in one iteration of the event loop. Most take less than a millisecond.
-_READS_PER_ITERATION: Final = 4
+#: Turns in one iteration of the event loop. A turn is a read, or `NAMES_PER_STEP` decisions. Most
+#: take less than a millisecond.
+_TURNS_PER_ITERATION: Final = 4
+#: The update of an audience takes as long as this number of decisions.
+_DECISIONS_PER_AUDIENCE: Final = 32
 
 #: After a read, changes gather for as long as it took, and for a time per follower, within these
 #: limits. So one busy result cannot take all the time of a server.
 PAUSE_S_MIN, PAUSE_S_MAX, _PAUSE_S_PER_FOLLOWER = 0.02, 0.5, 0.0002
 
-#: What a result and each of its rows cost beside their bytes.
-_RESULT_BYTES, _ROW_BYTES = 2048, 48
+#: What a result, an audience and a row cost beside their bytes.
+_RESULT_BYTES, _AUDIENCE_BYTES, _ROW_BYTES = 2048, 1536, 48
 
 
 class Follower(Protocol):
@@ -53,29 +64,65 @@ class Follower(Protocol):
 
 @dataclass(slots=True, eq=False)
 class SharedResult:
-    """The result of one query under one set of permissions."""
+    """What a server knows of one query, for all permissions."""
+
+    key: bytes
+    query: Query
+    memory: Claim = field(init=False)
+    audiences: dict[Hashable, Audience] = field(default_factory=dict)
+    #: The audiences that lack the last change, or are new.
+    due: dict[Audience, None] = field(default_factory=dict)
+    variants: dict[bytes, _Variant] = field(default_factory=dict)  # by digest
+    #: The questions of the reads since the last change, and the audiences of those reads.
+    trace: Trace = field(default_factory=Trace)
+    by_answers: dict[bytes, Audience] = field(default_factory=dict)
+    topics: tuple[Topic, ...] = ()
+    #: Those reads have all changes up to this index.
+    as_of: int = 0
+    #: The number of times that its topics were touched, now and before those reads.
+    touches: int = 0
+    touches_read: int = -1
+    #: The decisions since its last turn.
+    decisions: int = 0
+    #: The update of the due audiences, and the pause after it.
+    task: asyncio.Task[None] | None = None
+
+
+@dataclass(slots=True, eq=False)
+class _Variant:
+    """One content of a result. Its memory counts once, however many audiences see it."""
+
+    content: Content
+    memory: Claim = field(init=False)
+    audiences: dict[Audience, None] = field(default_factory=dict)
+
+
+@dataclass(slots=True, eq=False)
+class Audience:
+    """The followers of one result whose tokens have the same rules."""
 
     key: Hashable
-    query: Query
+    result: SharedResult
     resolved: ResolvedToken | None
     #: Any token with these permissions. It only tells whether they are anonymous.
     token: str
     memory: Claim = field(init=False)
     followers: dict[Follower, None] = field(default_factory=dict)
-    topics: tuple[Topic, ...] = ()
-    #: None until the first read has ended.
+    #: None until its first update.
     history: History | None = None
-    #: The result has all changes up to this index.
+    #: Its key in `SharedResult.by_answers`, if it has had a read of its own.
+    answers: bytes = b""
+    #: As in `SharedResult`, at its last update.
     as_of: int = 0
-    #: The number of times that its topics were touched, now and before the last finished read.
-    touches: int = 0
     touches_read: int = -1
-    #: The read and the pause after it.
-    task: asyncio.Task[None] | None = None
 
     def reaches(self, position: int) -> bool:
         """Whether it has all changes up to an index that the state has reached."""
-        return self.as_of >= position or self.touches_read == self.touches
+        return self.as_of >= position or self.touches_read == self.result.touches
+
+
+#: The edits between two contents, by their digests.
+_Diffs = dict[tuple[bytes, bytes], list[Edit]]
 
 
 class SharedResults:
@@ -86,35 +133,51 @@ class SharedResults:
     ) -> None:
         self._machine, self._reads, self._memory = machine, reads, memory
         self._recorder = recorder
-        self._results: dict[Hashable, SharedResult] = {}
+        self._results: dict[bytes, SharedResult] = {}
         self._by_topic = TopicIndex(self._touch)
-        self._outdated = Backlog(self._start, _READS_PER_ITERATION)
+        self._outdated = Backlog(self._start, _TURNS_PER_ITERATION)
+        self._turns = Backlog(asyncio.Event.set, _TURNS_PER_ITERATION)
         self._tasks: asyncio.TaskGroup | None = None
         machine.topics.indexes.append(self._by_topic)
 
     def __len__(self) -> int:
-        return len(self._results)
+        """The number of variants."""
+        return sum(len(result.variants) for result in self._results.values())
 
     async def run(self) -> None:
         async with task_group() as self._tasks:
+            self._tasks.create_task(self._turns.run())
             await self._outdated.run()
 
     def join(
         self, follower: Follower, query: Query, resolved: ResolvedToken | None, token: str
-    ) -> SharedResult:
-        """Return the result for these permissions. A new one is read soon."""
-        key = encode_query(query), resolved and _filter_of(resolved), is_anonymous(token)
-        if (result := self._results.get(key)) is None:
-            result = self._results[key] = SharedResult(key, query, resolved, token)
-            full = Overloaded("this server keeps too many results for views")
-            result.memory = Claim(self._memory, current_caller.get(), partial(_fail, result, full))
-            self._outdated.add(result)
-        result.followers[follower] = None
-        return result
+    ) -> Audience:
+        """Return the audience for these permissions. A new one gets its result soon."""
+        name, caller = encode_query(query), current_caller.get()
+        if (result := self._results.get(name)) is None:
+            result = self._results[name] = SharedResult(name, query)
+            result.memory = self._claim(caller, result.audiences.values())
+        key = resolved and _filter_of(resolved), is_anonymous(token)
+        if (audience := result.audiences.get(key)) is None:
+            audience = result.audiences[key] = Audience(key, result, resolved, token)
+            audience.memory = self._claim(caller, [audience])
+            result.due[audience] = None
+            self._schedule(result)
+        audience.followers[follower] = None
+        return audience
 
-    def leave(self, follower: Follower, result: SharedResult) -> None:
-        del result.followers[follower]
-        if not result.followers:
+    def leave(self, follower: Follower, audience: Audience) -> None:
+        del audience.followers[follower]
+        if audience.followers:
+            return
+        result = audience.result
+        del result.audiences[audience.key]
+        result.due.pop(audience, None)
+        if result.by_answers.get(audience.answers) is audience:
+            del result.by_answers[audience.answers]
+        _leave_variant(audience)
+        audience.memory.release()
+        if not result.audiences:
             del self._results[result.key]
             self._by_topic.remove(result, result.topics)
             self._outdated.discard(result)
@@ -122,8 +185,18 @@ class SharedResults:
             if result.task is not None:
                 result.task.cancel()
 
+    def _claim(self, caller: CallerPath, audiences: Iterable[Audience]) -> Claim:
+        """A claim whose displacement ends the views of those who are then in `audiences`."""
+        full = Overloaded("this server keeps too many results for views")
+        return Claim(self._memory, caller, partial(_fail, audiences, full))
+
+    # When results are read
+
     def _touch(self, result: SharedResult) -> None:
         result.touches += 1
+        self._schedule(result)
+
+    def _schedule(self, result: SharedResult) -> None:
         if result.task is None:
             self._outdated.add(result)
 
@@ -133,47 +206,142 @@ class SharedResults:
 
     async def _refresh(self, result: SharedResult) -> None:
         now_s = asyncio.get_running_loop().time
-        began_s = now_s()
+        began_s, has_changed = now_s(), result.touches > result.touches_read
         try:
-            await self._read(result)
-        except RegistryError as error:
-            _fail(result, error)
+            if has_changed:
+                self._invalidate(result)
+            await self._update_due(result)
         except Exception:
             # The edge of a request: a bug in one query must not end the server.
             logger.exception("a view could not be read: query=%s", type(result.query).__name__)
-            _fail(result, RegistryError("internal error: the log of the server has more"))
-        for follower in result.followers:
-            follower.notify()
-        pause_s = now_s() - began_s + _PAUSE_S_PER_FOLLOWER * len(result.followers)
-        await asyncio.sleep(min(max(pause_s, PAUSE_S_MIN), PAUSE_S_MAX))
+            error = RegistryError("internal error: the log of the server has more")
+            _fail(result.audiences.values(), error)
+        if has_changed:
+            followers = sum(len(each.followers) for each in result.audiences.values())
+            pause_s = now_s() - began_s + _PAUSE_S_PER_FOLLOWER * followers
+            await asyncio.sleep(min(max(pause_s, PAUSE_S_MIN), PAUSE_S_MAX))
         result.task = None
-        if result.touches_read != result.touches:
+        if result.audiences and (result.due or result.touches_read != result.touches):
             self._outdated.add(result)
 
-    async def _read(self, result: SharedResult) -> None:
-        self._recorder.count("views.server.reads")
+    def _invalidate(self, result: SharedResult) -> None:
+        """Make all audiences due. No read from before this moment is shared any longer."""
         topics = view_topics(result.query, self._machine.reader)
         self._by_topic.remove(result, result.topics)
         self._by_topic.add(result, topics)
         result.topics = topics
-        touches, as_of = result.touches, self._machine.index
-        answer = await self._reads.read_as(result.query, result.resolved, result.token)
-        content = await content_of(answer)
-        if (history := result.history) is None:
-            history = result.history = History(content)
-        elif content.version != history.content.version:
-            history.advance(content, await edits_between(history.content, content))
-        result.touches_read, result.as_of = touches, max(as_of, answer.index)
-        result.memory.resize(_RESULT_BYTES + history.size + _ROW_BYTES * len(content.rows))
+        result.touches_read, result.as_of = result.touches, self._machine.index
+        result.trace, result.by_answers, result.decisions = Trace(), {}, 0
+        result.due = dict.fromkeys(result.audiences.values())
+
+    async def _pace(self, result: SharedResult, decisions: int) -> None:
+        """Wait for the next turn if this one is used up. Then count the decisions for it."""
+        if result.decisions >= NAMES_PER_STEP:
+            self._turns.add(turn := asyncio.Event())
+            await turn.wait()
+            result.decisions = 0
+        result.decisions += decisions
+
+    # What each audience sees
+
+    async def _update_due(self, result: SharedResult) -> None:
+        due, result.due = result.due, {}
+        diffs: _Diffs = {}
+        for audience in due:
+            if not audience.followers:
+                continue  # they have left meanwhile
+            await self._pace(result, _DECISIONS_PER_AUDIENCE)
+            try:
+                await self._update(audience, diffs)
+            except RegistryError as error:
+                _fail([audience], error)
+
+    async def _update(self, audience: Audience, diffs: _Diffs) -> None:
+        result, history = audience.result, audience.history
+        alike = result.by_answers.get(await self._answers(audience))
+        if alike is not None and alike.history is not None:
+            content, answers = alike.history.content, b""
+        else:
+            content = await self._read(audience)
+            answers = await self._answers(audience)  # the read may have added questions
+        is_new = history is None or history.content.version != content.version
+        edits = await _edits(history.content, content, diffs) if history and is_new else []
+        if not audience.followers:
+            return
+        if answers:
+            audience.answers, result.by_answers[answers] = answers, audience
+        audience.touches_read = result.touches_read
+        audience.as_of = max(result.as_of, content.version.index)
+        for follower in audience.followers:
+            follower.notify()
+        if is_new:
+            self._advance(audience, content, edits)
+        if result.audiences:
+            result.memory.resize(_RESULT_BYTES + result.trace.size)
+
+    async def _answers(self, audience: Audience) -> bytes:
+        """A digest of its answers to the traced questions; empty if it may share no read."""
+        trace, resolved = audience.result.trace, audience.resolved
+        if resolved is None or _is_recorded(resolved) or not trace.is_complete:
+            return b""
+        digest = hashlib.sha256(bytes([is_anonymous(audience.token)]))
+        for step in trace.answers(resolved.permissions):
+            digest.update(step)
+            await self._pace(audience.result, min(len(step), NAMES_PER_STEP))
+        return digest.digest()
+
+    async def _read(self, audience: Audience) -> Content:
+        result, resolved = audience.result, audience.resolved
+        if resolved is not None and not _is_recorded(resolved):
+            traced = TracedPermissions(resolved.permissions, result.trace)
+            resolved = dataclasses.replace(resolved, permissions=traced)
+        await self._pace(result, NAMES_PER_STEP)
+        self._recorder.count("views.server.reads")
+        return await content_of(await self._reads.read_as(result.query, resolved, audience.token))
+
+    def _advance(self, audience: Audience, content: Content, edits: list[Edit]) -> None:
+        """Move an audience to the variant with this content."""
+        variants, version = audience.result.variants, content.version
+        _leave_variant(audience)
+        if (variant := variants.get(version.digest)) is None:
+            variant = variants[version.digest] = _Variant(content)
+            variant.memory = self._claim(audience.memory.caller, variant.audiences)
+        variant.audiences[audience] = None
+        if audience.history is None:
+            audience.history = History(variant.content)
+        else:
+            audience.history.advance(variant.content, edits)
+        variant.memory.resize(version.size + _ROW_BYTES * len(content.rows))
+        if audience.followers:  # each claim may displace it
+            audience.memory.resize(_AUDIENCE_BYTES + audience.history.size - version.size)
+
+
+async def _edits(old: Content, new: Content, diffs: _Diffs) -> list[Edit]:
+    if (key := (old.version.digest, new.version.digest)) not in diffs:
+        diffs[key] = await edits_between(old, new)
+    return diffs[key]
+
+
+def _leave_variant(audience: Audience) -> None:
+    if audience.history is not None:
+        variants, digest = audience.result.variants, audience.history.content.version.digest
+        del variants[digest].audiences[audience]
+        if not variants[digest].audiences:
+            variants.pop(digest).memory.release()
+
+
+def _is_recorded(resolved: ResolvedToken) -> bool:
+    """Whether the use of these permissions is recorded, which each token needs for itself."""
+    return isinstance(resolved.permissions, RecordingPermissions)
 
 
 def _filter_of(resolved: ResolvedToken) -> Hashable:
     """A value that is equal for tokens with the same rules."""
-    if resolved.grant is None or isinstance(resolved.permissions, RecordingPermissions):
-        return resolved.permissions  # the use of permissions is recorded for each token
+    if resolved.grant is None or _is_recorded(resolved):
+        return resolved.permissions
     return replace(resolved.grant, accessor="", expires_ms=0)
 
 
-def _fail(result: SharedResult, error: RegistryError) -> None:
-    for follower in list(result.followers):
+def _fail(audiences: Iterable[Audience], error: RegistryError) -> None:
+    for follower in [each for audience in audiences for each in audience.followers]:
         follower.fail(error)

@@ -36,7 +36,7 @@ from registry.server.views.messages import (
     Update,
     Updates,
 )
-from registry.server.views.results import SharedResult, SharedResults
+from registry.server.views.results import Audience, SharedResults
 from registry.server.views.rows import VIEWED_QUERIES, NotViewable
 from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.base import Query, ReadOptions
@@ -85,7 +85,7 @@ class _FollowedView:
         self.digest, self.position = follow.digest, follow.position
         self.size = _VIEW_BYTES + len(follow.query) + len(follow.token) + len(follow.digest)
         self.followed_at_s = asyncio.get_running_loop().time()
-        self.result: SharedResult | None = None
+        self.result: Audience | None = None
         #: The permissions for which `result` was chosen.
         self.resolved: ResolvedToken | None = None
         self.is_confirmed = False
@@ -251,7 +251,7 @@ class _Subscription:
             self.awaited_index = view.position
         self._behind[view] = self._hub.behind[self] = None
 
-    def _result_for_token(self, view: _FollowedView) -> SharedResult:
+    def _result_for_token(self, view: _FollowedView) -> Audience:
         """The result that the view's token may see now. Raises `PermissionDenied`."""
         if view.error is not None:
             raise view.error

@@ -28,7 +28,7 @@ NAME = "scale"
 _TYPICAL_WATCHED, _TYPICAL_WATCHERS = 5, 20
 
 #: The instances of a service, by the prefix of its name. All agents watch `public-0` with the same
-#: token, as DNS does, and `common-0` with their own, for which a server filters each by itself.
+#: token, as DNS does, and `common-0` with their own, each of which a server must check.
 _SIZES = {"public": 100, "common": 100, "typical": 20}
 _LARGE_INSTANCES = _SIZES["public"] + _SIZES["common"]
 

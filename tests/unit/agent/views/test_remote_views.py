@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from registry.acl import tracing
 from registry.agent.client_backend import ClientBackend
 from registry.agent.server_or_client import ClientRole
 from registry.agent.telemetry.metrics import Metrics
@@ -23,7 +24,8 @@ from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.server.access.authorizer import Authorizer
 from registry.server.acl.stored_grants import StoredGrants
-from registry.server.peers.calls import decode, encode
+from registry.server.peers.calls import CallTarget, decode, encode
+from registry.server.reading.reads import Reads
 from registry.server.server import Server
 from registry.server.views import subscriptions
 from registry.server.views.messages import (
@@ -38,10 +40,11 @@ from registry.server.views.messages import (
     Update,
     Updates,
 )
+from registry.server.views.rows import VIEWED_QUERIES
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register
-from registry.state.catalog.health import ServiceHealth
-from registry.state.catalog.queries import ListServices, NodeServices, ServiceNodes
+from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
+from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvDelete, KvGet, KvSet
 from registry.state.machine import encode_query
@@ -222,7 +225,7 @@ async def subscribed(
         connection.close()
 
 
-async def next_updates(connection: Connection) -> list[Update]:
+async def next_updates(connection: CallTarget) -> list[Update]:
     while not (updates := decode(await connection.call(NEXT, b""), Updates).updates):
         pass
     return updates
@@ -366,6 +369,77 @@ async def test_a_slow_lookup_of_one_token_delays_no_other_revocation(
         if is_stored:
             await agent.ok(f"DELETE acl/token/{revoked.accessor}")
         await until(lambda: view.is_dropped)
+
+
+async def test_each_token_sees_what_it_would_read(agent: Guarded) -> None:
+    queries = [KEYS, KvList(prefix=b"b"), KvKeys(prefix=b""), KvKeys(prefix=b"none"), ListNodes()]
+    queries += [ListServices(), ListServices(node_meta={"rack": "1"}), NodeServices(node="n2")]
+    queries += [ServiceHealth(name="web"), ServiceHealth(name="none"), ServiceNodes(name="web")]
+    queries += [NodeChecks(node="none"), ServiceChecks(name="web"), ChecksInState(state="any")]
+    assert {KvGet, *map(type, queries)} == VIEWED_QUERIES  # `KvGet` is not filtered
+    tokens = [
+        await agent.token(key=":read", node=":read", service=":read"),
+        await agent.token(key=":read none:deny", node=":read none:deny", service="web:read"),
+        await agent.token(key="a:read", node="n1:read", service=":read"),
+        await agent.token(key="b:read", node="n2:read", service=":read"),
+        await agent.token(event=":read"),
+        "",
+    ]
+    async with views_of(agent) as views:
+        opened = [await views.open(query, token) for query in queries for token in tokens]
+        await until(lambda: all(view.is_confirmed for view in opened))
+        for node in ("n1", "n2"):
+            await agent.register(node, "web", NodeMeta={"rack": "1"})
+        await agent.ok("PUT kv/bb", body=1)
+
+        async def are_equal() -> bool:
+            for view in opened:
+                seen, read = view.result, await views.read(view.query, view.token)
+                if (seen.value, seen.filtered) != (read.value, read.filtered):
+                    return False
+            return True
+
+        await until(are_equal)
+
+
+@pytest.mark.parametrize(("trace_bytes", "count"), [(tracing.TRACE_BYTES_MAX, 2), (0, 4)])
+async def test_rules_that_show_the_same_rows_share_a_read(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch, trace_bytes: int, count: int
+) -> None:
+    reads: list[Query] = []
+    read_as = Reads.read_as
+
+    def counted(self: Reads, query: Query, *permissions: Any) -> Any:
+        reads.append(query)
+        return read_as(self, query, *permissions)
+
+    monkeypatch.setattr(Reads, "read_as", counted)
+    monkeypatch.setattr(tracing, "TRACE_BYTES_MAX", trace_bytes)
+    texts = ["a:read", "a:write", "a:read other:write", "a:read b:read"]
+    tokens = [await agent.token(key=text) for text in texts]
+    async with views_of(agent) as views:
+        opened = [await followed(views, KEYS, token) for token in tokens]
+        reads.clear()
+        await agent.ok("PUT kv/aa", body=1)
+        await until(lambda: all(b"aa" in keys_of(view) for view in opened))
+        assert [len(keys_of(view)) for view in opened] == [2, 2, 2, 3]
+        assert len(reads) == count
+
+
+async def test_the_steps_to_a_shared_result_have_no_hidden_rows(agent: Guarded) -> None:
+    wide, narrow = await agent.token(key="a:read x:read"), await agent.token(key="a:read")
+    await agent.ok("PUT kv/a", body="so large that steps are remembered" * 100)
+    async with views_of(agent) as views, agent.rpc() as slow:
+        view, of_narrow = await followed(views, KEYS, wide), await followed(views, KEYS, narrow)
+        assert view.digest == of_narrow.digest
+        follow = of_narrow.as_follow()
+        await agent.ok("PUT kv/x", body="hidden")
+        await until(lambda: b"x" in keys_of(view))
+        await agent.ok("DELETE kv/x")
+        await agent.ok("PUT kv/aa", body=1)
+        await until(lambda: b"aa" in keys_of(view) and view.digest == of_narrow.digest)
+        await slow.call(FOLLOW, encode(FollowCall(True, [], [follow])))
+        assert b"hidden" not in encode(await next_updates(slow))
 
 
 async def test_a_secret_is_never_kept(agent: Guarded) -> None:
