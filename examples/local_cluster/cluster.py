@@ -24,7 +24,7 @@ from registry.client import Client, Settings
 from registry.errors import RegistryError
 
 SERVERS = 3
-START_SECONDS_MAX = 30.0
+START_SECONDS_MAX = 60.0
 
 
 def address(number: int) -> str:

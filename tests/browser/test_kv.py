@@ -9,7 +9,7 @@ from playwright.sync_api import Locator, Page, Route, expect
 
 from browser.access.users import rewrite
 from registry.client import Client
-from registry.testing.process import AgentProcess
+from registry.testing.process import AgentProcess, wait_until
 
 
 @pytest.fixture
@@ -62,6 +62,12 @@ def test_an_answer_may_come_after_its_page_is_gone(page: Page, client: Client) -
     page.route("**/v1/kv/own/late/edit*", reads.append)
     page.goto("kv/own/late/edit")
     expect(page.get_by_text("Live", exact=True)).to_be_visible()
+
+    def are_intercepted() -> bool:
+        page.evaluate("0")  # Playwright runs handlers only during its calls
+        return len(reads) >= 2
+
+    wait_until(are_intercepted, "both reads")
     assert len(reads) == 2
     for read in reads:
         with page.expect_event("requestfinished", lambda request: "/late/edit" in request.url):

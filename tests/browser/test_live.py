@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from playwright.sync_api import Page, expect
 
 from registry.testing.process import AgentProcess, wait_until
-
-#: Time limit from the change to the screen.
-SECOND_MS = 1000
+from support.campaign import assert_in_time
 
 
 def test_a_critical_check_appears_within_a_second(page: Page, agent: AgentProcess) -> None:
@@ -21,8 +20,10 @@ def test_a_critical_check_appears_within_a_second(page: Page, agent: AgentProces
     expect(line).to_contain_text("Passing")
 
     agent.client.put("/v1/agent/check/fail/alive")
+    failed_at = time.monotonic()
 
-    expect(line).to_contain_text("Critical", timeout=SECOND_MS)
+    expect(line).to_contain_text("Critical")
+    assert_in_time(time.monotonic() - failed_at, 1, "from the change to the screen")
 
 
 def test_a_session_shows_who_waits_for_its_lock(page: Page, agent: AgentProcess) -> None:

@@ -80,8 +80,8 @@ def test_calls_through_a_client_agent(tmp_path: Path, go_calls: Path) -> None:
         )
         with client:
             wait_until(
-                lambda: "n1" in server.client.get("/v1/catalog/nodes").text,
-                "the client agent in the catalog",
+                lambda: "serfHealth" in server.client.get("/v1/health/node/n1").text,
+                "the check that the sessions of the client agent need",
             )
             assert_passed(go_calls, client, names_of(go_calls, client) - OF_A_LONE_SERVER)
 

@@ -190,12 +190,13 @@ def test_a_destroyed_session_deletes_its_keys_and_ends_blocking_queries(
 
 
 def test_the_lock_delay_follows_a_lost_lock(client: consul.Consul) -> None:
-    session = client.session.create(lock_delay=1)
     other = client.session.create()
-    client.kv.put("lock/delayed", "", acquire=session)
-    client.session.destroy(session)
-    assert client.kv.put("lock/delayed", "", acquire=other) is False
-    wait_until(lambda: client.kv.put("lock/delayed", "", acquire=other), "the lock after its delay")
+    for key, delay_s in (("lock/long", 60), ("lock/short", 1)):
+        session = client.session.create(lock_delay=delay_s)
+        assert client.kv.put(key, "", acquire=session) is True
+        client.session.destroy(session)
+    assert client.kv.put("lock/long", "", acquire=other) is False
+    wait_until(lambda: client.kv.put("lock/short", "", acquire=other), "the lock after its delay")
     client.session.destroy(other)
 
 

@@ -16,12 +16,21 @@ from support.chosen_engine import shared_engine
 from support.servers import LocalCluster, LocalServer, cluster_of
 from support.waiting import until
 
+#: For tests in which the leader must stay. A longer timeout would delay the first election.
+steady_leader = pytest.mark.parametrize("timing", [RaftSettings.scaled(2)], ids=["steady"])
+
+
+@pytest.fixture
+def timing() -> RaftSettings:
+    return RaftSettings(election_timeout_ms=500)
+
 
 @pytest.fixture(params=["raft", "postgres", "etcd"])
-async def cluster(request: pytest.FixtureRequest) -> AsyncIterator[LocalCluster]:
+async def cluster(
+    request: pytest.FixtureRequest, timing: RaftSettings
+) -> AsyncIterator[LocalCluster]:
     name = "" if request.param == "raft" else request.param
     engines = {name: shared_engine(name)} if name else {}
-    timing = RaftSettings(election_timeout_ms=500)
     async with cluster_of(3, raft=timing, engine=name, engines=engines) as cluster:
         leader = await cluster.leader()
         await leader.server.write(KvSet(key=b"a", value=b"first"))
@@ -38,6 +47,7 @@ async def all_apply(cluster: LocalCluster) -> None:
     await until(lambda: all(each.driver.applied_index >= index for each in cluster.alive))
 
 
+@steady_leader
 async def test_only_the_leader_proposes_and_confirms_reads(cluster: LocalCluster) -> None:
     leader, follower = await cluster.leader(), await cluster.follower()
     rivals = (leader.server.proposer.propose(KvCas(key=b"new", index=0)) for _ in range(3))
@@ -51,6 +61,7 @@ async def test_only_the_leader_proposes_and_confirms_reads(cluster: LocalCluster
             await call()
 
 
+@steady_leader
 async def test_proposals_are_applied_in_order_before_a_barrier(cluster: LocalCluster) -> None:
     leader, keys = await cluster.leader(), [b"%d" % number for number in range(300)]
 

@@ -24,7 +24,7 @@ from registry.client import ApiError
 from registry.hooks import LogTrimmed
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by, loopback_address
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import size
+from support.campaign import assert_in_time, size
 from support.chosen_engine import skip_without
 from support.engines import RunningEngine, engine_of, running_engine
 from support.history_load import (
@@ -213,7 +213,9 @@ class OnEachEngine:
 
         def assert_readable() -> None:
             for agent in agents:
-                assert agent.client.get("/v1/kv/kept?raw&stale", timeout=2).text == how
+                began_s = time.monotonic()
+                assert agent.client.get("/v1/kv/kept?raw&stale").text == how
+                assert_in_time(time.monotonic() - began_s, 2, "a stale read")
                 assert resolve(agent, "web.service.consul") == ["10.0.0.7"]
 
         def outage() -> None:

@@ -59,7 +59,7 @@ def test_three_servers_and_a_client_form_a_cluster(containers: Prefixes) -> None
         return sorted(run("node1", *question.split()).stdout.split())
 
     wait_until(lambda: all(map(is_healthy, SERVICES)), "healthy containers", seconds=120)
-    assert run("node1", *PROGRAM, "members").stdout.count("alive") == 4
+    wait_until(lambda: run("node1", *PROGRAM, "members").stdout.count("alive") == 4, "members")
     assert run("node4", *PROGRAM, "kv", "put", "foo", "Hello foo").returncode == 0
     assert run("node2", *PROGRAM, "kv", "get", "foo").stdout == "Hello foo\n"
     wait_until(lambda: servers_by_dns() == ["10.83.0.1", "10.83.0.2", "10.83.0.3"], "DNS")

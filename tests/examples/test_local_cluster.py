@@ -16,6 +16,7 @@ import dns.message
 import dns.query
 import pytest
 
+from registry.client import Client, Settings
 from registry.testing.process import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -31,7 +32,7 @@ pytestmark = [
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     data_dir = tmp_path_factory.mktemp("cluster")
     process = subprocess.Popen(
-        [sys.executable, str(CLUSTER), "--data-dir", str(data_dir)],
+        [sys.executable, str(CLUSTER), "--data-dir", str(data_dir), "--raft-multiplier=5"],
         stdout=subprocess.PIPE,
         text=True,
         start_new_session=True,
@@ -66,6 +67,12 @@ def consul(node: int, line: str) -> tuple[int, str, str]:
 
 
 def test_every_node_lists_the_same_members(cluster: Path) -> None:
+    def all_know_all() -> bool:
+        clients = (Client(Settings(address=f"127.0.0.{number}:8500")) for number in (2, 3, 4, 5))
+        members = (client.get("/v1/agent/members").json() for client in clients)
+        return all([each["Status"] for each in known] == [1] * 4 for known in members)
+
+    wait_until(all_know_all, "gossip that has reached every node")
     tables = [consul(node, "members") for node in (1, 2, 3, 4)]
     assert [status for status, _, _ in tables] == [0, 0, 0, 0]
     assert len({table for _, table, _ in tables}) == 1

@@ -54,6 +54,8 @@ def test_writes_that_break_their_schema_are_rejected(agent: AgentProcess, tmp_pa
     set_schemas(agent, {"app/": PORT, "flags/": str(file)}, keys="_schemas/")
     with agent:
         wait_until(lambda: is_written(agent, "app/web", GOOD), "loaded schemas")
+        checks = f"/v1/health/node/{agent.name}"
+        wait_until(lambda: "serfHealth" in agent.client.get(checks).text, "the session's check")
         session = agent.client.put("/v1/session/create").json()["ID"]
         ways: list[dict[str, Any]] = [{}, {"cas": 0}, {"acquire": session}, {"release": session}]
         for way in ways:

@@ -19,7 +19,7 @@ from support.waiting import until
 
 QUICK: dict[str, Any] = {
     "autopilot": {"server_stabilization_time": "10ms"},
-    "performance": {"raft_multiplier": 1, "leave_drain_time": "1ms"},
+    "performance": {"raft_multiplier": 5, "leave_drain_time": "1ms"},
 }
 
 

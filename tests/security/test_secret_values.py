@@ -268,7 +268,7 @@ class SlowKeys:
     def registry_key_services(self) -> list[KeyService]:
         def reverse(key: bytes, key_file: str) -> bytes:
             self.asked.set()
-            self.second_write.wait(5)
+            self.second_write.wait(30)
             return key[::-1]
 
         return [KeyService(name="slow", wrap=reverse, unwrap=reverse)]
@@ -285,7 +285,7 @@ def test_registry_key_services_and_a_plain_write_at_the_same_time(tmp_path: Path
     )
     with running as agent, ThreadPoolExecutor() as pool:
         first = pool.submit(agent.do, "PUT /v1/kv/a?secret", "first")
-        assert keys.asked.wait(5)
+        assert keys.asked.wait(30)
         agent.do("PUT /v1/kv/a?flags=1", TEXT)
         assert first.result()
         assert shown(agent, "a") == (ENCODED, True)

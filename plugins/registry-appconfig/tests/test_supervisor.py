@@ -22,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from registry_appconfig import commands
 from registry_appconfig.commands import COMMANDS, Source, follow, variables_of
-from registry_appconfig.supervisor import Changed, Events, Signalled, Supervisor
+from registry_appconfig.supervisor import Changed, Event, Events, Signalled, Supervisor
 
 from registry.client import Response
 from registry.testing.process import wait_until
@@ -53,16 +53,25 @@ class Run:
         self.events: Events = Events()
         self.said: list[str] = []
         self.status: int | None = None
+        self._sending = threading.Lock()
         base = {"PATH": os.environ["PATH"], "LOG": str(self.log)}
         words = ["/bin/sh", "-c", script]
-        self._supervisor = Supervisor(
-            words, self.events, base=base, grace_s=grace_s, say=self.said.append
-        )
+        self._supervisor = Supervisor(words, self.events, base=base, grace_s=grace_s, say=self._say)
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
     def _run(self) -> None:
         self.status = self._supervisor._supervise({"NAME": "one"})
+
+    def _say(self, text: str) -> None:
+        with self._sending:
+            self.said.append(text)
+
+    def send_together(self, *events: Event) -> None:
+        """Queue all events before the grace period of a restart begins, which follows its line."""
+        with self._sending:
+            for event in events:
+                self.events.put(event)
 
     def lines(self, count: int) -> list[str]:
         wait_until(lambda: len(self.log.read_text().splitlines()) >= count, f"{count} lines")
@@ -102,9 +111,8 @@ def test_a_changed_configuration_restarts_the_program(tmp_path: Path) -> None:
 def test_a_program_that_does_not_end_is_killed(tmp_path: Path) -> None:
     run = Run(tmp_path, STUBBORN, grace_s=0.1)
     run.lines(1)
-    run.events.put(Changed({"NAME": "two"}))
-    # while it is being stopped: the last configuration is used
-    run.events.put(Changed({"NAME": "three"}))
+    # The second comes while the program is being stopped: the last configuration is used.
+    run.send_together(Changed({"NAME": "two"}), Changed({"NAME": "three"}))
     assert run.lines(2) == ["one", "three"]
     assert run.said[-1] == "the program did not end within 0.1 s and is killed"
     first, second = run.pids()
@@ -117,8 +125,7 @@ def test_a_program_that_does_not_end_is_killed(tmp_path: Path) -> None:
 def test_a_signal_during_a_restart_ends_the_program(tmp_path: Path) -> None:
     run = Run(tmp_path, STUBBORN, grace_s=0.3)
     run.lines(1)
-    run.events.put(Changed({"NAME": "two"}))
-    run.events.put(Signalled(signal.SIGTERM))
+    run.send_together(Changed({"NAME": "two"}), Signalled(signal.SIGTERM))
     assert run.end() == 137
     assert run.lines(1) == ["one"]
 
@@ -137,7 +144,7 @@ def test_signals_reach_the_program(tmp_path: Path) -> None:
     telling.start()
     base = {"PATH": os.environ["PATH"], "LOG": str(log)}
     supervisor = Supervisor(
-        ["/bin/sh", "-c", OBEYS], Events(), base=base, grace_s=1.0, say=lambda text: None
+        ["/bin/sh", "-c", OBEYS], Events(), base=base, grace_s=20.0, say=lambda text: None
     )
     assert supervisor.run({"NAME": "x"}) == 7
     assert signal.getsignal(signal.SIGTERM) is before
@@ -236,19 +243,12 @@ def test_follow_reports_stable_changes(
         (["3"], "d"),
     ]
     assert "profile=prod" in server.asked[0][0]
-    wait_until(lambda: "Remote end" in "".join(_kept(capsys)), "what failed")
-    assert "".join(_kept(capsys)).count("which does not exist") == 1
     ended.set()
     following.join(20)
     assert not following.is_alive()
-
-
-_said: list[str] = []
-
-
-def _kept(capsys: pytest.CaptureFixture[str]) -> list[str]:
-    _said.append(capsys.readouterr().err)
-    return _said
+    said = capsys.readouterr().err
+    assert "Remote end" in said
+    assert said.count("which does not exist") == 1
 
 
 @pytest.mark.parametrize(

@@ -86,7 +86,12 @@ async def until_blocked(admin: asyncpg.Connection) -> None:
 @asynccontextmanager
 async def silenced(admin: asyncpg.Connection) -> AsyncIterator[None]:
     """Pause the plugin's present sessions: their sockets stay open, but nothing answers."""
-    pids = await admin.fetchval(f"SELECT array_agg(pid) {SESSIONS} AND wait_event = 'ClientRead'")
+    # A session that has sent its answer may not yet wait for the next query.
+    when_all_wait = "HAVING every(wait_event IS NOT DISTINCT FROM 'ClientRead')"
+    pids: list[int] = []
+    async with asyncio.timeout(20):
+        while not pids:
+            pids = await admin.fetchval(f"SELECT array_agg(pid) {SESSIONS} {when_all_wait}")
 
     def send(number: int) -> None:
         for pid in pids:

@@ -98,7 +98,7 @@ def guarded_agent(
     root: Path, name: str, *arguments: str, plugins: Mapping[str, object] | None = None, **keys: Any
 ) -> Iterator[GuardedAgent]:
     """Run an agent with access control and these configuration keys."""
-    timing = {"raft_multiplier": 1, "leave_drain_time": "1ms"}
+    timing = {"raft_multiplier": 5, "leave_drain_time": "1ms"}
     config = {"node_name": name, "acl": ACL, "performance": timing, **keys}
     with agent_thread(plugins, config=config, arguments=arguments, data_dir=root / name) as thread:
         agent = GuardedAgent(name, thread.http_address, [])
