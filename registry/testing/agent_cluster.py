@@ -103,7 +103,7 @@ class AgentCluster:
             if not agent.is_running:
                 agent.start(wait=False)
         if wait:
-            wait_until(self.is_whole, self._missing)
+            wait_until(self.is_whole, self._missing, seconds=90)
         return self
 
     @property
