@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from registry.agent.protocols import Backend
-from registry.agent.views.kept import AGE_S_MIN, KeptView, KeptViews
+from registry.agent.views.cache import AGE_S_MIN, CachedView, ViewCache
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import View
 from registry.server.reading.cache_validator import CacheValidator
@@ -23,7 +23,7 @@ from registry.values.recorder import Recorder
 _STALE: Final = ReadOptions(mode="stale")
 
 
-class LocalView(KeptView):
+class LocalView(CachedView):
     _views: LocalViews
 
     def __init__(self, views: LocalViews, query: Query, key: ViewKey, result: ReadResult) -> None:
@@ -58,7 +58,7 @@ class LocalView(KeptView):
             self.result = newer.result
 
 
-class LocalViews(KeptViews[LocalView]):
+class LocalViews(ViewCache[LocalView]):
     """Implements `Views` on a server. `backend` is the one of its front ends."""
 
     def __init__(

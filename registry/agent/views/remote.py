@@ -21,8 +21,8 @@ from functools import partial
 from typing import Final
 
 from registry.agent.client_backend import ClientBackend
+from registry.agent.views.cache import AGE_S_MIN, REFUSED_S, CachedView, ViewCache
 from registry.agent.views.draft import Draft
-from registry.agent.views.kept import AGE_S_MIN, REFUSED_S, KeptView, KeptViews
 from registry.agent.views.subscription import Subscription
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import View
@@ -48,7 +48,7 @@ TERMS_WAIT_S: Final = 5.0
 _TERMS_MAX: Final = 4096
 
 
-class RemoteView(KeptView):
+class RemoteView(CachedView):
     _views: RemoteViews
 
     def __init__(
@@ -139,7 +139,7 @@ class RemoteView(KeptView):
         self._current_at_s = max(self._current_at_s, at_s)
 
 
-class RemoteViews(KeptViews[RemoteView]):
+class RemoteViews(ViewCache[RemoteView]):
     """Implements `Views` on a client agent. `run` owns the subscription."""
 
     def __init__(
@@ -160,7 +160,7 @@ class RemoteViews(KeptViews[RemoteView]):
         #: Whether the server of the subscription has a leader.
         self._is_live = False
         self._random = random.Random()
-        #: No views are kept until this time, because the server does not know subscriptions.
+        #: No views are cached until this time, because the server does not know subscriptions.
         self._unsupported_until_s = 0.0
 
     def covers(self, query: Query) -> bool:
@@ -179,7 +179,7 @@ class RemoteViews(KeptViews[RemoteView]):
     async def _load(self, query: Query, key: ViewKey) -> View:
         token = key[1]
         result = await self.read(query, token)
-        # A view that is kept, but may not be served now, can be newer than this result.
+        # A view that is cached, but may not be served now, can be newer than this result.
         version = None if self.table.get(key) else await self._version_of(key, result)
         if version is None or self.table.get(key) or not self.covers(query):
             return View(self, query, token, result)

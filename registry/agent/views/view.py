@@ -42,7 +42,7 @@ class View:
     def use(self, result: ReadResult) -> bool:
         """Whether `result`, or anything derived from it, may be served. This counts as a use.
 
-        False if the result was replaced, the view is not kept, or its token is no longer valid.
+        False if the result was replaced, the view is not cached, or its token is no longer valid.
         """
         return False
 
@@ -62,18 +62,18 @@ class Views:
         self.backend = backend
 
     def covers(self, query: Query) -> bool:
-        """Whether views of this query are kept. If not, an ordinary read is cheaper."""
+        """Whether views of this query are cached. If not, an ordinary read is cheaper."""
         return False
 
-    def may_keep(self, query: Query, token: str) -> bool:
-        """Like `covers`, but also false if this query or its last result cannot be kept."""
+    def is_cacheable(self, query: Query, token: str) -> bool:
+        """Like `covers`, but also false if this query or its last result cannot be cached."""
         return False
 
     def is_half_full(self) -> bool:
         """Whether the views take half of their memory."""
         return False
 
-    def kept(self, query: Query, token: str) -> View | None:
+    def peek(self, query: Query, token: str) -> View | None:
         """Return the view if there is one, whether or not its result may be served now."""
         return None
 
@@ -85,7 +85,7 @@ class Views:
         """Return the view, after a read if `find` has none. Raises what a read raises.
 
         Concurrent callers share the read. The result may be served once in any case. But one that
-        is too large or has a secret is not kept: `View.use` is then false from the start.
+        is too large or has a secret is not cached: `View.use` is then false from the start.
         """
         return View(self, query, token, await self.read(query, token))
 

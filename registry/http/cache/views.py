@@ -42,15 +42,15 @@ class ViewResponder:
     ) -> ApiResponse:
         """As in Consul, a read is a hit unless it creates the view or waits for a change."""
         views, token, miss = request.agent.views, request.token, partial(_as_miss, render)
-        if not views.may_keep(query, token):
+        if not views.is_cacheable(query, token):
             return await self._read(request, query, options, miss)
-        kept = views.kept(query, token)
+        cached = views.peek(query, token)
         view = await views.open(query, token)
         has_waited = options.min_index > 0 and view.result.index <= options.min_index
         found = await wait_at_any_age(views, view, options)
         if isinstance(found, ReadOptions):
             return await self._read(request, query, found, miss)
-        if found is not kept:
+        if found is not cached:
             return await miss(found.result_now(options.mode))
         if has_waited:
             return await self._from_view(request, found, miss, has_waited=True)

@@ -50,7 +50,7 @@ async def test_changed_waits_for_a_newer_result(server: Server) -> None:
     assert [key for key, _ in view.result.value] == [b"a", b"ab"]
 
 
-async def test_a_result_that_is_too_large_is_served_but_not_kept(server: Server) -> None:
+async def test_a_result_that_is_too_large_is_served_but_not_cached(server: Server) -> None:
     views = views_of(server)
     await server.write(KvSet(key=b"a", value=bytes(200_000)))
     view = await views.open(KEY, "")

@@ -15,7 +15,7 @@ from registry.acl import tracing
 from registry.agent.client_backend import ClientBackend
 from registry.agent.server_or_client import ClientRole
 from registry.agent.telemetry.metrics import Metrics
-from registry.agent.views import kept, remote
+from registry.agent.views import cache, remote
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.config.values import Acl, AgentConfig, Performance
 from registry.errors import NotFound, RateLimited, TokenNotFound
@@ -159,7 +159,7 @@ async def test_an_idle_view_is_dropped_on_both_sides(
         async with asyncio.TaskGroup() as group:
             group.create_task(awaited.changed(awaited.result.index))
             await until(lambda: awaited.waiters)
-            monkeypatch.setattr(kept, "IDLE_S", 0)
+            monkeypatch.setattr(cache, "IDLE_S", 0)
             await member.server.write(KvSet(key=b"b", value=b"2"))
         assert (idle.is_dropped, keys_of(awaited)) == (True, [b"a", b"b"])
         await until(lambda: len(member.server.subscriptions.results) < 2)
@@ -190,7 +190,7 @@ async def test_a_view_ages_at_a_server_without_a_leader(monkeypatch: pytest.Monk
             await until(lambda: view.is_confirmed and view.age_s > 0)
 
 
-async def test_with_an_older_server_nothing_is_kept(member: LocalServer) -> None:
+async def test_with_an_older_server_nothing_is_cached(member: LocalServer) -> None:
     rpc = member.network.rpc
     rpc.handlers = {name: each for name, each in rpc.handlers.items() if name != FOLLOW}
     async with views_at([member.address]) as views:
@@ -442,7 +442,7 @@ async def test_the_steps_to_a_shared_result_have_no_hidden_rows(agent: Guarded) 
         assert b"hidden" not in encode(await next_updates(slow))
 
 
-async def test_a_secret_is_never_kept(agent: Guarded) -> None:
+async def test_a_secret_is_never_cached(agent: Guarded) -> None:
     query = KvList(prefix=b"", reveals=True)
     async with views_of(agent) as views:
         view = await followed(views, query, "root")

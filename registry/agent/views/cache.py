@@ -19,7 +19,7 @@ from registry.values.recorder import Recorder
 #: A view that is not used for this long is dropped.
 IDLE_S: Final = 3600.0
 
-#: A result that could not be kept is not examined again for this long.
+#: A result that could not be cached is not examined again for this long.
 REFUSED_S: Final = 60.0
 _REFUSED_BYTES_MAX: Final = 1 << 20
 
@@ -30,7 +30,7 @@ _TOKEN_LENGTH_MAX: Final = 1024
 AGE_S_MIN: Final = 1.0
 
 
-class KeptView(View):
+class CachedView(View):
     """A view that is in the table, or was."""
 
     def __init__(self, views: Views, query: Query, key: ViewKey, result: ReadResult) -> None:
@@ -41,10 +41,10 @@ class KeptView(View):
         self.waiters = 0
 
 
-V = TypeVar("V", bound=KeptView)
+V = TypeVar("V", bound=CachedView)
 
 
-class KeptViews(Views, Generic[V]):
+class ViewCache(Views, Generic[V]):
     """Views in a table. A subclass loads them, and keeps them current."""
 
     def __init__(self, backend: Backend, bytes_max: int, recorder: Recorder) -> None:
@@ -53,13 +53,13 @@ class KeptViews(Views, Generic[V]):
         self._bytes_max = bytes_max
         self._recorder = recorder
         self._loads = SingleFlight()
-        #: The time until which each key is not kept.
+        #: The time until which each key is not cached.
         self._refused = BoundedDict[ViewKey, float](_REFUSED_BYTES_MAX)
 
     def covers(self, query: Query) -> bool:
         return self._bytes_max > 0 and type(query) in VIEWED_QUERIES
 
-    def may_keep(self, query: Query, token: str) -> bool:
+    def is_cacheable(self, query: Query, token: str) -> bool:
         if not self.covers(query):
             return False
         key = encode_query(query), token
@@ -69,17 +69,17 @@ class KeptViews(Views, Generic[V]):
     def is_half_full(self) -> bool:
         return 2 * self.table.bytes >= self._bytes_max
 
-    def kept(self, query: Query, token: str) -> V | None:
+    def peek(self, query: Query, token: str) -> V | None:
         return self.table.get((encode_query(query), token))
 
     def find(self, query: Query, token: str) -> V | None:
-        view = self.kept(query, token)
+        view = self.peek(query, token)
         return view if view is not None and view.use(view.result) else None
 
     async def open(self, query: Query, token: str) -> View:
         if (view := self.find(query, token)) is not None:
             return view
-        if not self.may_keep(query, token):
+        if not self.is_cacheable(query, token):
             return await super().open(query, token)
         self._recorder.count("views.load")
         return await self._load_once(query, (encode_query(query), token))
@@ -96,7 +96,7 @@ class KeptViews(Views, Generic[V]):
         view.is_dropped = True
 
     async def _version_of(self, key: ViewKey, result: ReadResult) -> Version | None:
-        """Return the version of a result, or None if it must not be kept."""
+        """Return the version of a result, or None if it must not be cached."""
         try:
             return (await content_of(result, self.table.result_bytes_max)).version
         except NotViewable:
