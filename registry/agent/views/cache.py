@@ -26,6 +26,9 @@ _REFUSED_BYTES_MAX: Final = 1 << 20
 #: Any client can send any text as a token. With access control, a longer one is never valid.
 _TOKEN_LENGTH_MAX: Final = 1024
 
+#: While this many callers wait for a first read, `has_room` is false.
+_OPENING_MAX: Final = 64
+
 #: An age below this counts as 0. A change of servers takes less, and so does a leader's heartbeat.
 AGE_S_MIN: Final = 1.0
 
@@ -50,14 +53,15 @@ class ViewCache(Views, Generic[V]):
     def __init__(self, backend: Backend, bytes_max: int, recorder: Recorder) -> None:
         super().__init__(backend)
         self.table = ViewTable[V](bytes_max, self._dropped)
-        self._bytes_max = bytes_max
+        self._is_enabled = bytes_max > 0
+        self._opening = 0
         self._recorder = recorder
         self._loads = SingleFlight()
         #: The time until which each key is not cached.
         self._refused = BoundedDict[ViewKey, float](_REFUSED_BYTES_MAX)
 
     def covers(self, query: Query) -> bool:
-        return self._bytes_max > 0 and type(query) in VIEWED_QUERIES
+        return self._is_enabled and type(query) in VIEWED_QUERIES
 
     def is_cacheable(self, query: Query, token: str) -> bool:
         if not self.covers(query):
@@ -66,8 +70,8 @@ class ViewCache(Views, Generic[V]):
         is_small = len(key[0]) <= limits.BLOCKING_READ.maximum and len(token) <= _TOKEN_LENGTH_MAX
         return is_small and self._refused.get(key, 0) <= time.monotonic()
 
-    def is_half_full(self) -> bool:
-        return 2 * self.table.bytes >= self._bytes_max
+    def has_room(self) -> bool:
+        return self._opening < _OPENING_MAX and not self.table.is_half_full
 
     def peek(self, query: Query, token: str) -> V | None:
         return self.table.get((encode_query(query), token))
@@ -82,7 +86,11 @@ class ViewCache(Views, Generic[V]):
         if not self.is_cacheable(query, token):
             return await super().open(query, token)
         self._recorder.count("views.load")
-        return await self._load_once(query, (encode_query(query), token))
+        self._opening += 1
+        try:
+            return await self._load_once(query, (encode_query(query), token))
+        finally:
+            self._opening -= 1
 
     def set_gauges(self, recorder: Recorder) -> None:
         recorder.gauge("views.count", len(self.table))

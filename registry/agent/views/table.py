@@ -67,6 +67,11 @@ class ViewTable(Generic[V]):
         """The estimated memory of all views."""
         return self._empty.cost + self._filled.cost
 
+    @property
+    def is_half_full(self) -> bool:
+        """Whether the empty results, or the others, take half of their memory."""
+        return any(2 * each.cost >= each.cost_max for each in (self._empty, self._filled))
+
     def get(self, key: ViewKey) -> V | None:
         entry = self._entries.get(key)
         return None if entry is None else entry.view

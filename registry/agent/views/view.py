@@ -69,8 +69,8 @@ class Views:
         """Like `covers`, but also false if this query or its last result cannot be cached."""
         return False
 
-    def is_half_full(self) -> bool:
-        """Whether the views take half of their memory."""
+    def has_room(self) -> bool:
+        """Whether a caller that can do without a view should open one."""
         return False
 
     def peek(self, query: Query, token: str) -> View | None:

@@ -47,7 +47,7 @@ async def wait_while_current(
     if (view := views.find(query, token)) is None:
         # Watchers can wait at a server. They must not displace the views that an outage needs, nor
         # those of each other.
-        if views.is_half_full() or not views.is_cacheable(query, token):
+        if not (views.has_room() and views.is_cacheable(query, token)):
             return options
         view = await views.open(query, token)
     while view.use(view.result) and not view.age_s and not _is_lock(view.result):
