@@ -106,8 +106,10 @@ class AgentProcess:
 
     def write_config(self, file_name: str, content: object) -> Path:
         path = self.config_dir / file_name
-        path.write_text(content if isinstance(content, str) else json.dumps(content))
-        return path
+        # Write and rename, so that the agent never reads half a file.
+        beside = self.config_dir.with_name(f"{self.config_dir.name}.new")
+        beside.write_text(content if isinstance(content, str) else json.dumps(content))
+        return beside.replace(path)
 
     def start(self, *, wait: bool = True) -> AgentProcess:
         with self.log_path.open("ab") as log:

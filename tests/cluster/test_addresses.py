@@ -49,9 +49,12 @@ pytestmark = pytest.mark.slow
 ROUNDS = size(1, 20)
 SEED = seed_from("REGISTRY_ADDRESS_SEED")
 
-#: Time limits in seconds, after the start of the last agent.
+#: Limits for the measured times in seconds, after the start of the last agent.
 WRITE_MAX = 15.0
 CONFIGURED_MAX = 30.0
+
+#: How long to wait for a write, or for the voters.
+PATIENCE_S = 60.0
 
 #: Maximum pause between the starts of two agents.
 START_PAUSE_MAX = 0.5
@@ -96,7 +99,7 @@ def test_a_cluster_continues_after_all_addresses_changed(
             began = time.monotonic()
             wait_for_write(cluster, f"{prefix}/after")
             wrote_after.append(time.monotonic() - began)
-            wait_for_voters(cluster, CONFIGURED_MAX - wrote_after[-1])
+            wait_for_voters(cluster)
             configured_after.append(time.monotonic() - began)
         assert min(fewest) >= 2, f"voters were removed, seed {SEED}"
         keys = client.client.get(f"/v1/kv/{choose.__name__}?keys").json()
@@ -107,6 +110,8 @@ def test_a_cluster_continues_after_all_addresses_changed(
             f"most, all voters listed at their addresses after {max(configured_after):.1f} s at "
             f"most; seed {SEED}"
         )
+    assert_in_time(max(wrote_after), WRITE_MAX, "the next write")
+    assert_in_time(max(configured_after), CONFIGURED_MAX, "the new configuration")
 
 
 def stop_all(cluster: AgentCluster, *, kill: bool) -> None:
@@ -117,17 +122,17 @@ def stop_all(cluster: AgentCluster, *, kill: bool) -> None:
 
 def wait_for_write(cluster: AgentCluster, key: str) -> None:
     (client,) = cluster.clients
-    wait_until(lambda: wrote(client, key), logs(cluster), seconds=WRITE_MAX)
+    wait_until(lambda: wrote(client, key), logs(cluster), seconds=PATIENCE_S)
 
 
-def wait_for_voters(cluster: AgentCluster, seconds: float) -> None:
+def wait_for_voters(cluster: AgentCluster) -> None:
     """Wait until the configuration has all servers as voters with their own addresses."""
     (client,) = cluster.clients
     expected = {server.name: rpc_address(server) for server in cluster.servers}
     wait_until(
         lambda: voters(client) == expected,
         lambda: f"voters {expected}; there are {voters(client)}\n{logs(cluster)()}",
-        seconds=seconds,
+        seconds=PATIENCE_S,
     )
 
 
@@ -188,7 +193,7 @@ def test_a_single_server_rejoins_from_a_new_address(cluster: AgentCluster) -> No
     kill_and_move(cluster, moving)
     with watched_voters(cluster) as fewest:
         moving.start(wait=False)
-        wait_for_voters(cluster, CONFIGURED_MAX)
+        wait_for_voters(cluster)
         wait_until(lambda: moving.is_ready(), logs(cluster))
     assert min(fewest) == 3
 
@@ -202,12 +207,21 @@ def test_a_wiped_server_with_a_configured_id_rejoins_from_a_new_address(tmp_path
         kill_and_move(cluster, moving)
         shutil.rmtree(moving.data_dir)
         moving.start(wait=False)
-        wait_until(moving.is_ready, logs(cluster), seconds=CONFIGURED_MAX)
-        wait_for_voters(cluster, CONFIGURED_MAX)
+        wait_until(moving.is_ready, logs(cluster), seconds=PATIENCE_S)
+        wait_for_voters(cluster)
         wait_until(lambda: moving.client.get("/v1/kv/before?stale", accept=(200, 404)).body, "data")
 
 
 # False and copied servers
+
+
+@pytest.fixture(scope="module")
+def steady(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
+    """A cluster that keeps its leader on a busy machine, and while a disk is copied."""
+    root, config = tmp_path_factory.mktemp("steady"), {"performance": {"raft_multiplier": 5}}
+    with ClusterOnChosenEngine(root, clients=1, config=config) as cluster:
+        wait_for_voters(cluster)
+        yield cluster
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,11 +263,11 @@ def forged_messages(sender: str, receiver: str, cluster_id: str) -> list[bytes]:
     ]
 
 
-async def test_connections_with_false_server_names_have_no_effect(cluster: AgentCluster) -> None:
+async def test_connections_with_false_server_names_have_no_effect(steady: AgentCluster) -> None:
     """For each server, two connections claim to be the other two servers at another address."""
-    before = await asyncio.to_thread(Leadership.of, cluster)
-    ids = {server.name: node_id(server) for server in cluster.servers}
-    (client,) = cluster.clients
+    before = await asyncio.to_thread(Leadership.of, steady)
+    ids = {server.name: node_id(server) for server in steady.servers}
+    (client,) = steady.clients
     heard: list[bytes] = []
     listener = RpcServer(Hello("dc1", "stranger"), NullRecorder(), admit=lambda hello: "")
     listener.serve({}, {"raft": lambda caller, body: heard.append(body)})
@@ -262,7 +276,7 @@ async def test_connections_with_false_server_names_have_no_effect(cluster: Agent
     async with asyncio.TaskGroup() as group:
         listening = group.create_task(listener.run())
         connections = []
-        for server, other in permutations(cluster.servers, 2):
+        for server, other in permutations(steady.servers, 2):
             hello = Hello("dc1", other.name, ids[other.name], elsewhere)
             listener.hello = hello
             connection = await dial(rpc_address(server), hello)
@@ -283,18 +297,18 @@ async def test_connections_with_false_server_names_have_no_effect(cluster: Agent
             connection.close()
         listening.cancel()
     assert heard == []
-    assert await asyncio.to_thread(Leadership.of, cluster) == before
+    assert await asyncio.to_thread(Leadership.of, steady) == before
     assert_in_time(max(latencies), 1, "the slowest write")
     assert_in_time(statistics.median(latencies), 0.2, "the median write")
 
 
 @pytest.mark.parametrize("name", ["", "copy"], ids=["same-name", "other-name"])
 def test_a_copy_of_a_running_server_is_ignored(
-    cluster: AgentCluster, tmp_path: Path, name: str
+    steady: AgentCluster, tmp_path: Path, name: str
 ) -> None:
     """This happens if a backup of a server's disk is started beside the server."""
-    before = Leadership.of(cluster)
-    original = cluster.leader() if name else cluster.followers()[0]
+    before = Leadership.of(steady)
+    original = steady.leader() if name else steady.followers()[0]
     copy = AgentProcess(
         tmp_path,
         name=name or original.name,
@@ -308,13 +322,13 @@ def test_a_copy_of_a_running_server_is_ignored(
     try:
         wait_until(
             lambda: "a copy" in copy.log_path.read_text(),
-            lambda: f"a copy that says what it is:\n{copy.log_tail(6000)}\n{logs(cluster)()}",
+            lambda: f"a copy that says what it is:\n{copy.log_tail(6000)}\n{logs(steady)()}",
         )
-        (client,) = cluster.clients
+        (client,) = steady.clients
         for number in range(20):
             assert wrote(client, f"copies/{number}")
             time.sleep(0.05)
-        assert Leadership.of(cluster) == before
+        assert Leadership.of(steady) == before
         assert raft_block(original)["term"] == before.term
     finally:
         copy.kill()

@@ -20,7 +20,7 @@ QUICK = {"gossip_interval": "50ms", "probe_interval": "200ms", "probe_timeout": 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
     config = {
-        "gossip_lan": {**QUICK, "suspicion_mult": 2},
+        "gossip_lan": {**QUICK, "suspicion_mult": 20},  # an agent may stall for 4 s
         "performance": {"raft_multiplier": 1},
         "log_level": "debug",
     }
@@ -33,8 +33,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
 
 @pytest.fixture
 def owner(cluster: AgentCluster) -> AgentProcess:
-    """The agent that owns the services."""
-    return cluster.clients[0]
+    """The agent that owns the services. After its restart, the catalog learns that it is back."""
+    agent = cluster.clients[0]
+    wait_until(lambda: serf_health(cluster.servers[0], agent) == {"passing"}, "a healthy owner")
+    return agent
 
 
 @pytest.fixture
@@ -54,6 +56,11 @@ def own_services(agent: AgentProcess) -> set[str]:
 def in_catalog(agent: AgentProcess, service: str) -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = agent.client.get(f"/v1/health/service/{service}").json()
     return found
+
+
+def serf_health(asked: AgentProcess, agent: AgentProcess) -> set[str]:
+    checks = asked.client.get(f"/v1/health/node/{agent.name}").json()
+    return {check["Status"] for check in checks if check["CheckID"] == "serfHealth"}
 
 
 def register(agent: AgentProcess, service: str) -> None:
@@ -96,12 +103,7 @@ def test_an_agent_executes_orders_after_its_restart(
     register(owner, "late")
     register(owner, "later")
     owner.kill()
-
-    def is_critical() -> bool:
-        checks = other.client.get(f"/v1/health/node/{owner.name}").json()
-        return {c["Status"] for c in checks if c["CheckID"] == "serfHealth"} == {"critical"}
-
-    wait_until(is_critical, "the failure of the agent in the catalog")
+    wait_until(lambda: serf_health(other, owner) == {"critical"}, "its failure in the catalog")
     assert "is down" in put(other, "remove", node=owner.name, service="late")["Note"]
     where = {"node": owner.name, "service": "later"}
     assert "is down" in put(other, "maintenance", **where, enable="true")["Note"]

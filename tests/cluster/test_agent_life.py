@@ -193,8 +193,10 @@ def test_the_log_is_also_written_to_a_file(tmp_path: Path) -> None:
     path = tmp_path / "log" / "agent.log"
     path.parent.mkdir()
     with AgentProcess(tmp_path / "agent", arguments=("-dev", f"-log-file={path}")):
-        lines = [file.read_text() for file in path.parent.iterdir()]
-        assert "New leader elected" in "".join(lines)
+        wait_until(
+            lambda: any("New leader elected" in file.read_text() for file in path.parent.iterdir()),
+            "the line in the file",
+        )
 
 
 # Restarts

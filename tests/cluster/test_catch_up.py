@@ -50,6 +50,7 @@ SHORT_CONFIG: dict[str, object] = {
     "raft_snapshot_threshold": 500,
     "raft_snapshot_interval": "500ms",
     "raft_trailing_logs": 500,
+    "performance": {"raft_multiplier": 5},  # an election would fail writes
 }
 LONG_CONFIG: dict[str, object] = {"performance": {}}
 
@@ -200,8 +201,9 @@ async def test_a_follower_that_was_down_catches_up_from_a_snapshot(
         for number in range(WRITERS):
             group.create_task(load.write((leader, other)[number % 2], number))
         await until(lambda: load.has(20 * WRITERS), "the writers are under way", seconds=60)
-        normal_from = loop.time()
+        normal_from, before = loop.time(), len(load.times)
         await asyncio.sleep(NORMAL_S)  # the measurement itself
+        await until(lambda: load.has(before + WRITERS), "writes to measure")
         normal_to = loop.time()
 
         behind.kill()

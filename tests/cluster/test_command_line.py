@@ -20,9 +20,9 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[AgentProc
     """A server "one", and a client agent "two" with a service. Both accept `exec`."""
     root = tmp_path_factory.mktemp("agents")
     on: dict[str, object] = {"disable_remote_exec": False}
-    with AgentProcess(
-        root / "one", arguments=("-dev",), config={**on, "data_dir": ""}, name="one"
-    ) as server:
+    # With the gossip of -dev, a client that stalls for half a second fails and loses its sessions.
+    patient = {**on, "data_dir": "", "gossip_lan": {"suspicion_mult": 100}}
+    with AgentProcess(root / "one", arguments=("-dev",), config=patient, name="one") as server:
         first = f"127.0.0.1:{server.ports['serf_lan']}"
         config = {**on, **SERVICE, "start_join": [first]}
         with AgentProcess(root / "two", arguments=(), config=config, name="two") as client:
@@ -46,7 +46,8 @@ def finished(output: str) -> set[str]:
 def test_exec_on_many_nodes(
     agents: tuple[AgentProcess, AgentProcess], asked: int, filters: list[str], nodes: set[str]
 ) -> None:
-    output = agents[asked].run("exec", "-wait=2s", *filters, "echo hello", status=0 if nodes else 2)
+    wait = "-wait=5s" if nodes else "-wait=2s"  # the command gives up on nodes that answer later
+    output = agents[asked].run("exec", wait, *filters, "echo hello", status=0 if nodes else 2)
     assert finished(output) == nodes
     assert set(re.findall(r"    (\w+): hello", output)) == nodes
     assert f"{len(nodes)} / {len(nodes)} node(s) completed" in output

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from registry.client import AgentUnreachable, ApiError, Client
-from registry.testing.process import AgentProcess
+from registry.testing.process import AgentProcess, wait_until
 from support.campaign import size
 from support.seeds import seed_from
 
@@ -48,6 +48,10 @@ class Writer(threading.Thread):
             self.next += 1
 
 
+def wait_for_writes(writers: list[Writer]) -> None:
+    wait_until(lambda: all(len(each.acknowledged) > 1 for each in writers), "writes of each writer")
+
+
 def stored(client: Client) -> dict[str, int]:
     return {
         entry["Key"]: int(base64.b64decode(entry["Value"])) for entry in client.kv_list("crash/")
@@ -78,6 +82,7 @@ def test_every_acknowledged_write_survives_a_kill(tmp_path, capsys, engine, roun
             writers = [Writer(agent.client, number, first[number]) for number in range(WRITERS)]
             for writer in writers:
                 writer.start()
+            wait_for_writes(writers)
             time.sleep(rng.uniform(0.05, 0.8))  # the random delay itself
             agent.kill()
             for writer in writers:

@@ -24,7 +24,7 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import size
+from support.campaign import assert_in_time, size
 from support.chosen_engine import ClusterOnChosenEngine
 from support.kv_load import KvLoad
 from support.seeds import seed_from
@@ -181,9 +181,9 @@ def ended(agent: AgentProcess, cause: str) -> float:
     wait_until(
         lambda: not agent.is_running,
         lambda: f"the end of a server whose disk fails ({cause}):\n{agent.log_tail()}",
-        seconds=ENDED_WITHIN,
     )
     took = time.monotonic() - began
+    assert_in_time(took, ENDED_WITHIN, "the end of the server")
     last_lines = agent.log_tail().splitlines()[-3:]
     assert agent.process.returncode == 1, agent.log_tail()
     assert any(cause in line for line in last_lines), "\n".join(last_lines)

@@ -38,6 +38,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
         client.client.put("/v1/agent/check/pass/up")
         for agent in running.agents:
             wait_until(gives(agent, 1), f"{agent.name} knows web")
+            wait_until(gives(agent, 3, "consul.service.consul"), f"{agent.name} knows the servers")
         yield running
 
 
@@ -46,7 +47,7 @@ def ask(
 ) -> dns.message.Message:
     query = dns.message.make_query(name, rdtype, use_edns=False)
     send = dns.query.tcp if over_tcp else dns.query.udp
-    return send(query, agent.address, timeout=10, port=agent.ports["dns"])
+    return send(query, agent.address, timeout=30, port=agent.ports["dns"])
 
 
 def records(answer: dns.message.Message) -> list[str]:

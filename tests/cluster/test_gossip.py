@@ -53,6 +53,7 @@ from registry.membership.swim.wire import (
     encode_push_pull,
 )
 from registry.state.regexp import compile_pattern
+from registry.testing.ports import free_ports
 from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
 from registry.values.recorder import NullRecorder
@@ -158,10 +159,7 @@ def has_line(path: Path, line: str) -> bool:
 
 
 def closed_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
+    return free_ports(1)[0]
 
 
 async def test_two_members_join_and_leave() -> None:
@@ -170,6 +168,7 @@ async def test_two_members_join_and_leave() -> None:
         assert beta.pool.local_member().tags == {"role": "node"}
         await beta.pool.leave()
         await alpha.until_sees("beta", MemberStatus.LEFT)
+        await alpha.until(lambda: MemberEventKind.LEAVE in alpha.kinds("beta"))
         assert alpha.kinds("beta") == [MemberEventKind.JOIN, MemberEventKind.LEAVE]
         await beta.task  # a leave ends `run`
 
@@ -339,13 +338,15 @@ async def test_a_wrong_key_is_rejected() -> None:
 
 async def test_a_member_rejoins_from_its_snapshot_file(tmp_path: Path) -> None:
     snapshot = tmp_path / "serf" / "local.snapshot"
+    # At another address, it would miss the gossip that alpha sends to the old one.
+    own = {"snapshot_file": snapshot, "bind": ("127.0.0.1", closed_port())}
     async with member("alpha") as alpha:
-        async with member("beta", snapshot_file=snapshot) as beta:
+        async with member("beta", **own) as beta:
             await beta.pool.join([alpha.where])
             alpha.pool.user_event("old", b"")
             await beta.until(lambda: any(isinstance(event, UserEvent) for event in beta.heard))
             await until(lambda: has_line(snapshot, "event-clock: 1"))
-        async with member("beta", snapshot_file=snapshot) as beta:
+        async with member("beta", **own) as beta:
             await beta.until_sees("alpha", MemberStatus.ALIVE)
             alpha.pool.user_event("new", b"")
             await beta.until(lambda: any(isinstance(event, UserEvent) for event in beta.heard))
@@ -354,7 +355,7 @@ async def test_a_member_rejoins_from_its_snapshot_file(tmp_path: Path) -> None:
             await beta.pool.leave()
             await beta.task
         assert "leave" in snapshot.read_text().splitlines()
-        async with member("beta", snapshot_file=snapshot) as beta:
+        async with member("beta", **own) as beta:
             await beta.pool.leave()
             await beta.task
             assert [one.name for one in beta.pool.members()] == ["beta"]

@@ -17,6 +17,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest import mock
 
 import dns.asyncquery
 import dns.message
@@ -217,10 +218,12 @@ def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         (isolation, ("MIDDLEWARE_LIMIT_S", "HANDLER_LIMIT_S", "METRICS_LIMIT_S", "PANEL_LIMIT_S")),
         (isolation, ("FILTER_LIMIT_S",)),
         (lifecycle, ("START_LIMIT_S", "CHANGED_LIMIT_S", "STOP_LIMIT_S")),
-        (collection, ("COLLECT_LIMIT_S", "CLOSE_LIMIT_S")),
+        (collection, ("CLOSE_LIMIT_S",)),
     ):
         for name in names:
             monkeypatch.setattr(module, name, 0.2)
+    # Each plugin must get its contributions through this limit, even on a busy machine.
+    monkeypatch.setattr(collection, "COLLECT_LIMIT_S", 5.0)
 
 
 #: Measures how late it wakes from short sleeps, to detect delays by the machine itself.
@@ -357,8 +360,9 @@ async def _call_every_hook(agent: InProcessAgent, plugins: dict[str, Any]) -> No
     await until(lambda: plugins["changes"].calls, "the new settings", seconds=45)
     (agent.config_dir / "x.hostile").write_text("{}")
     await until(lambda: plugins["sources"].calls, "the new file", seconds=45)
-    await asyncio.to_thread(agent.plugins.cli_commands)
-    await asyncio.to_thread(agent.plugins.storage_engines)
+    with mock.patch.object(collection, "COLLECT_LIMIT_S", 0.2):
+        await asyncio.to_thread(agent.plugins.cli_commands)
+        await asyncio.to_thread(agent.plugins.storage_engines)
     await until(lambda: plugins["handlers"].calls, "the watch", seconds=45)
     await until(lambda: plugins["sinks"].calls, "the changes", seconds=45)
     assert json.loads((await http.get("/v1/kv/k0")).text)[0]["Value"] == "MQ=="

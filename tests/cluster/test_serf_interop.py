@@ -49,6 +49,9 @@ pytestmark = [
 KEY, NEW_KEY = b"0123456789abcdef", b"f" * 32
 
 
+#: Later answers are lost. The default of this profile, 1.6 s, is too short on a busy machine.
+QUERY_TIMEOUT_MS = 5000
+
 _hosts = itertools.count(20)
 
 HANDLER = """#!/bin/sh
@@ -288,10 +291,11 @@ async def queries_both_ways(alpha: Agent, beta: Agent, gamma: Ours, delta: Ours)
     So several share a Lamport time.
     """
     only_beta: list[Filter] = [TagFilter("role", "^d"), NodeFilter(("alpha", "beta"))]
+    options = ("-format=json", "-tag=role=ours", f"-timeout={QUERY_TIMEOUT_MS}ms")
     async with asyncio.TaskGroup() as group:
         asked = group.create_task(answers_to(gamma, wants_acks=True, relay_factor=1))
         filtered = group.create_task(answers_to(delta, filters=only_beta))
-        reply = group.create_task(alpha.run("query", "-format=json", "-tag=role=ours", "who"))
+        reply = group.create_task(alpha.run("query", *options, "who"))
         reached = group.create_task(beta.run("reachability"))
     names = ("alpha", "beta", "gamma", "delta")
     acknowledged = {answer.node for answer in asked.result() if answer.is_ack}
@@ -314,7 +318,11 @@ async def answers_to(
 ) -> list[QueryAnswer]:
     question = asker.pool.query(
         NewQuery(
-            name="who", filters=tuple(filters), wants_acks=wants_acks, relay_factor=relay_factor
+            name="who",
+            filters=tuple(filters),
+            wants_acks=wants_acks,
+            relay_factor=relay_factor,
+            timeout_ms=QUERY_TIMEOUT_MS,
         )
     )
     return [answer async for answer in question]

@@ -199,12 +199,14 @@ async def test_a_paused_leader_is_replaced_and_returns_no_stale_reads(
     async with asyncio.TaskGroup() as group:
         running = group.create_task(client.run())
         await asyncio.sleep(0)
+        await leader_of(client, servers)
+        writing = [group.create_task(writer.run()) for writer in writers]
+        await until(lambda: all(writer.acknowledged > 0 for writer in writers))
         leader = await leader_of(client, servers)
         old = ClientBackend(Pool(Hello("dc1", "old")), count=Metrics().count)
         old.set_servers([leader.address])
         running_old = group.create_task(old.run())
-        writing = [group.create_task(writer.run()) for writer in writers]
-        await until(lambda: all(writer.acknowledged > 0 for writer in writers))
+        await asyncio.sleep(0)
         assert (await old.ask(FactsCall())).leader_address == leader.address
         leader.freeze()
         frozen_at = loop.time()

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 
 import pytest
 
@@ -19,18 +20,29 @@ pytestmark = pytest.mark.slow
 TOPICS = ("prefix:", "services", "nodes", "checks")
 
 
-class Follower:
-    """A client of one agent's event stream, in a thread."""
+class _Over(Exception):
+    """Ends a stream, which otherwise reconnects forever."""
 
-    def __init__(self, agent: AgentProcess) -> None:
+
+class Follower:
+    """A client of one agent's event stream, in a thread. It gives up once `is_over` is set."""
+
+    def __init__(self, agent: AgentProcess, is_over: threading.Event) -> None:
         self.agent = agent
         self.mirror = Mirror()
         self.problems: list[str] = []
-        threading.Thread(target=self._follow, daemon=True).start()
+        self._is_over = is_over
+        self.thread = threading.Thread(target=self._follow, daemon=True)
+        self.thread.start()
 
     def _follow(self) -> None:
-        for event in self.agent.client.events(TOPICS):
-            self._take(event)
+        with suppress(_Over):
+            for event in self.agent.client.events(TOPICS, on_failure=self._end_if_over):
+                self._take(event)
+
+    def _end_if_over(self, error: Exception, pause_s: float) -> None:
+        if self._is_over.is_set():
+            raise _Over
 
     def _take(self, event: StreamEvent) -> None:
         self.mirror.take(event)
@@ -61,10 +73,27 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
         yield cluster
 
 
+@pytest.fixture(scope="module")
+def follow(cluster: AgentCluster) -> Iterator[Callable[[AgentProcess], Follower]]:
+    """Starts followers. Their threads end with the cluster, or they would disturb later tests."""
+    is_over = threading.Event()
+    started: list[Follower] = []
+
+    def start(agent: AgentProcess) -> Follower:
+        started.append(Follower(agent, is_over))
+        return started[-1]
+
+    yield start
+    is_over.set()
+    cluster.kill()
+    for each in started:
+        each.thread.join()
+
+
 @pytest.fixture
-def followers(cluster: AgentCluster) -> list[Follower]:
+def followers(cluster: AgentCluster, follow: Callable[[AgentProcess], Follower]) -> list[Follower]:
     """One client per agent, each up to date."""
-    found = [Follower(agent) for agent in cluster.start().agents]
+    found = [follow(agent) for agent in cluster.start().agents]
     for each in found:
         wait_until(each.is_up_to_date, str(each))
     return found

@@ -29,7 +29,7 @@ def statuses(agent: AgentProcess) -> dict[str, str]:
 
 
 def is_healthy(agent: AgentProcess) -> bool:
-    return set(statuses(agent).values()) == {"passing"}
+    return statuses(agent) == {"serfHealth": "passing", "service:web": "passing"}
 
 
 def register(agent: AgentProcess, listener: socket.socket) -> None:
@@ -61,8 +61,9 @@ def assert_never_healthy(agent: AgentProcess) -> None:
 
 
 def test_a_crash_of_a_client_changes_nothing_in_the_catalog(tmp_path: Path) -> None:
+    config = {"gossip_lan": {"suspicion_mult": 60}}  # a slow restart must not count as a failure
     with (
-        AgentCluster(tmp_path, servers=1, clients=1) as cluster,
+        AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster,
         socket.create_server(("127.0.0.1", 0)) as listener,
     ):
         server, client = cluster.agents

@@ -24,13 +24,13 @@ from support.chosen_engine import SPARE_SERVERS, ClusterOnChosenEngine, chosen_a
 
 KEY, OTHER_KEY, WRONG_KEY = (b64encode(bytes([byte]) * 32).decode() for byte in b"kow")
 
-#: Gossip that detects a failure within about a second. The gossip interval is that of a LAN, since
-#: the timeout of queries depends on it.
+#: Gossip that suspects a member quickly, but lets it stall for four seconds. The gossip interval is
+#: that of a LAN, since the timeout of queries depends on it.
 QUICK = {
     "gossip_interval": "200ms",
     "probe_interval": "200ms",
     "probe_timeout": "100ms",
-    "suspicion_mult": 2,
+    "suspicion_mult": 20,
 }
 
 pytestmark = pytest.mark.slow
@@ -43,7 +43,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
         "encrypt": KEY,
         "gossip_lan": QUICK,
         "gossip_wan": QUICK,
-        "performance": {"raft_multiplier": 1, "leave_drain_time": "200ms"},
+        "performance": {"raft_multiplier": 5, "leave_drain_time": "200ms"},
         "telemetry": {"prometheus_retention_time": "1h"},
         "autopilot": {"server_stabilization_time": "1s"},
     }
@@ -58,7 +58,15 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
         },
     )
     with made:
+        wait_until(lambda: all(map(is_settled, made.servers)), "the WAN pool and the catalog")
         yield made
+
+
+def is_settled(server: AgentProcess) -> bool:
+    """Return whether all servers are in its WAN pool, and all agents in the catalog."""
+    wan = server.client.get("/v1/agent/members?wan=1").json()
+    nodes = server.client.get("/v1/catalog/nodes").json()
+    return [each["Status"] for each in wan] == [1] * 3 and len(nodes) == 5
 
 
 def statuses(agent: AgentProcess) -> dict[str, str]:
@@ -186,7 +194,8 @@ def test_an_agent_keeps_its_key_after_a_restart(cluster: AgentCluster) -> None:
     original = json.loads(path.read_text())
     path.write_text(json.dumps({**original, "encrypt": ""}))
     agent.start()
-    wait_until(lambda: set(statuses(agent).values()) == {"alive"}, "it is back in the pool")
+    wait_until(cluster.is_whole, "it is back in the pool")
+    assert set(statuses(agent).values()) == {"alive"}
     assert len(statuses(agent)) == 5
     assert agent.client.get("/v1/agent/self").json()["Stats"]["serf_lan"]["encrypted"] == "true"
     path.write_text(json.dumps(original))
@@ -229,9 +238,14 @@ def test_rpc_calls_are_counted(cluster: AgentCluster) -> None:
     assert found["consul_rpc_accept_conn"] >= 2
     assert found["consul_rpc_request"] >= found["consul_rpc_query"] > 0
     gauges = {name.removeprefix("consul_"): each for name, each in found.items()}
-    assert gauges["raft_applied_index"] == gauges["raft_last_index"] > 0
     assert gauges["autopilot_failure_tolerance"] in range(SPARE_SERVERS + 1)
     assert {"rpc_queries_blocking", "autopilot_healthy"} <= gauges.keys()
+
+    def has_applied_all() -> bool:
+        now = measured(leader)
+        return now["consul_raft_applied_index"] == now["consul_raft_last_index"] > 0
+
+    wait_until(has_applied_all, "no entry is under way")  # agents also write their coordinates
 
 
 def test_coordinates_are_shared(cluster: AgentCluster) -> None:
@@ -256,13 +270,13 @@ def test_events_reach_only_matching_agents(cluster: AgentCluster) -> None:
         found: list[dict[str, Any]] = agent.client.get(f"/v1/event/list?name={name}").json()
         return found
 
-    before = other.client.get("/v1/event/list").index
+    before = other.client.get("/v1/event/list?name=local").index
     server.run("event", "-name=deploy", "-service=^web$", "-tag=blue", "payload")
     wait_until(lambda: bool(listed(client, "deploy")), "the event where the service is")
     heard = client.root.parent / "heard"
     wait_until(lambda: heard.exists() and "deploy" in heard.read_text(), "its watch has run")
     client.run("event", "-name=local", "-node=^client2$")
-    changed = other.client.get(f"/v1/event/list?index={before}&wait=10s")
+    changed = other.client.get(f"/v1/event/list?name=local&index={before}&wait=30s")
     assert changed.json()[-1]["Name"] == "local"
     assert changed.index != before
     client.run("event", "-name=last")
@@ -357,9 +371,10 @@ def test_agents_and_servers_are_lost_and_replaced(cluster: AgentCluster, tmp_pat
         assert leader.process.wait(20) == 0
         assert "this server is out of the raft configuration" in leader.log_path.read_text()
         assert peers(last) == {last.name: ("leader", "true")}
-        assert statuses(last)[leader.name] == statuses(last)["client1"] == "left"
+        both = {leader.name: "left", "client1": "left"}
+        wait_until(lambda: both.items() <= statuses(last).items(), "both have left")
         wait_until(lambda: serf_health(last, leader.name) == "", "it is out of the catalog")
-        assert serf_health(last, "client1") == ""
+        wait_until(lambda: serf_health(last, "client1") == "", "so is the client")
         assert last.client.kv_get("kept") == b"here"
     finally:
         fourth.kill()

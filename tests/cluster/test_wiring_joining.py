@@ -5,6 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -132,6 +133,14 @@ def test_without_a_keyring_file_installed_keys_are_forgotten(make: Make) -> None
     assert installed not in listed
 
 
+def has_failed(server: AgentProcess, servers: list[AgentProcess]) -> bool:
+    return not any(server.name in alive_seen_by(each) for each in servers if each.is_running)
+
+
+def is_no_peer(server: AgentProcess, asked: AgentProcess) -> bool:
+    return server.name not in asked.run("operator", "raft", "list-peers")
+
+
 def test_an_operator_can_remove_a_dead_server(make: Make) -> None:
     """Autopilot's cleanup is disabled, so an operator removes the servers, by address or by id."""
     quick = {"probe_interval": "200ms", "probe_timeout": "100ms", "suspicion_mult": 2}
@@ -147,16 +156,17 @@ def test_an_operator_can_remove_a_dead_server(make: Make) -> None:
     by_address, by_id, *rest = servers
     for server in rest:  # a server knows the leader a moment before it has the configuration
         wait_until(lambda each=server: each.client.get("/v1/status/peers").json(), "it has peers")
+        wait_until(lambda each=server: len(alive_seen_by(each)) == 4, "it knows their names")
     shown = rest[0].client.get("/v1/operator/raft/configuration").json()["Servers"]
     found = {each["Node"]: each for each in shown}
     for server, option in ((by_address, "Address"), (by_id, "ID")):
         server.kill()
         # While the leader sees the server alive, it would add it again.
-        wait_until(lambda name=server.name: name not in alive_seen_by(rest[0]), "it has failed")
+        wait_until(partial(has_failed, server, servers), "it has failed")
         wanted = f"-{option.lower()}={found[server.name][option]}"
         done = rest[0].run("operator", "raft", "remove-peer", wanted)
         assert done == f'Removed peer with {option.lower()} "{found[server.name][option]}"\n'
-        assert server.name not in rest[1].run("operator", "raft", "list-peers")
+        wait_until(partial(is_no_peer, server, rest[1]), "the other server knows of the removal")
         again = rest[1].run("operator", "raft", "remove-peer", wanted, status=1)
         assert "was not found in the Raft configuration" in again
     assert rest[0].client.kv_put("still", b"here")
