@@ -15,7 +15,7 @@ from pathlib import Path
 from types import TracebackType
 
 from registry.client import AgentUnreachable, ApiError
-from registry.testing.process import AgentProcess, wait_until
+from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 
 _addresses = itertools.count(1)
 
@@ -103,7 +103,7 @@ class AgentCluster:
             if not agent.is_running:
                 agent.start(wait=False)
         if wait:
-            wait_until(self.is_whole, self._missing, seconds=90)
+            wait_until(self.is_whole, self._missing, seconds=START_LIMIT_S)
         return self
 
     @property

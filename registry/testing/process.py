@@ -20,6 +20,9 @@ from registry.testing.ports import free_ports
 #: The message that the agent runs appears within this part of its log.
 LOG_BEGINNING_BYTES = 1 << 20
 
+#: How long an agent or a cluster may take to start. Parallel tests start many agents at once.
+START_LIMIT_S = 90.0
+
 PORT_NAMES = ("http", "dns", "serf_lan", "serf_wan", "server")
 
 
@@ -123,7 +126,11 @@ class AgentProcess:
                 env=_environment(),
             )
         if wait:
-            wait_until(self.is_ready, lambda: f"a ready agent; log:\n{self.log_tail()}")
+            wait_until(
+                self.is_ready,
+                lambda: f"a ready agent; log:\n{self.log_tail()}",
+                seconds=START_LIMIT_S,
+            )
         return self
 
     def is_ready(self) -> bool:
@@ -192,7 +199,11 @@ class AgentProcess:
             ) from None
 
     def __enter__(self) -> AgentProcess:
-        return self.start()
+        try:
+            return self.start()
+        except BaseException:
+            self.kill()
+            raise
 
     def __exit__(
         self,
