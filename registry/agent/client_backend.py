@@ -4,7 +4,7 @@ An agent keeps using one server, which reuses the connection and keeps reads fro
 servers. It changes servers when that one fails, and at random intervals, so that new and restarted
 servers get their share.
 
-A request that was not sent, or that only reads, is retried with the next server. A write whose
+A request that was not sent, or is safe to repeat, is retried with the next server. Any other whose
 answer was lost raises `OutcomeUnknown` (R-66). If no server answers, requests wait up to the hold
 time and then raise `NoLeader`. A server itself holds requests while its cluster has no leader, so
 its `NoLeader` is not retried. A request that a server's rate limit refuses goes to the next server,

@@ -14,7 +14,7 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from registry.errors import NotLeader, TokenNotFound
+from registry.errors import NotLeader, OutcomeUnknown, TokenNotFound
 from registry.server.consensus import Consensus
 from registry.server.peers.calls import (
     Call,
@@ -65,8 +65,8 @@ class WriteRouter:
     async def write(self, command: Command, token: str = "") -> Any:
         """Propose a command on the leader; holds the request while there is no leader (R-67).
 
-        Only a command that was refused before it was appended is tried again. If the outcome is
-        unknown, `OutcomeUnknown` is raised. Raises `TooLarge` for a command above the limits.
+        A command is tried again if it was refused before it was appended, or is `repeatable`.
+        Otherwise `OutcomeUnknown` is raised. Raises `TooLarge` for a command above the limits.
         """
         validate_command(command)
         if refused := await self.here.early_refusal(command):
@@ -74,9 +74,13 @@ class WriteRouter:
         try:
             return await self.here.write(command, token)
         except (NotLeader, *TEMPORARY_REFUSALS):
-            return await self.forwarding.to_leader(
-                CommandCall(command=command), lambda: self.here.write(command, token), token=token
-            )
+            pass
+        except OutcomeUnknown:
+            if not command.repeatable:
+                raise
+        return await self.forwarding.to_leader(
+            CommandCall(command=command), lambda: self.here.write(command, token), token=token
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -153,6 +153,9 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     #: Seconds that the leader may need for this command, in addition to the time for any command.
     takes_s: ClassVar[float] = 0.0
 
+    #: Whether executing it twice does no harm. Then it is retried after an unknown outcome (R-66).
+    repeatable: ClassVar[bool] = False
+
     #: Whether its permissions depend on records that can get another owner. Then `apply` checks
     #: them again (`registry.state.access.rechecked`).
     is_contested: ClassVar[bool] = False

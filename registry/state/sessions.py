@@ -264,6 +264,7 @@ class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):
     id: str
 
     rpc_name, timer = "Session.Renew", "session.renew"
+    repeatable = True
     authorize = _writes_session
 
     def apply(self, tx: Transaction) -> Session | Refused | None:

@@ -131,7 +131,13 @@ STATE_RULES = {
     ),
     "forward-once": Rule(
         "a follower repeats a write whose answer was lost",
-        [(Forwarding.to_leader, "if not call.repeatable:", "if False:")],
+        [
+            (
+                Forwarding.to_leader,
+                "not call.repeatable:\n                waited_s",
+                "False:\n                waited_s",
+            )
+        ],
         "server/peers/test_forwarding.py::test_a_write_with_a_lost_answer_is_not_repeated",
     ),
     "lock-delay": Rule(

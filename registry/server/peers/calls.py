@@ -510,9 +510,12 @@ class CommandCall(LeaderCall[Any], frozen=True, kw_only=True):
 
     method = WRITE
     authorize = servers_only  # not used: the authorizer checks the command
-    repeatable = False
 
     command: Command
+
+    @property
+    def repeatable(self) -> bool:
+        return self.command.repeatable
 
     @property
     def takes_s(self) -> float:

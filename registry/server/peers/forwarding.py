@@ -2,9 +2,9 @@
 
 Each request loops: find the leader, then run the request here or send it there. A request that
 certainly was not executed is retried until the hold time is over (R-67). If an answer is lost, a
-read is sent again, but a write ends with `OutcomeUnknown`, because executing it twice could do
-harm. Only the time without a leader counts against the hold time: a blocking read that loses its
-leader after minutes still has all of it to find the next one.
+read or a `repeatable` command is sent again. Other writes end with `OutcomeUnknown`, because
+executing them twice could do harm. Only the time without a leader counts against the hold time: a
+blocking read that loses its leader after minutes still has all of it to find the next one.
 
 A leader that vanishes without closing its connections would keep requests waiting. So once another
 leader is known, requests at the old one end after a short grace period. In that period, a deposed
@@ -151,6 +151,10 @@ class Forwarding:
             except (NotLeader, Unreachable):
                 refusal = None  # nothing was executed
             except TEMPORARY_REFUSALS as error:
+                refusal = error
+            except OutcomeUnknown as error:  # the leader has lost its leadership
+                if not call.repeatable:
+                    raise
                 refusal = error
             except (ConnectionLost, TimeoutError) as error:
                 if not call.repeatable:

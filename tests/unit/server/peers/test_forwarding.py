@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -32,7 +32,7 @@ from registry.state.catalog.queries import ListNodes
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
-from registry.state.sessions import SessionCreate, SessionInfo
+from registry.state.sessions import SessionCreate, SessionInfo, SessionRenew
 from registry.values.recorder import NullRecorder
 from support.campaign import assert_in_time
 from support.servers import LocalCluster, LocalServer, cluster_of
@@ -249,6 +249,27 @@ async def test_a_write_with_a_lost_answer_is_not_repeated(cluster: LocalCluster)
     assert isinstance(result, OutcomeUnknown)
     assert "lost the connection" in str(result)
     assert await value_of(follower, b"a") is None
+
+
+@pytest.mark.parametrize("error", [ConnectionLost("s1", "silent"), OutcomeUnknown("deposed")])
+async def test_a_renewal_with_an_unknown_outcome_is_repeated(
+    cluster: LocalCluster, error: RegistryError
+) -> None:
+    follower = await cluster.follower()
+    with patch.object(calls.CommandCall, "send", side_effect=[error, "renewed", error]):
+        assert await follower.server.write(SessionRenew(id="any")) == "renewed"
+        with pytest.raises(OutcomeUnknown):
+            await follower.server.write(KvSet(key=b"a", value=b""))
+
+
+async def test_a_deposed_leader_repeats_its_own_renewal(cluster: LocalCluster) -> None:
+    router, lost = (await cluster.leader()).server.write_router, OutcomeUnknown("deposed")
+    with patch.object(
+        type(router.here), "write", AsyncMock(side_effect=[lost, lost, "renewed", lost])
+    ):
+        assert await router.write(SessionRenew(id="any")) == "renewed"
+        with pytest.raises(OutcomeUnknown):
+            await router.write(KvSet(key=b"a", value=b""))
 
 
 async def test_requests_at_a_vanished_leader_end_when_another_leads(
