@@ -1,7 +1,7 @@
 """The HTTP/1.1 client of health checks and watch handlers.
 
 Each request has a new connection: a target that accepts no connections any more must not look
-healthy. Proxies in the environment are ignored, and cookies are not kept. Only the end of a body
+healthy. Proxies in the environment are ignored, and so is `Set-Cookie`. Only the end of a body
 stays in memory. httptools does the parsing: general clients need several times the CPU time.
 """
 
@@ -41,6 +41,7 @@ _HOST = re.compile(r"[\w.~%:!$&'()*+,;=-]+")
 #: The characters of a path or query that are sent as they are, besides letters and digits.
 _UNESCAPED = "!$%&'()*+,/:;=?@[\\]^|"
 
+_GZIP_BITS = zlib.MAX_WBITS | 16
 _PORTS = {"http": 80, "https": 443}
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 #: The body determines these headers, so those of the caller are ignored.
@@ -94,6 +95,15 @@ class Request:
         return f"{self.method} {self.url.target} HTTP/1.1\r\n{lines}\r\n".encode() + self.body
 
 
+@dataclass(slots=True)
+class Response:
+    """What has arrived of the last response. `code` is 0 without a complete head."""
+
+    body: OutputTail
+    code: int = 0
+    phrase: str = ""
+
+
 def make_request(method: str, url: str, headers: Headers, body: bytes) -> Request:
     """Return a request; a user in the URL becomes basic authentication. Raises `HttpError`."""
     parsed, given = _parse_url(url), urlsplit(url)
@@ -111,36 +121,38 @@ def make_request(method: str, url: str, headers: Headers, body: bytes) -> Reques
 async def send(
     dialer: Dialer,
     request: Request,
-    body: OutputTail,
+    response: Response,
     *,
     verify: bool,
     server_name: str = "",
     follow: bool = True,
-) -> tuple[int, str]:
-    """Send a request, `follow` redirects, and keep the end of the response in `body`.
+) -> None:
+    """Send a request, `follow` redirects, and fill in `response`, also if its body fails.
 
-    Returns the status code and its phrase. Raises `HttpError`, or `Overloaded` like `Dialer`. The
-    caller sets the time limit.
+    Raises `HttpError`, or `Overloaded` like `Dialer`. The caller sets the time limit.
     """
     for _ in range(REDIRECTS_MAX + 1):
         url, tls = request.url, None
         try:
             if url.scheme == "https":
                 tls = await dialer.tls_context(verify=verify, protocol="http/1.1")
-            exchange = partial(_Exchange, request, follow)
-            transport, response = await dialer.connect(exchange, url.host, url.port)
+            factory = partial(_Exchange, request, follow)
+            transport, exchange = await dialer.connect(factory, url.host, url.port)
         except (OSError, ValueError) as error:
             raise _failure(error, url, f"dial tcp {url.address}: connect") from error
         try:
-            await response.send(tls, server_name or url.host)
-            await response.read_into(body)
+            await exchange.send(tls, server_name or url.host)
+            await exchange.read_into(response.body)
         except (OSError, ValueError, zlib.error) as error:
             raise _failure(error, url, url.address) from error
         finally:
             transport.abort()
-        if response.location is None:
-            return response.code, response.phrase.decode("ascii", "ignore")
-        request = _redirected(request, response.code, response.location)
+            if exchange.location is None:
+                response.code = exchange.code
+                response.phrase = exchange.phrase.decode("ascii", "ignore")
+        if exchange.location is None:
+            return
+        request = _redirected(request, exchange.code, exchange.location)
     raise HttpError(f"stopped after {REDIRECTS_MAX} redirects")
 
 
@@ -172,12 +184,12 @@ def _redirected(request: Request, code: int, location: bytes) -> Request:
     new = _parse_url(location.decode("utf-8", "replace"), old)
     if (code in (302, 303) and method not in ("GET", "HEAD")) or (code, method) == (301, "POST"):
         method, body = "GET", b""
-    dropped = {"cookie"}
+    dropped: set[str] = set()
     if (new.scheme, new.address) != (old.scheme, old.address):
         dropped.add("host")
         is_upgrade = (old.scheme, old.port, new.scheme, new.port) == ("http", 80, "https", 443)
         if new.host != old.host or not is_upgrade:
-            dropped.add("authorization")
+            dropped |= {"authorization", "cookie"}
     return Request(method, new, _without(request.headers, dropped), body)
 
 
@@ -249,8 +261,8 @@ class _Exchange(asyncio.Protocol):
             data, is_complete, error = b"".join(self._unread), self._is_complete, self._error
             self._unread, self._unread_bytes = [], 0
             if data and (window_bits := _window_bits(self._headers, data)):
-                inflater = inflater or zlib.decompressobj(window_bits)
-                for piece in _inflated(inflater, data):
+                inflater = inflater or _Inflater(window_bits)
+                for piece in inflater.expand(data):
                     body.write(piece)
                     await asyncio.sleep(0)
             else:
@@ -334,11 +346,26 @@ def _window_bits(headers: dict[bytes, bytes], start: bytes) -> int:
     encoding = headers.get(b"content-encoding", b"").lower()
     if encoding == b"deflate":  # some servers omit zlib's header
         return zlib.MAX_WBITS if start[0] & 0x8F == 8 else -zlib.MAX_WBITS
-    return zlib.MAX_WBITS | 16 if encoding == b"gzip" else 0
+    return _GZIP_BITS if encoding == b"gzip" else 0
 
 
-def _inflated(inflater: zlib._Decompress, data: bytes) -> Iterator[bytes]:
-    """Expand data in pieces. Data after the end is dropped, because zlib would collect it."""
-    while not inflater.eof and (piece := inflater.decompress(data, PIECE_BYTES)):
-        yield piece
-        data = inflater.unconsumed_tail
+class _Inflater:
+    """Expands a compressed body. With gzip, that is a series of members (RFC 1952, section 2.2)."""
+
+    def __init__(self, window_bits: int) -> None:
+        self._window_bits = window_bits
+        self._stream = zlib.decompressobj(window_bits)
+
+    def expand(self, data: bytes) -> Iterator[bytes]:
+        """Yield the next part of the body in pieces. Raises `zlib.error`."""
+        while True:
+            if self._stream.eof:
+                if not data or self._window_bits != _GZIP_BITS:
+                    return  # zlib would collect the data after the end
+                self._stream = zlib.decompressobj(_GZIP_BITS)
+            stream = self._stream
+            piece = stream.decompress(data, PIECE_BYTES)
+            if not piece and not stream.eof:
+                return
+            yield piece
+            data = stream.unused_data if stream.eof else stream.unconsumed_tail

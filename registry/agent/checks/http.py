@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from functools import cached_property
 
 from registry.agent.checks.base import BoundRunner
-from registry.agent.http_client import TOKEN, HttpError, Request, make_request, send
+from registry.agent.http_client import TOKEN, HttpError, Request, Response, make_request, send
 from registry.agent.output import OutputTail
 from registry.config import check_types
 from registry.hooks import CheckResult
 from registry.redaction import MASK, redact_url, sounds_secret
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.quote import quote
+
+logger = logging.getLogger("registry.agent")
 
 USER_AGENT = "Consul Health Check"
 ACCEPT = "text/plain, text/*, */*"
@@ -21,7 +24,13 @@ _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 
 
 class HttpRunner(BoundRunner):
-    """Sends one request, follows redirects, and keeps the end of the response."""
+    """Sends one request, follows redirects, and keeps the end of the response.
+
+    As in Consul, the status code decides, even if the body then fails or does not end in time.
+    """
+
+    #: The response of the latest run.
+    _response: Response | None = None
 
     @property
     def _method(self) -> str:
@@ -52,30 +61,39 @@ class HttpRunner(BoundRunner):
         """The credentials in the request's headers. Some targets repeat the request."""
         assert isinstance(self._request, Request)
         values = (value for name, value in self._request.headers if value and sounds_secret(name))
-        return [value.partition(" ")[2] or value for value in values]
+        return [part for value in values for part in (value, value.partition(" ")[2]) if part]
 
     async def run(self) -> CheckResult:
         if isinstance(self._request, CheckResult):
             return self._request
-        definition, tail = self.definition, OutputTail(self.context.output_bytes_max)
+        definition = self.definition
+        response = self._response = Response(OutputTail(self.context.output_bytes_max))
         try:
-            code, phrase = await send(
+            await send(
                 self.context.dialer,
                 self._request,
-                tail,
+                response,
                 verify=not definition.tls_skip_verify,
                 server_name=definition.tls_server_name,
                 follow=not definition.disable_redirects,
             )
         except HttpError as error:
-            return self._failure(str(error))
-        text = tail.text()
+            if not response.code:
+                return self._failure(str(error))
+            text = "Check error while reading body: check=%s error=%s"
+            logger.warning(text, self.context.check_id, error)
+        return self._result(response)
+
+    def _result(self, response: Response) -> CheckResult:
+        code, phrase, text = response.code, response.phrase, response.body.text()
         for secret in self._secrets:
             text = text.replace(secret, MASK)
         output = f"HTTP {self._method} {self._redacted_url}: {code} {phrase} Output: {text}"
         return CheckResult(state_of(code), output)
 
     def timed_out(self, timeout_ns: int) -> CheckResult:
+        if self._response is not None and self._response.code:
+            return self._result(self._response)
         reason = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
         return self._failure(reason)
 

@@ -8,7 +8,7 @@ import os
 from typing import Any
 
 from registry.agent.dialer import Dialer
-from registry.agent.http_client import HttpError, make_request, send
+from registry.agent.http_client import HttpError, Response, make_request, send
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
 from registry.config.definition_reader import WATCH_FIELDS
@@ -78,13 +78,13 @@ class HttpHandler:
             headers.append(("Content-Type", "application/json"))
         headers.append(("X-Consul-Index", str(index)))
         request = make_request(definition.http_method.upper(), definition.http_path, headers, data)
-        output = OutputTail(OUTPUT_BYTES_MAX)
+        response = Response(OutputTail(OUTPUT_BYTES_MAX))
         verify = not definition.http_tls_skip_verify
-        status, _ = await send(self.dialer, request, output, verify=verify)
+        await send(self.dialer, request, response, verify=verify)
         path = redact_url(definition.http_path)
-        if not 200 <= status <= 299:
-            logger.error("watch HTTP handler failed: path=%s status=%d", path, status)
-        logger.debug("watch handler output: path=%s output=%s", path, output.marked_text())
+        if not 200 <= response.code <= 299:
+            logger.error("watch HTTP handler failed: path=%s status=%d", path, response.code)
+        logger.debug("watch handler output: path=%s output=%s", path, response.body.marked_text())
 
 
 def make_handler(definition: WatchDefinition, plugins: Plugins) -> Any:

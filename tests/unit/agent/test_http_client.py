@@ -15,12 +15,13 @@ from pathlib import Path
 import pytest
 
 from registry.agent.dialer import Dialer
-from registry.agent.http_client import HttpError, make_request, send
+from registry.agent.http_client import HttpError, Response, make_request, send
 from registry.agent.output import OutputTail
 from support.authorities import FileAuthority
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
+MEMBERS = b"".join(gzip.compress(part, mtime=0) for part in (b"h", b"", b"i"))
 EMPTY = OK + b"Content-Length: 0\r\n\r\n"
 
 
@@ -56,14 +57,14 @@ async def fetch(
     url: str, method: str = "GET", body: bytes = b"", **headers: str
 ) -> tuple[int, str] | str:
     """Return the status and the end of the body, or the error."""
-    tail = OutputTail(8)
+    response = Response(OutputTail(8))
     try:
         request = make_request(method, url, list(headers.items()), body)
         with closing(Dialer()) as dialer:
-            code, _ = await send(dialer, request, tail, verify=False)
+            await send(dialer, request, response, verify=False)
     except HttpError as error:
         return str(error)
-    return code, tail.text()
+    return response.code, response.body.text()
 
 
 @pytest.mark.parametrize(
@@ -90,6 +91,7 @@ async def test_a_response_ends_without_the_connection(response: bytes) -> None:
         (OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(b"hi", mtime=0), (200, "hi")),
         (OK + b"Content-Encoding: deflate\r\n\r\n" + zlib.compress(b"hi"), (200, "hi")),
         (OK + b"Content-Encoding: deflate\r\n\r\n" + zlib.compress(b"hi")[2:-4], (200, "hi")),
+        (OK + b"Content-Encoding: gzip\r\n\r\n" + MEMBERS, (200, "hi")),
         (b"HTTP/1.1 302 Found\r\n\r\nnowhere", (302, "nowhere")),
         (OK, "EOF"),
         (OK + b"Content-Length: 3\r\n\r\nhi", "EOF"),
@@ -183,6 +185,12 @@ async def test_the_method_after_a_redirect(code: int, method: str, then: str) ->
     assert seen[1].startswith(f"{then} /a/c?d HTTP/1.1".encode())
     assert seen[1].endswith(b"data") == (then == method)
     assert b"Authorization: s3" in seen[1]
+
+
+async def test_a_cookie_follows_a_redirect_on_the_same_server() -> None:
+    async with serving(b"HTTP/1.1 302 Found\r\nLocation: /b\r\n\r\n", EMPTY) as (address, seen):
+        await fetch(f"http://{address}", Cookie="s3")
+    assert b"Cookie: s3" in seen[1]
 
 
 async def test_credentials_do_not_follow_a_redirect_to_another_server() -> None:

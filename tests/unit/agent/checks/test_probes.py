@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from concurrent import futures
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
 from support.authorities import FileAuthority
 from support.probes import bound, run_once
+from support.waiting import until
 
 CLOSED = "127.0.0.1:9"
 
@@ -55,6 +56,8 @@ class Target:
             writer.write(b"HTTP/1.1 302 Found\r\nLocation: /loop\r\nContent-Length: 0\r\n\r\n")
         elif path == "/echo":
             writer.write(b"HTTP/1.1 200 OK\r\n\r\n%a" % self.requests[-1][1])
+        elif path == "/short":
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nbody")
         elif path == "/garbage":
             writer.write(b"what?\r\n\r\n")
         elif path == "/large":
@@ -116,7 +119,7 @@ async def test_http_status(dialer: Dialer, target: Target, status: str, state: s
     assert result.output.startswith(f"HTTP GET {url}: {status.replace('_', ' ')} Output: ")
 
 
-@pytest.mark.parametrize("value", ["Bearer s3\n", " s3", "s3\x00", "s3\u00e4", "s3"])
+@pytest.mark.parametrize("value", ["Bearer s3\n", " s3", "s3\x00", "s3\u00e4", "s3", "a=s3; b=1"])
 async def test_no_output_has_a_credential_from_a_header(
     dialer: Dialer, target: Target, value: str
 ) -> None:
@@ -240,6 +243,32 @@ async def test_http_bad_urls_are_critical(dialer: Dialer, url: str) -> None:
 async def test_a_response_that_is_not_http_is_critical(dialer: Dialer, target: Target) -> None:
     result = await http_runner(dialer, f"http://{target.address}/garbage").run()
     assert result.status == "critical"
+
+
+async def test_the_status_decides_if_the_body_is_cut_short(dialer: Dialer, target: Target) -> None:
+    url = f"http://{target.address}/short"
+    runner = http_runner(dialer, url, method="POST", header={"Authorization": ("Bearer S",)})
+    assert await runner.run() == CheckResult("passing", f"HTTP POST {url}: 200 OK Output: body")
+
+
+async def test_the_status_decides_if_the_body_stalls(dialer: Dialer) -> None:
+    async def stall(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nbody")
+            await reader.read()
+
+    async with asyncio.TaskGroup() as group:
+        server = await asyncio.start_server(lambda *s: group.create_task(stall(*s)), "127.0.0.1", 0)
+        with closing(server):
+            url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            runner = http_runner(dialer, url)
+            running = group.create_task(runner.run())
+            await until(lambda: runner._response and runner._response.body.total == 4)
+            running.cancel()
+    assert runner.timed_out(SECOND) == CheckResult(
+        "passing", f"HTTP GET {url}: 200 OK Output: body"
+    )
 
 
 async def test_http_timeout(dialer: Dialer, target: Target) -> None:
