@@ -164,6 +164,7 @@ class AgentParts:
             resolver = TokenResolver(
                 config, tokens, role.backend, metrics, used_permissions=used_permissions
             )
+            role.views.token_changes.subscribe(resolver.forget)
         self.local = LocalState(
             config,
             self._plugins.check_type,

@@ -10,6 +10,7 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.result_cache import AgeLimits
 from registry.http.api import ApiRequest
 from registry.http.params import CACHE_CONTROL, INVALID_CACHE_CONTROL
@@ -63,6 +64,8 @@ async def fetch_or_cached(
     if not is_public and agent.resolver is not None:
         token = agent.token
         permissions = await agent.resolver.permissions(token, for_cache_hit=True)
+        if permissions is NO_PERMISSIONS:  # those of any unknown token in an outage
+            return await fetch(), cache_headers(None)
     limits = parse_cache_control(CACHE_CONTROL.of(request))
     value, age_s = await agent.results.get((token, key), fetch, limits, permissions)
     return value, cache_headers(age_s)

@@ -362,6 +362,8 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     datacenter: str = ""
     mode: str = "default"  # "default", "stale" or "consistent"
     max_stale_ms: int | None = None
+    #: A server whose state has not reached this index passes a stale read on to the leader.
+    min_position: int = 0
     min_index: int = 0  # block until the index is greater than this; 0 = do not block
     wait_ms: int = 0  # default, maximum and jitter are already applied
     #: Whether the caller accepts a long list as `registry.state.pages.Pages`. It must not change a

@@ -21,7 +21,7 @@ import math
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
@@ -51,7 +51,7 @@ WAIT_MS: Final = 60_000
 RETRY_S: Final = 1.0
 #: How long a cached result waits for the renewal of its token.
 CACHE_HIT_WAIT_S: Final = 0.5
-#: For this long after a renewal has failed, it does not wait at all.
+#: For this long after no server has answered that renewal, it does not wait at all.
 OUTAGE_S: Final = 10.0
 #: Shortest time between two warnings about the down policy.
 WARNING_INTERVAL_S: Final = 10.0
@@ -64,6 +64,7 @@ class _Kept:
     grant: Grant
     permissions: Permissions
     fresh_until: float  # on the monotonic clock
+    down_until: float = -math.inf  # see `OUTAGE_S`
 
 
 class TokenResolver:
@@ -93,7 +94,6 @@ class TokenResolver:
         self._followers = TaskSupervisor(self._follow)
         #: The event of each token is set when its renewal has ended.
         self._renewing: dict[str, asyncio.Event] = {}
-        self._down_until_s = -math.inf
         self._renewals: asyncio.Queue[str] = asyncio.Queue()  # has each kept token once at most
         tokens.listeners.append(self._end_old_master)
 
@@ -116,6 +116,10 @@ class TokenResolver:
         finally:
             self._time_resolving((time.perf_counter() - began_s) * 1000)
 
+    def forget(self, token: str) -> None:
+        """Drop the permissions of a token that has changed, and so all results cached for them."""
+        self._kept.pop(token, None)
+
     async def _resolve(self, token: str, for_cache_hit: bool) -> Permissions:
         if self._is_master(token):
             return self._master_permissions
@@ -129,9 +133,12 @@ class TokenResolver:
                 return self._unexpired(kept)
             if for_cache_hit and self._acl.down_policy == "extend-cache":
                 renewed = self._start_renewal(token)
-                if self._clock.monotonic() >= self._down_until_s:
-                    await is_set_within(renewed, CACHE_HIT_WAIT_S)
-                return self._unexpired(self._kept.get(token))
+                is_down = self._clock.monotonic() < kept.down_until
+                has_ended = not is_down and await is_set_within(renewed, CACHE_HIT_WAIT_S)
+                latest = self._kept.get(token)
+                # A renewal that was refused leaves the entry as it is. That is no outage.
+                if latest is not None and not (has_ended and latest is kept):
+                    return self._unexpired(latest)
         self._count("acl.token.cache_miss")
         try:
             await self._look_up(token)
@@ -199,9 +206,10 @@ class TokenResolver:
     async def _renew(self, token: str) -> None:
         try:
             await self._look_up(token)
-            self._down_until_s = -math.inf
-        except RegistryError:  # the next request tries again
-            self._down_until_s = self._clock.monotonic() + OUTAGE_S
+        except RegistryError as error:  # the next request tries again
+            is_outage = isinstance(error, Unavailable) and not isinstance(error, Overloaded)
+            if is_outage and (kept := self._kept.get(token)):
+                self._kept[token] = replace(kept, down_until=self._clock.monotonic() + OUTAGE_S)
         self._renewing.pop(token).set()
 
     def _keep(self, token: str, grant: Grant | None) -> None:

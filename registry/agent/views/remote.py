@@ -17,6 +17,7 @@ import logging
 import math
 import random
 import time
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -27,13 +28,14 @@ from registry.agent.views.subscription import Subscription
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import View
 from registry.config.values import Acl
-from registry.errors import NotFound, PermissionDenied, RegistryError, Rejected
+from registry.errors import NotFound, PermissionDenied, RegistryError, Rejected, TokenNotFound
 from registry.rpc.faults import error_of
 from registry.runtime.backoff import Backoff
 from registry.runtime.single_flight import SingleFlight
-from registry.server.views.messages import Current, Ended, Follow, Piece, TokenTerms, Updates
+from registry.server.views.messages import Current, Follow, Piece, TokenTerms, Updates
 from registry.server.views.rows import Version
-from registry.state.base import Query, ReadResult
+from registry.state.acl.grants import ResolveToken
+from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.bounded_dict import BoundedDict
 from registry.values.durations import SECOND
 from registry.values.recorder import Recorder
@@ -60,11 +62,12 @@ class RemoteView(CachedView):
         result: ReadResult,
         version: Version,
         terms: TokenTerms | None,
+        position: int,
     ) -> None:
         """Without `terms`, the view is not served until a server has confirmed it."""
         super().__init__(views, query, key, result)
         self.number, self.digest, self.terms = number, version.digest, terms
-        self.position = result.index
+        self.position = position
         #: Whether the present subscription has made it current.
         self.is_confirmed = False
         self.draft: Draft | None = None
@@ -174,17 +177,41 @@ class RemoteViews(ViewCache[RemoteView]):
     # Opening and dropping
 
     async def _load_once(self, query: Query, key: ViewKey) -> View:
-        return await self._loads.join(key, partial(self._load, query, key))
+        # A read that began before a change of permissions is not shared after it.
+        return await self._loads.join((key, self.position), partial(self._load, query, key))
+
+    async def read(self, query: Query, token: str, min_index: int = 0) -> ReadResult:
+        try:
+            return await super().read(query, token, min_index)
+        except TokenNotFound:
+            if self._terms.pop(token, None) is not None:
+                for view in [each for each in self.table if each.token == token]:
+                    self.table.drop(view.key)
+            self.token_changes.publish(token)
+            raise
+
+    async def _position_of(self, result: ReadResult, token: str) -> int:
+        """The index that a server must have reached to follow a result that was just read."""
+        if token and result.mode != "stale":
+            # The leader has answered, perhaps because the agent's server lacks the token so far.
+            with suppress(RegistryError):
+                found = await self.backend.read(ResolveToken(secret=token), ReadOptions())
+                return max(result.index, found.index)
+        return result.index
 
     async def _load(self, query: Query, key: ViewKey) -> View:
-        token = key[1]
+        token, began_at = key[1], self.position
         result = await self.read(query, token)
+        position = await self._position_of(result, token)
         # A view that is cached, but may not be served now, can be newer than this result.
         version = None if self.table.get(key) else await self._version_of(key, result)
         if version is None or self.table.get(key) or not self.covers(query):
             return View(self, query, token, result)
-        terms = self._terms.get(token) if token else TokenTerms()
-        view = RemoteView(self, next(self._numbers), query, key, result, version, terms)
+        terms = self._terms.get(token, None if token else TokenTerms())
+        if self.position != began_at:
+            terms = None  # the result may be from before that change of permissions
+        position = max(position, self.position)
+        view = RemoteView(self, next(self._numbers), query, key, result, version, terms, position)
         self._by_number[view.number] = view
         self._has_views.set()
         if self._subscription is not None:
@@ -225,6 +252,7 @@ class RemoteViews(ViewCache[RemoteView]):
         """Follow all views at one server. Returns if they are gone, or the agent uses another."""
         subscription = Subscription(await self._servers.connect(server), self._random)
         for view in self.table:
+            view.position = max(view.position, self.position)
             subscription.follow(view.as_follow())
         self._subscription = subscription
         self._recorder.count("views.subscribe")
@@ -259,25 +287,40 @@ class RemoteViews(ViewCache[RemoteView]):
             self._drop_idle()
         else:
             self._stop_being_live(answer.last_contact_ms / 1000)
+        self.position = max(self.position, answer.acl_index)
+        changed: dict[str, TokenTerms] = {}
         for update in answer.updates:
             if (view := self._by_number.get(update.view)) is None:
                 continue  # dropped meanwhile
             if isinstance(update, Piece):
                 view.add(update)
             elif isinstance(update, Current):
+                if update.position < view.position:  # the cluster has lost entries
+                    self.position = answer.acl_index
+                known = view.terms or self._terms.get(view.token)
+                if known and known.fingerprint and known != update.terms:
+                    changed[view.token] = update.terms
                 view.confirm(update)
                 self._terms[view.token] = update.terms
                 self._put(view, update.version.size)
                 self._recorder.count("views.update")
             else:
-                self._end(view, update)
+                self.table.drop(view.key)
+                if isinstance(error_of(update.fault), PermissionDenied):
+                    self._terms.pop(view.token, None)
+                    changed[view.token] = update.terms
+                else:
+                    self._refuse(view.key)
+        if changed:
+            self._suspend_outdated(changed)
 
-    def _end(self, view: RemoteView, ended: Ended) -> None:
-        self.table.drop(view.key)
-        if isinstance(error_of(ended.fault), PermissionDenied):
-            self._terms.pop(view.token, None)
-        else:
-            self._refuse(view.key)
+    def _suspend_outdated(self, changed: dict[str, TokenTerms]) -> None:
+        """Stop serving views with other terms. The server may fail before it has updated them."""
+        for view in self.table:
+            if view.token in changed and view.terms != changed[view.token]:
+                view.terms = None
+        for token in changed:
+            self.token_changes.publish(token)
 
     def _stop_being_live(self, since_s: float) -> None:
         """Let the confirmed views age, starting this many seconds ago."""

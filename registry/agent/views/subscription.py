@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from registry.errors import NoLeader, RateLimited
@@ -72,7 +73,7 @@ class Subscription:
         Raises `NoLeader` if the server stays without a leader or behind, `TimeoutError`, and the
         errors of calls. A server that does not know them raises `Rejected`.
         """
-        await self._send_changes(is_first=True)
+        await self._call(FOLLOW, encode(FollowCall(True, [], [])))
         async with task_group() as group:
             sending = group.create_task(self._keep_sending())
             await self._receive(take)
@@ -94,24 +95,24 @@ class Subscription:
     async def _keep_sending(self) -> None:
         while True:
             await self._has_changes.wait()
-            await self._send_changes(is_first=False)
+            await self._send_changes()
 
-    async def _send_changes(self, *, is_first: bool) -> None:
+    async def _send_changes(self) -> None:
         follow: list[Follow] = []
         size = 0
         while self._follow and len(follow) < FOLLOWS_MAX and size < _CALL_BYTES:
             follow.append(view := self._follow.popitem(last=False)[1])
             size += len(view.query) + len(view.token)
-        body, self._unfollow = encode(FollowCall(is_first, self._unfollow, follow)), []
+        call, self._unfollow = FollowCall(False, self._unfollow, follow), []
         if not self._follow:
             self._has_changes.clear()
         while True:
-            try:
-                await self._call(FOLLOW, body)
-            except RateLimited:
-                await asyncio.sleep(self._random.uniform(0.5, 1) * _REFUSED_PAUSE_S)
-            else:
-                return
+            with suppress(RateLimited):
+                added = decode(await self._call(FOLLOW, encode(call)), int)
+                call = FollowCall(False, [], call.follow[added:])
+                if not call.follow:
+                    return
+            await asyncio.sleep(self._random.uniform(0.5, 1) * _REFUSED_PAUSE_S)
 
     async def _call(self, method: str, body: bytes) -> bytes:
         async with asyncio.timeout(CALL_LIMIT_S):

@@ -11,6 +11,7 @@ from registry.agent.protocols import Backend
 from registry.runtime.background import in_background
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.pages import Pages
+from registry.values.publisher import Publisher
 
 #: The longest wait of one blocking read.
 WAIT_MS: Final = 300_000
@@ -60,6 +61,11 @@ class Views:
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
+        #: The index of the last change of permissions that this agent has seen. No view is read
+        #: from an older state.
+        self.position = 0
+        #: Each token that a server has reported as deleted or changed.
+        self.token_changes = Publisher[str]()
 
     def covers(self, query: Query) -> bool:
         """Whether views of this query are cached. If not, an ordinary read is cheaper."""
@@ -94,7 +100,13 @@ class Views:
 
     async def read(self, query: Query, token: str, min_index: int = 0) -> ReadResult:
         """A stale read for a view. It blocks if `min_index` is set."""
-        options = ReadOptions(mode="stale", min_index=min_index, wait_ms=WAIT_MS, takes_pages=True)
+        options = ReadOptions(
+            mode="stale",
+            min_position=self.position,
+            min_index=min_index,
+            wait_ms=WAIT_MS,
+            takes_pages=True,
+        )
         result = await self.backend.acting_as(token).read(query, options)
         if isinstance(result.value, Pages):
             return replace(result, value=await in_background(result.value.read_all))

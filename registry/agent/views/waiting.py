@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import suppress
+from typing import Final
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -20,6 +21,9 @@ from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.queries import ServiceNodes
 from registry.state.kv import KvEntry
 from registry.state.results import result_type
+
+#: The pause after a view has woken a read without an answer for it.
+_ROUND_PAUSE_S: Final = 0.02
 
 
 async def read_or_wait(agent: AgentFacade, query: Query, options: ReadOptions) -> ReadResult:
@@ -96,9 +100,12 @@ class _Wait:
         self.is_over = not (options.min_index and options.wait_ms)
 
     async def for_change(self, view: View) -> None:
+        """Return with an index above that of the read, or after a pause. So no loop spins."""
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._deadline_s) as limit:
                 await view.changed(self._options.min_index)
+                if view.result.index <= self._options.min_index:
+                    await asyncio.sleep(_ROUND_PAUSE_S)
         self.is_over = limit.expired()
 
     def rest(self) -> ReadOptions:

@@ -6,6 +6,7 @@ equality), or from a counter for a service of this agent.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from itertools import count
 from typing import Any
@@ -74,6 +75,7 @@ async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Result
         yield result.index, value
         # A lower index means that the state was restored from a backup: start again from 0.
         index = result.index if result.index >= index else 0
+        await asyncio.sleep(0)  # a read may return without any wait
 
 
 async def _events(facade: AgentFacade, name: str) -> Results:

@@ -1,6 +1,7 @@
 """Keeps the instances of prepared queries and other lookups for `dns_config.cache_max_age`.
 
-No view follows a lookup, because it may read several datacenters. So only time outdates it.
+No view follows a lookup, because it may read several datacenters. Time outdates it, and so does a
+change of the token's permissions.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.agent.facade import AgentFacade
 from registry.agent.lookups import InstanceLookup, LookupRequest, LookupResult
 from registry.state.base import ReadOptions
@@ -42,7 +43,7 @@ class LookupCache:
         if entry is not None and entry.permissions is permissions and now_s < entry.expires_at_s:
             return entry.result
         result = await self._lookup(agent, request, options)
-        if result.instances:
+        if result.instances and permissions is not NO_PERMISSIONS:  # no revocation changes those
             age_s = result.read.last_contact_ms / 1000 if result.read else 0
             entry = _Entry(result, permissions, now_s + self._age_max_s - age_s)
             self._entries.put(key, entry, len(result.instances))

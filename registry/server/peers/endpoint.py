@@ -193,8 +193,8 @@ class ServerCalls:
 
     async def follow_views(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         await _validate_content(body)
-        await self._subscriptions.follow(caller, calls.decode(body, FollowCall))
-        return b""
+        added = await self._subscriptions.follow(caller, calls.decode(body, FollowCall))
+        return calls.encode(added)
 
     async def next_updates(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         return calls.encode(await self._subscriptions.next(caller))

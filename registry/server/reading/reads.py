@@ -295,6 +295,8 @@ class Reads:
 
     def _is_current(self, options: ReadOptions) -> bool:
         if options.mode == "stale":
+            if options.min_position and self._machine.index < options.min_position:
+                return False
             return is_fresh_enough(self._consensus.last_contact_ms(), options)
         return self._consensus.try_lease_read()
 

@@ -1,8 +1,9 @@
 """The two calls of a subscription. A connection has one subscription at most.
 
-`FOLLOW` adds and removes views, and has an empty answer. `NEXT` has no body: it waits for updates,
-and answers with `Updates`. Cancelling it ends the subscription. Both raise `NotFound` if the
-subscription has ended. An agent has one call of each kind open at most.
+`FOLLOW` removes and adds views. It answers with the number of added ones: a rate limit may refuse
+the rest. `NEXT` has no body: it waits for updates, and answers with `Updates`. Cancelling it ends
+the subscription. Both raise `NotFound` if the subscription has ended. An agent has one call of each
+kind open at most.
 """
 
 from __future__ import annotations
@@ -57,6 +58,8 @@ class TokenTerms(msgspec.Struct, frozen=True, array_like=True):
 
     expires_ms: int = 0  # since 1970; 0 = never
     has_roles: bool = False
+    #: Changes with the permissions of the token.
+    fingerprint: str = ""
 
 
 class Current(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -73,6 +76,8 @@ class Ended(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
     view: int
     fault: Fault
+    #: The present ones; empty if the token is gone.
+    terms: TokenTerms
 
 
 Update = Piece | Current | Ended
@@ -84,3 +89,5 @@ class Updates(msgspec.Struct, frozen=True, array_like=True):
     last_contact_ms: int
     #: Whether the server's state has not reached the position of some view.
     is_behind: bool
+    #: The index of the last change of any permissions; 0 without access control.
+    acl_index: int

@@ -15,7 +15,7 @@ import asyncio
 import dataclasses
 import hashlib
 import logging
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
@@ -55,6 +55,8 @@ _RESULT_BYTES, _AUDIENCE_BYTES, _ROW_BYTES = 2048, 1536, 48
 
 
 class Follower(Protocol):
+    caller: CallerPath
+
     def notify(self) -> None:
         """The result was read again. It may be the same."""
 
@@ -86,6 +88,9 @@ class SharedResult:
     decisions: int = 0
     #: The update of the due audiences, and the pause after it.
     task: asyncio.Task[None] | None = None
+
+    def callers(self) -> Iterator[CallerPath]:
+        return (each.caller for audience in self.audiences.values() for each in audience.followers)
 
 
 @dataclass(slots=True, eq=False)
@@ -162,8 +167,9 @@ class SharedResults:
             audience = result.audiences[key] = Audience(key, result, resolved, token)
             audience.memory = self._claim(caller, [audience])
             result.due[audience] = None
-            self._schedule(result)
         audience.followers[follower] = None
+        if result.due:
+            self._schedule(result)
         return audience
 
     def leave(self, follower: Follower, audience: Audience) -> None:
@@ -198,7 +204,7 @@ class SharedResults:
 
     def _schedule(self, result: SharedResult) -> None:
         if result.task is None:
-            self._outdated.add(result)
+            self._outdated.add(result, result.callers())
 
     def _start(self, result: SharedResult) -> None:
         assert self._tasks is not None, "the backlog runs in that group"
@@ -222,7 +228,7 @@ class SharedResults:
             await asyncio.sleep(min(max(pause_s, PAUSE_S_MIN), PAUSE_S_MAX))
         result.task = None
         if result.audiences and (result.due or result.touches_read != result.touches):
-            self._outdated.add(result)
+            self._schedule(result)
 
     def _invalidate(self, result: SharedResult) -> None:
         """Make all audiences due. No read from before this moment is shared any longer."""
@@ -237,7 +243,7 @@ class SharedResults:
     async def _pace(self, result: SharedResult, decisions: int) -> None:
         """Wait for the next turn if this one is used up. Then count the decisions for it."""
         if result.decisions >= NAMES_PER_STEP:
-            self._turns.add(turn := asyncio.Event())
+            self._turns.add(turn := asyncio.Event(), result.callers())
             await turn.wait()
             result.decisions = 0
         result.decisions += decisions

@@ -13,7 +13,14 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Final
 
-from registry.errors import Corrupt, NotFound, Overloaded, RegistryError, RemoteProtocolError
+from registry.errors import (
+    Corrupt,
+    NotFound,
+    Overloaded,
+    RateLimited,
+    RegistryError,
+    RemoteProtocolError,
+)
 from registry.rpc.caller import Caller
 from registry.rpc.faults import fault_of
 from registry.runtime.backlog import Backlog
@@ -39,6 +46,7 @@ from registry.server.views.messages import (
 from registry.server.views.results import Audience, SharedResults
 from registry.server.views.rows import VIEWED_QUERIES, NotViewable
 from registry.state.acl.grants import PERMISSIONS_TOPIC
+from registry.state.acl.tables import acl_index
 from registry.state.base import Query, ReadOptions
 from registry.state.machine import StateMachine, decode_query
 from registry.state.recent import LEADERSHIP
@@ -80,7 +88,7 @@ class _FollowedView:
 
     def __init__(self, subscription: _Subscription, follow: Follow, query: Query) -> None:
         self.subscription, self.query = subscription, query
-        self.id, self.token = follow.view, follow.token
+        self.id, self.token, self.caller = follow.view, follow.token, current_caller.get()
         #: What the agent has once it has received all updates.
         self.digest, self.position = follow.digest, follow.position
         self.size = _VIEW_BYTES + len(follow.query) + len(follow.token) + len(follow.digest)
@@ -88,6 +96,7 @@ class _FollowedView:
         self.result: Audience | None = None
         #: The permissions for which `result` was chosen.
         self.resolved: ResolvedToken | None = None
+        self.terms = TokenTerms()
         self.is_confirmed = False
         self.error: RegistryError | None = None
 
@@ -192,7 +201,8 @@ class _Subscription:
             status = has_leader, bool(self._behind)
             if updates or status != self._status or now_s() >= ends_s:
                 self._status = status
-                return Updates(updates, has_leader, last_contact_ms, bool(self._behind))
+                acl_index = self._hub.acl_index()
+                return Updates(updates, has_leader, last_contact_ms, bool(self._behind), acl_index)
             if self._due:
                 self._hub.waking.add(self)
             if not await is_set_within(self.wake, _BEHIND_S if self._behind else ends_s - now_s()):
@@ -234,7 +244,9 @@ class _Subscription:
             result = self._result_for_token(view)
         except RegistryError as error:
             self.remove(view)
-            return iter([Ended(view.id, fault_of(error))])
+            access = self._hub.access
+            resolved = None if access is None else access.resolved(view.token, ignores_token=True)
+            return iter([Ended(view.id, fault_of(error), _terms_of(resolved))])
         if result.history is None or not result.reaches(view.position):
             return iter(())  # the read that is under way notifies it
         version, steps = result.history.content.version, result.history.steps_from(view.digest)
@@ -242,9 +254,7 @@ class _Subscription:
             return iter(())
         view.digest, view.is_confirmed = version.digest, True
         view.position = max(view.position, result.as_of)
-        grant = view.resolved and view.resolved.grant
-        terms = TokenTerms(grant.expires_ms, grant.has_roles) if grant else TokenTerms()
-        return chain(pieces(view.id, steps), [Current(view.id, version, view.position, terms)])
+        return chain(pieces(view.id, steps), [Current(view.id, version, view.position, view.terms)])
 
     def _wait_for_state(self, view: _FollowedView) -> None:
         if self not in self._hub.behind or view.position < self.awaited_index:
@@ -262,6 +272,7 @@ class _Subscription:
             if result is not view.result:
                 self.leave_result(view)
             view.result, view.resolved, view.is_confirmed = result, resolved, False
+            view.terms = _terms_of(resolved)
             # The next server must know these permissions too.
             view.position = hub.machine.index
         return view.result
@@ -310,23 +321,35 @@ class Subscriptions:
 
     # The calls
 
-    async def follow(self, caller: Caller, call: FollowCall) -> None:
-        """Add and remove views. A call that adds any counts as one read for the rate limits."""
+    async def follow(self, caller: Caller, call: FollowCall) -> int:
+        """Remove and add views, and return how many were added. Each of those counts as a read."""
         if len(call.follow) > FOLLOWS_MAX:
             raise RemoteProtocolError(f"one call may add {FOLLOWS_MAX} views at most")
         queries = [_viewed_query(each.query) for each in call.follow]
-        if known := [query for query in queries if query is not None]:
-            self._admit(known[0], "stale")
-        tokens = dict.fromkeys(each.token for each in call.follow)
+        admitted = call.follow[: self._count_admitted(queries)]
+        tokens = dict.fromkeys(each.token for each in admitted)
         errors = {token: await self._preparation_error(token) for token in tokens}
         subscription = self._begin(caller) if call.is_first else self._of(caller)
         for number in call.unfollow:
             if number in subscription.views:  # it may have ended here
                 subscription.remove(subscription.views[number])
-        for each, query in zip(call.follow, queries, strict=True):
+        for each, query in zip(admitted, queries, strict=False):
             view = _FollowedView(subscription, each, query or Query())
             view.error = errors[each.token] if query else NotViewable("this query has no views")
             self._of(caller).add(view)  # each may displace the subscription
+        return len(admitted)
+
+    def _count_admitted(self, queries: list[Query | None]) -> int:
+        """How many queries the rate limits admit, from the first. Raises if they refuse that."""
+        for count, query in enumerate(queries):
+            try:
+                if query is not None:
+                    self._admit(query, "stale")
+            except RateLimited:
+                if not count:
+                    raise
+                return count
+        return len(queries)
 
     async def next(self, caller: Caller) -> Updates:
         return await self._of(caller).next()
@@ -355,6 +378,14 @@ class Subscriptions:
         """Whether this server has a leader, and the milliseconds since it has heard one."""
         is_known, last_contact_ms = self._reads.leader_contact("stale")
         return is_known and last_contact_ms <= _CONTACT_MS_MAX, last_contact_ms
+
+    def acl_index(self) -> int:
+        """The index of the last change of permissions, which may be a restore."""
+        if self.access is None:
+            return 0
+        return min(
+            max(acl_index(self.machine.reader), self.machine.index_floor), self.machine.index
+        )
 
     def is_behind(self, view: _FollowedView) -> bool:
         """Whether an update from this server's state could take the view back in time."""
@@ -421,6 +452,12 @@ class Subscriptions:
         except RegistryError as error:
             return error
         return None
+
+
+def _terms_of(resolved: ResolvedToken | None) -> TokenTerms:
+    if resolved is None or (grant := resolved.grant) is None:
+        return TokenTerms()
+    return TokenTerms(grant.expires_ms, grant.has_roles, resolved.fingerprint())
 
 
 def _viewed_query(raw: bytes) -> Query | None:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 import httpx
 import pytest
@@ -15,12 +15,13 @@ from registry.agent.facade import AgentFacade
 from registry.agent.views import remote
 from registry.agent.views.local import LocalViews
 from registry.agent.views.remote import RemoteView, RemoteViews
-from registry.agent.views.waiting import read_or_wait
+from registry.agent.views.view import View, Views
+from registry.agent.views.waiting import read_or_wait, wait_at_any_age
 from registry.agent.watches.sources import results
 from registry.config.definitions import WatchDefinition
 from registry.config.values import AgentConfig
 from registry.http.endpoints import health
-from registry.state.base import ReadOptions
+from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth
 from registry.state.kv import KvSet
@@ -202,6 +203,29 @@ async def test_on_a_server_a_cached_read_ends_if_only_the_index_has_risen(
         response = await agent.send(f"{path}&index={index}", "")
         assert response.status_code == 200
         assert int(response.headers["X-Consul-Index"]) > index
+
+
+async def test_a_view_that_wakes_its_read_for_nothing_does_not_stop_the_loop() -> None:
+    has_yielded = asyncio.Event()
+
+    class Restless(View):
+        def use(self, result: ReadResult) -> bool:
+            return True
+
+        async def changed(self, min_index: int) -> None:
+            assert has_yielded.is_set() or not rounds, "a second round in one iteration"
+            rounds.append(asyncio.get_running_loop().call_soon(has_yielded.set))
+            if len(rounds) == 2:
+                self.result = ReadResult(index=2, value=None)
+
+    class OneView(Views):
+        async def open(self, query: Query, token: str) -> View:
+            return view
+
+    rounds: list[object] = []
+    views = OneView(cast("Any", None))
+    view = Restless(views, ServiceHealth(name="web"), "", ReadResult(index=1, value=None))
+    assert await wait_at_any_age(views, view, ReadOptions(min_index=1, wait_ms=60_000)) is view
 
 
 # Blocking reads

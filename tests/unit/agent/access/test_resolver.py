@@ -132,6 +132,32 @@ async def test_a_cache_hit_does_not_wait_for_servers_that_are_away(
         assert await hit() is before
 
 
+async def test_a_failed_renewal_concerns_only_its_token(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("registry.agent.access.resolver.CACHE_HIT_WAIT_S", 3600)
+    cluster = Cluster()
+    cluster.grants["other"] = GRANT
+    hit = partial(cluster.resolver.permissions, for_cache_hit=True)
+    async with running(cluster.resolver):
+        before, _ = await hit("t"), await hit("other")
+        await cluster.clock.advance(31)
+        cluster.error = Overloaded("rpc rate limit exceeded")
+        with pytest.raises(Overloaded):
+            await hit("t")
+        cluster.error = NoLeader()
+        assert await hit("t") is before
+        cluster.error, cluster.grants = None, {}
+        with pytest.raises(TokenNotFound):
+            await hit("other")
+
+
+async def test_no_outage_extends_a_forgotten_token() -> None:
+    cluster = Cluster()
+    assert await cluster.allows()
+    cluster.resolver.forget("t")
+    cluster.error = NoLeader()
+    assert not await cluster.allows()
+
+
 async def test_no_cache_extends_an_expired_token() -> None:
     cluster = Cluster()
     cluster.grants["t"] = replace(GRANT, expires_ms=int(cluster.clock.wall() + 10) * 1000)

@@ -6,10 +6,12 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from registry.acl import tracing
 from registry.agent.client_backend import ClientBackend
@@ -17,8 +19,10 @@ from registry.agent.server_or_client import ClientRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views import cache, remote
 from registry.agent.views.remote import RemoteView, RemoteViews
+from registry.agent.views.subscription import Subscription
+from registry.agent.views.view import Views
 from registry.config.values import Acl, AgentConfig, Performance
-from registry.errors import NotFound, RateLimited, TokenNotFound
+from registry.errors import NotFound, RateLimited, TokenNotFound, Unavailable
 from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
@@ -304,6 +308,36 @@ async def test_following_counts_for_the_rate_limit(member: LocalServer) -> None:
             pass
 
 
+async def test_each_followed_view_counts_and_refused_ones_are_sent_again(
+    member: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.agent.views.subscription._REFUSED_PAUSE_S", 0)
+    queries, admitted, is_refused = [KEY, KEYS, ListNodes()], [], cycle([False, True])
+
+    def limit(request: object, *_: object) -> None:
+        if next(is_refused):
+            raise RateLimited
+        admitted.append(request)
+
+    async with views_at([member.address]) as views:
+        opened = [await followed(views, query) for query in queries]
+        member.limit = limit
+        (await views.backend.connect(member.address)).close()
+        await until(lambda: len(admitted) >= 3 and all(each.is_confirmed for each in opened))
+        assert admitted == queries
+
+
+async def test_a_first_read_is_not_older_than_the_position_of_the_agent() -> None:
+    async with cluster_of(2, hold_timeout_s=0.1) as cluster:
+        follower = await cluster.follower()
+        await cluster.kill(next(each for each in cluster.members if each is not follower))
+        async with views_at([follower.address]) as views:
+            await views.open(KEY, "")
+            views.position = follower.server.machine.index + 1000
+            with pytest.raises(Unavailable):
+                await views.open(KEYS, "")
+
+
 # Access control
 
 
@@ -344,6 +378,50 @@ async def test_a_view_follows_the_policies_and_the_end_of_its_token(agent: Guard
         await agent.ok("PUT kv/bb", body=1)
         await until(lambda: keys_of(of_twin) == [b"b", b"bb"])
         assert (keys_of(view), keys_of(anonymous), len(views.table)) == ([b"b"], [], 2)
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+async def test_one_update_revokes_a_token_on_the_whole_agent(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch, is_deleted: bool
+) -> None:
+    issued, changed = await agent.issue(rules(key="a:read")), []
+    async with views_of(agent) as views:
+        views.token_changes.subscribe(changed.append)
+        forgotten = await followed(views, KEY, issued.secret)
+        await followed(views, KEYS, issued.secret)
+        assert not changed
+        before, notify = views.position, subscriptions._FollowedView.notify
+        # As if the server failed after the first update.
+        monkeypatch.setattr(
+            subscriptions._FollowedView, "notify", lambda view: view.query == KEY or notify(view)
+        )
+        if is_deleted:
+            await agent.ok(f"DELETE acl/token/{issued.accessor}")
+        else:
+            await agent.ok(f"PUT acl/policy/{issued.policy}", body={"Name": "empty"})
+        await until(lambda: changed)
+        assert (changed, forgotten.use(forgotten.result)) == ([issued.secret], False)
+        assert views.position > before
+
+
+async def test_a_view_of_a_new_token_waits_for_a_server_that_has_it(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read, positions = Views.read, []
+
+    async def at_the_leader(*arguments: Any) -> Any:
+        return replace(await read(*arguments), mode="default")
+
+    def follow(self: Subscription, view: Follow, original: Any = Subscription.follow) -> None:
+        positions.append(view.position)
+        original(self, view)
+
+    monkeypatch.setattr(Views, "read", at_the_leader)
+    monkeypatch.setattr(Subscription, "follow", follow)
+    issued = await agent.issue(rules(key="a:read"))
+    async with views_of(agent) as views:
+        await followed(views, KEY, issued.secret)
+    assert positions[0] >= (await agent.ok(f"GET acl/token/{issued.accessor}"))["CreateIndex"]
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
