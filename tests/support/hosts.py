@@ -31,8 +31,8 @@ from registry.values.members import Member
 from registry.values.recorder import NullRecorder
 from support.pool import DATACENTER, FakePool
 
-#: Notices a lost connection within half a second.
-QUICK_POOL = RpcPoolSettings(ping_interval_s=0.1, silence_max_s=0.4)
+#: For peers in one process. They close their sockets when they end, and are silent only in a stall.
+LOCAL_POOL = RpcPoolSettings(ping_interval_s=0.1, silence_max_s=60)
 
 
 class FakeGossip:

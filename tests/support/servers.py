@@ -19,7 +19,7 @@ from registry.raft.messages import Configuration, Segment
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.settings import RaftSettings
-from registry.rpc.pool import Pool, RpcPoolSettings
+from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
 from registry.server.host import RequestLimit
 from registry.server.members import ServerMember, lone_server, servers_of
@@ -28,7 +28,7 @@ from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
 from support.engines import RunningEngine
-from support.hosts import QUICK_POOL, server_without_agent, settings_of
+from support.hosts import LOCAL_POOL, server_without_agent, settings_of
 from support.waiting import until
 
 DATACENTER = "dc1"
@@ -36,8 +36,8 @@ DATACENTER = "dc1"
 Engines = Mapping[str, MemoryEngine | RunningEngine]
 
 
-#: The hold time of `client_of`.
-HOLD_S = 2.0
+#: A hold time that outlasts an election and a stall of the process.
+LONG_HOLD_S = 30.0
 
 
 def _configured_servers(configuration: Configuration) -> list[ServerMember]:
@@ -87,7 +87,7 @@ class LocalServer:
             self.name,
             me.id,
             me.address,
-            QUICK_POOL,
+            LOCAL_POOL,
             raft=self._raft,
             born_at=self.born_at,
             hold_timeout_s=self._hold_timeout_s,
@@ -160,6 +160,13 @@ class LocalCluster:
         leader = await self.leader()
         return next(member for member in self.alive if member is not leader)
 
+    async def contact(self, follower: LocalServer) -> None:
+        """Return when the follower has heard from the leader after this call began."""
+        driver = (await self.leader()).driver
+        await driver.barrier()
+        index = driver.applied_index
+        await until(lambda: follower.driver.applied_index >= index)
+
     def _has_a_node(self) -> bool:
         return any(ListNodes().run(each.server.machine.reader)[1] for each in self.alive)
 
@@ -211,15 +218,10 @@ async def cluster_of(
 
 
 @asynccontextmanager
-async def client_of(
-    addresses: list[str], silence_max_s: float = 0.4, **options: Any
-) -> AsyncIterator[ClientBackend]:
+async def client_of(addresses: list[str], **options: Any) -> AsyncIterator[ClientBackend]:
     """Run the backend of a client agent that knows the servers at these addresses."""
-    pool = Pool(
-        Hello(DATACENTER, "client"),
-        RpcPoolSettings(ping_interval_s=0.1, silence_max_s=silence_max_s),
-    )
-    options.setdefault("hold_timeout_s", HOLD_S)
+    pool = Pool(Hello(DATACENTER, "client"), LOCAL_POOL)
+    options.setdefault("hold_timeout_s", LONG_HOLD_S)
     options.setdefault("count", lambda name: None)
     backend = ClientBackend(pool, rng=random.Random(options.pop("seed", 1)), **options)
     backend.set_servers(addresses)

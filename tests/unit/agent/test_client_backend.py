@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any
 
@@ -29,20 +30,37 @@ from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.testing.ports import free_ports
 from support.campaign import assert_in_time
-from support.servers import DATACENTER, HOLD_S, LocalCluster, LocalServer, client_of, cluster_of
+from support.servers import (
+    DATACENTER,
+    LONG_HOLD_S,
+    LocalCluster,
+    LocalServer,
+    client_of,
+    cluster_of,
+)
 from support.waiting import until
+
+HOLD_S = 2.0
+
+#: For tests that wait until the hold time is over.
+short_hold = pytest.mark.parametrize("hold_s", [HOLD_S], ids=["short hold"])
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3, hold_timeout_s=HOLD_S) as cluster:
+def hold_s() -> float:
+    return LONG_HOLD_S
+
+
+@pytest.fixture
+async def cluster(hold_s: float) -> AsyncIterator[LocalCluster]:
+    async with cluster_of(3, hold_timeout_s=hold_s) as cluster:
         await cluster.leader()
         yield cluster
 
 
 @pytest.fixture
-async def client(cluster: LocalCluster) -> AsyncIterator[ClientBackend]:
-    async with client_of(cluster.addresses) as backend:
+async def client(cluster: LocalCluster, hold_s: float) -> AsyncIterator[ClientBackend]:
+    async with client_of(cluster.addresses, hold_timeout_s=hold_s) as backend:
         yield backend
 
 
@@ -87,9 +105,11 @@ async def test_a_stale_read_is_answered_by_the_contacted_server(
 ) -> None:
     follower = await cluster.follower()
     async with client_of([follower.address]) as client:
+        began_s = time.monotonic()
+        await cluster.contact(follower)
         result = await client.read(KvGet(key=b"a"), ReadOptions(mode="stale"))
         assert (result.mode, result.known_leader) == ("stale", True)
-        assert result.last_contact_ms < 300
+        assert result.last_contact_ms < (time.monotonic() - began_s) * 1000 + 100
 
 
 async def test_a_client_receives_a_dump_of_the_state(cluster: LocalCluster) -> None:
@@ -221,6 +241,7 @@ async def test_a_write_whose_answer_was_lost_is_not_repeated(
     assert asked == 1
 
 
+@short_hold
 async def test_without_a_quorum_requests_fail_after_the_hold_time(
     cluster: LocalCluster, client: ClientBackend
 ) -> None:
@@ -247,7 +268,8 @@ async def test_without_a_quorum_requests_fail_after_the_hold_time(
 @pytest.mark.parametrize("known", [0, 2])
 async def test_without_servers_requests_fail_after_the_hold_time(known: int) -> None:
     loop = asyncio.get_running_loop()
-    async with client_of([f"127.0.0.1:{port}" for port in free_ports(known)]) as client:
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(known)]
+    async with client_of(addresses, hold_timeout_s=HOLD_S) as client:
         began = loop.time()
         results = await asyncio.gather(
             outcome(client.write(KvSet(key=b"a", value=b""))),
@@ -268,6 +290,7 @@ async def test_a_new_server_ends_the_wait(cluster: LocalCluster) -> None:
         assert await writing is True
 
 
+@short_hold
 async def test_a_connected_server_is_used_even_if_gossip_omits_it(
     client: ClientBackend, cluster: LocalCluster
 ) -> None:

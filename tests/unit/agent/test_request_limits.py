@@ -107,7 +107,7 @@ async def test_a_client_agent_tries_the_other_servers_until_the_hold_time_ends()
     async with cluster_of(3) as cluster:
         await cluster.leader()
         servers = {server.address: server for server in cluster.members}
-        async with client_of(list(servers), hold_timeout_s=30) as client:
+        async with client_of(list(servers)) as client:
             first, second, last = (servers[each] for each in client.servers.servers)
             close(first, second)
             await client.ask(DatacentersCall())
@@ -137,5 +137,5 @@ async def test_a_client_agent_repeats_a_refused_write() -> None:
                 raise refusals.pop()
 
         leader.limit = refuse_once
-        async with client_of([leader.address], hold_timeout_s=30) as client:
+        async with client_of([leader.address]) as client:
             assert (await client.write(WRITE), refusals) == (True, [])

@@ -444,15 +444,24 @@ def test_connections_are_counted_by_address() -> None:
     assert limit.enter("a") == 0
 
 
-async def test_slow_clients_are_disconnected(serve: Any) -> None:
-    deadlines = Deadlines(head_s=0.05, body_s=0.05, idle_s=0.05, sweep_s=0.02)
+@pytest.mark.parametrize(
+    ("begun", "limit"),
+    [
+        (b"", "head_s"),
+        (b"GET /v1/", "head_s"),
+        (PUT + b"Content-Length: 9\r\n\r\nab", "body_s"),
+        (GET, "idle_s"),
+    ],
+)
+async def test_slow_clients_are_disconnected(serve: Any, begun: bytes, limit: str) -> None:
+    deadlines = Deadlines(head_s=3600, body_s=3600, idle_s=3600, sweep_s=0.02)
+    setattr(deadlines, limit, 0.05)
     server: HttpServer = await serve(server={"deadlines": deadlines})
-    for begun in (b"", b"GET /v1/", PUT + b"Content-Length: 9\r\n\r\nab", GET):
-        async with connect(server.port) as wire:
-            await wire.send(begun)
-            if begun == GET:
-                assert (await wire.response()).status == 404
-            assert await wire.ended()
+    async with connect(server.port) as wire, asyncio.timeout(30):
+        await wire.send(begun)
+        if begun == GET:
+            assert (await wire.response()).status == 404
+        assert await wire.ended()
 
 
 async def test_a_slow_head_is_disconnected(serve: Any) -> None:
@@ -515,22 +524,25 @@ async def test_a_client_that_does_not_read_is_disconnected(serve: Any) -> None:
 
 async def test_a_client_that_reads_slowly_gets_the_whole_response(serve: Any) -> None:
     """The client must read some of the response before each deadline, not all of it."""
-    deadlines = Deadlines(response_s=1.0, sweep_s=0.02)
+    deadlines = Deadlines(response_s=1.0, sweep_s=3600)  # the test sweeps, on its own clock
     server: HttpServer = await serve(server={"deadlines": deadlines})
     async with connect(server.port) as wire:
         value = b"x" * 500_000
         head = PUT + b"Content-Length: %d\r\n\r\n" % len(value)
         assert (await wire.request(head + value)).body == b"true"
     loop, received = asyncio.get_running_loop(), 0
-    started = loop.time()
+    started_s = now_s = loop.time()
     with socket.create_connection(("127.0.0.1", server.port)) as slow:
         slow.setblocking(False)
         await loop.sock_sendall(slow, GET * 29 + GET.replace(b"\r\n\r\n", CLOSE))
         while piece := await loop.sock_recv(slow, 200_000):
             received += len(piece)
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(0)  # lets the server write
+            now_s += 0.02
+            for connection in list(server.state.connections):
+                connection.close_if_expired(now_s)  # type: ignore[union-attr]
     assert received > 30 * 500_000
-    assert loop.time() - started > deadlines.response_s
+    assert now_s - started_s > deadlines.response_s
 
 
 async def test_a_header_line_for_every_few_bytes_is_431(server: HttpServer) -> None:
@@ -547,10 +559,7 @@ async def test_a_header_line_for_every_few_bytes_is_431(server: HttpServer) -> N
 async def test_a_handler_may_take_longer_than_any_deadline(serve: Any) -> None:
     asleep = {"now": 0}
     request_pipeline = RequestPipeline(make_facade(), Router([_blocking(asleep)]))
-    deadlines = Deadlines(head_s=0.01, body_s=0.01, idle_s=0.01, sweep_s=0.01)
-    server: HttpServer = await serve(
-        server={"request_pipeline": request_pipeline, "deadlines": deadlines}
-    )
+    server: HttpServer = await serve(server={"request_pipeline": request_pipeline})
     async with connect(server.port) as wire:
         await wire.send(GET)
         await until(lambda: asleep["now"] == 1, seconds=5)

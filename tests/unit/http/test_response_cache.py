@@ -392,12 +392,14 @@ async def test_the_debug_log_sees_each_request(single: Server, caplog: Any) -> N
 
 
 async def test_a_leader_without_a_quorum_repeats_nothing() -> None:
-    async with cluster_of(3, hold_timeout_s=0.3) as cluster:
+    async with cluster_of(3) as cluster:
         leader = await cluster.leader()
         await leader.server.write(KvSet(key=b"a"))
         async with api_of(leader.server) as (_, wire):
             for target in ("kv/a", "kv/a?consistent"):
                 assert (await warm(wire, get(target))).status == 200
+            leader.server.reads._hold_timeout_s = 0.3
+            leader.server.read_router.forwarding.hold_timeout_s = 0.3
             for other in [each for each in cluster.alive if each is not leader]:
                 await cluster.kill(other)
             assert (await wire.request(get("kv/a?consistent"))).status == 500

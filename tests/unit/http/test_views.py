@@ -74,9 +74,7 @@ async def scene() -> AsyncIterator[Scene]:
     calls: list[str] = []
     async with (
         cluster_of(1) as cluster,
-        client_of(
-            cluster.addresses, silence_max_s=60, hold_timeout_s=30, count=calls.append
-        ) as backend,
+        client_of(cluster.addresses, count=calls.append) as backend,
     ):
         views = RemoteViews(backend, 16 << 20, NullRecorder())
         agent = make_facade(backend=backend, views=views, config=AgentConfig(server=False))

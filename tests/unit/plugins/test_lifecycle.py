@@ -18,6 +18,7 @@ from registry.config.values import AgentConfig
 from registry.hooks import PluginContext, hookimpl
 from registry.plugins import Plugins, lifecycle
 from registry.plugins.lifecycle import AgentFacts, Lifecycle
+from registry.plugins.record import PluginRecord
 from registry.values.recorder import NullRecorder
 
 
@@ -159,7 +160,12 @@ async def test_a_plugin_that_fails_to_start_does_not_delay_others(
 ) -> None:
     monkeypatch.setattr(lifecycle, "START_LIMIT_S", 0.05)
     monkeypatch.setattr(lifecycle, "STOP_LIMIT_S", 0.05)
-    go_on = threading.Event()
+    go_on, call = threading.Event(), PluginRecord.call
+
+    def patient_with_others(record: PluginRecord, *given: Any, limit_s: float, **more: Any) -> Any:
+        return call(record, *given, limit_s=limit_s if record.name == "hangs" else 30, **more)
+
+    monkeypatch.setattr(PluginRecord, "call", patient_with_others)
 
     class Hangs:
         @hookimpl

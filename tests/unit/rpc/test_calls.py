@@ -341,13 +341,15 @@ async def test_a_closed_connection_is_distinguished_from_a_silent_peer(handlers:
 
 
 async def test_a_slow_peer_that_answers_pings_is_not_disconnected(
-    address: str, handlers: Handlers
+    connection: Connection, handlers: Handlers
 ) -> None:
-    pool = Pool(CLIENT, RpcPoolSettings(ping_interval_s=0.01, silence_max_s=0.2))
-    async with running(pool), asyncio.TaskGroup() as group:
-        asking = group.create_task(pool.call(address, "wait", b"1"))
+    async with asyncio.TaskGroup() as group:
+        asking = group.create_task(connection.call("wait", b"1"))
         await until(lambda: handlers.waiting == 1, seconds=10)
-        await asyncio.sleep(0.4)  # longer than `silence_max_s`
+        for _ in range(3):
+            connection.check(silence_max_s=-1)  # would end it if the last ping had no answer
+            assert connection._pinged_at is not None
+            await until(lambda: connection._pinged_at is None)
         handlers.release.set()
         assert await asking == b"1"
 
@@ -505,9 +507,10 @@ async def test_a_slow_handshake_times_out(handlers: Handlers) -> None:
     server, address = make_server(handlers, settings=RpcServerSettings(handshake_timeout_s=0.05))
     async with running(server):
         host, _, port = address.rpartition(":")
-        _, writer = await asyncio.open_connection(host, int(port))
+        reader, writer = await asyncio.open_connection(host, int(port))
         writer.write(PREFACE)
-        await until(lambda: server.connections == 1, seconds=10)
+        async with asyncio.timeout(10):
+            await _read_to_the_end(reader)
         await until(lambda: server.connections == 0, seconds=10)
         writer.close()
 
@@ -775,12 +778,16 @@ async def test_a_request_that_never_ends_times_out(
     handlers: Handlers, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Even if a byte arrives now and then."""
-    settings = RpcServerSettings(silence_max_s=0.1, frame_timeout_s=0.3)
-    server, address = make_server(handlers, settings=settings)
-    async with running(server), part_of_a_request(address, 10) as writer, asyncio.timeout(5):
-        while server.connections:
+    server, address = make_server(handlers, settings=RpcServerSettings(frame_timeout_s=0.3))
+    async with running(server), part_of_a_request(address, 10) as writer:
+        (session,) = server._sessions
+        for _ in range(500):  # half of the missing bytes
             writer.write(b"\0")
             await asyncio.sleep(0.01)
+            session.check()  # the server checks often only if a short stall counts as silence
+            if "did not arrive in time" in caplog.text:
+                break
+        await until(lambda: not server.connections, seconds=10)
     assert "a request did not arrive in time" in caplog.text
 
 

@@ -31,7 +31,7 @@ from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
 from registry.values.members import Member, MemberStatus
-from support.hosts import QUICK_POOL, attach, server_without_agent, settings_of
+from support.hosts import LOCAL_POOL, attach, server_without_agent, settings_of
 from support.pool import FakePool, server_id, server_member
 from support.waiting import until
 
@@ -87,7 +87,7 @@ class Machine:
             name,
             self.id,
             self.address,
-            QUICK_POOL,
+            LOCAL_POOL,
             raft=RaftSettings(election_timeout_ms=400),
             reuses_id=reuses_id,
             autopilot=SETTINGS,

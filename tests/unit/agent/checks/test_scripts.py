@@ -6,16 +6,21 @@ import asyncio
 import os
 import shlex
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from registry.agent.checks import docker, script
+from registry.agent.checks.probes import Probes
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
+from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
+from support.campaign import assert_in_time
+from support.manual_clock import ManualClock
 from support.probes import run_once
 from support.waiting import until
 
@@ -30,6 +35,23 @@ def shell(text: str) -> CheckDefinition:
 
 async def run(text: str, timeout_ns: int = 10 * SECOND) -> CheckResult:
     return await run_once(script.ScriptRunner(shell(text)), timeout_ns)
+
+
+async def output_at_timeout(text: str, timeout_ns: int, is_ready: Callable[[], bool]) -> str:
+    """Run a script. Its time stands still until `is_ready`, however slowly it starts."""
+    clock, runner = ManualClock(), script.ScriptRunner(shell(text))
+
+    async def has_ended() -> bool:
+        await clock.advance(0.1)
+        return probe.done()
+
+    async with asyncio.TaskGroup() as group:
+        probe = group.create_task(Probes(Metrics(), clock).run(runner, "s", timeout_ns))
+        await until(is_ready)
+        await until(has_ended)
+    result, _ = probe.result()
+    assert result is not None
+    return result.output
 
 
 @pytest.mark.parametrize(
@@ -78,9 +100,11 @@ async def test_a_timeout_is_reported() -> None:
     assert result == CheckResult("critical", "Timed out (200ms) running check")
 
 
-async def test_a_timeout_shows_the_output_so_far() -> None:
-    result = await run("echo waiting for the database; exec sleep 30", 400 * MILLISECOND)
-    assert result.output == "Timed out (400ms) running check\n\nwaiting for the database\n"
+async def test_a_timeout_shows_the_output_so_far(tmp_path: Path) -> None:
+    said = tmp_path / "said"
+    text = f"echo waiting for the database; : > {said}; exec sleep 30"
+    output = await output_at_timeout(text, 400 * MILLISECOND, said.exists)
+    assert output == "Timed out (400ms) running check\n\nwaiting for the database\n"
 
 
 async def test_timeout_kills_the_whole_process_group(tmp_path: Path) -> None:
@@ -90,8 +114,11 @@ async def test_timeout_kills_the_whole_process_group(tmp_path: Path) -> None:
         f"trap '' TERM HUP INT; echo $$ >> {shlex.quote(str(pids))}; while :; do sleep 0.05; done"
     )
     text = f"trap '' TERM; /bin/sh -c {shlex.quote(child)} & echo $$ >> {pids}; wait"
-    result = await run(text, 500 * MILLISECOND)
-    assert result.output.startswith("Timed out (500ms)")
+    pids.touch()
+    output = await output_at_timeout(
+        text, 500 * MILLISECOND, lambda: pids.read_text().count("\n") == 2
+    )
+    assert output.startswith("Timed out (500ms)")
     written = [int(line) for line in pids.read_text().split()]
     assert len(written) == 2
     await until(lambda: not any(is_running(pid) for pid in written), seconds=5)
@@ -109,19 +136,18 @@ async def test_cancelling_a_check_kills_it(tmp_path: Path) -> None:
 
 async def test_a_background_child_does_not_delay_the_check() -> None:
     started = time.monotonic()
-    result = await run("sleep 3 & echo done")
+    result = await run("sleep 60 & echo done")  # longer than the timeout
     assert result == CheckResult("passing", "done\n")
-    assert time.monotonic() - started < 2
+    assert_in_time(time.monotonic() - started, 2, "the check")
 
 
-async def test_the_loop_is_not_blocked_by_a_script() -> None:
+async def test_the_loop_is_not_blocked_by_a_script(tmp_path: Path) -> None:
+    mark = tmp_path / "mark"
     async with asyncio.TaskGroup() as group:
-        task = group.create_task(run("sleep 0.3"))
-        turns = 0
-        while not task.done():
-            await asyncio.sleep(0.01)
-            turns += 1
-    assert turns > 5
+        task = group.create_task(run(f": > {mark}; while [ -e {mark} ]; do sleep 0.01; done"))
+        await until(mark.exists)
+        mark.unlink()
+    assert task.result().status == "passing"
 
 
 async def test_no_shell_is_involved() -> None:

@@ -19,6 +19,10 @@ HANGING = {
     "a call that keeps the interpreter's lock": "ctypes.PyDLL(None).sleep(60)",
 }
 
+#: Code after which no stall of the process can cut off the last line of the log.
+PATIENT = "import registry.agent.process.watchdog as module\n"
+PATIENT += "module._WITHOUT_INTERPRETER_S = module._LAST_LOG_S = 60\n"
+
 
 def run(code: str) -> tuple[int, list[str]]:
     """Return the exit status and the lines on standard error. Raises if the process hangs."""
@@ -39,7 +43,9 @@ def run(code: str) -> tuple[int, list[str]]:
 
 @pytest.mark.parametrize("what", HANGING)
 def test_a_process_exits_in_time_if_something_hangs(what: str) -> None:
-    status, output = run(f"ShutdownWatchdog('').exit_after(0.3, 'the disk hangs')\n{HANGING[what]}")
+    limit_s = 60 if what == "nothing" else 0.3
+    code = f"ShutdownWatchdog('').exit_after({limit_s}, 'the disk hangs')\n{HANGING[what]}"
+    status, output = run(code if "lock" in what else PATIENT + code)
     assert status == (0 if what == "nothing" else 1)
     if "lock" not in what and status:
         assert "the disk hangs" in output[-1]
@@ -49,7 +55,7 @@ def test_a_later_limit_replaces_an_earlier_one_except_after_a_failure() -> None:
     code = "watchdog = ShutdownWatchdog('')\n"
     code += "watchdog.exit_after(0.1, 'early')\nwatchdog.exit_after({}, 'late')\n"
     assert run(code.format(60) + "time.sleep(0.5)") == (0, [])
-    failing = "import registry.agent.process.watchdog as module\nmodule.FAILED_S = 0.2\n"
+    failing = PATIENT + "module.FAILED_S = 0.2\n"
     failing += "watchdog = ShutdownWatchdog('')\n"
     failing += "watchdog.failed(OSError('gone'))\nwatchdog.exit_after(60, 'late')\n"
     status, output = run(failing + "time.sleep(60)")

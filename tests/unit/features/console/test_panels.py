@@ -249,7 +249,7 @@ async def test_a_failed_panel_shows_its_error(
     render: Callable[[PanelRequest], Any],
     reason: str,
 ) -> None:
-    monkeypatch.setattr(isolation, "PANEL_LIMIT_S", 0.1)
+    monkeypatch.setattr(isolation, "PANEL_LIMIT_S", 0.1 if "took longer" in reason else 30)
     monkeypatch.setattr(isolation, "PANEL_BYTES_MAX", 1000)
     broken = Panels(render=render, title="<i>It</i>")
     async with agent(broken=broken, mine=Panels(panel())) as (client, plugins):
@@ -258,6 +258,7 @@ async def test_a_failed_panel_shows_its_error(
         assert "<strong>&lt;i&gt;It&lt;/i&gt;</strong> of the plugin <strong>broken" in answer.text
         assert reason in answer.text.replace("&#x27;", "'")
         assert policy(answer)["sandbox"] == ""
+        monkeypatch.setattr(isolation, "PANEL_LIMIT_S", 30)
         assert (await client.get("/ui/panels/mine/it")).status_code == 200
         (report,) = [each for each in plugins.report() if each["Name"] == "broken"]
         assert report["ErrorCount"] == 1

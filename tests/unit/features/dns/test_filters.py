@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
@@ -101,8 +101,10 @@ async def test_a_failing_filter_keeps_all_answers_and_is_suspended(plugins: Plug
 
 async def test_a_slow_filter_times_out(plugins: Plugins, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(isolation, "FILTER_LIMIT_S", 0.05)
-    plugins.add("mine", FilterPlugin(lambda question, answers: time.sleep(0.5)))
+    go_on = threading.Event()
+    plugins.add("mine", FilterPlugin(lambda question, answers: go_on.wait(30)))
     assert await chosen(plugins) == ["n1", "n2", "n3"]
+    go_on.set()
     (entry,) = plugins.report()
     assert "took longer than 0.05 s" in entry["Errors"][0]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any
 from unittest.mock import AsyncMock, patch
@@ -35,15 +36,23 @@ from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionInfo, SessionRenew
 from registry.values.recorder import NullRecorder
 from support.campaign import assert_in_time
-from support.servers import LocalCluster, LocalServer, cluster_of
+from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
 from support.waiting import until
 
 HOLD_S = 3.0
 
+#: For tests that wait until the hold time is over.
+short_hold = pytest.mark.parametrize("hold_s", [HOLD_S], ids=["short hold"])
+
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[LocalCluster]:
-    async with cluster_of(3, hold_timeout_s=HOLD_S) as cluster:
+def hold_s() -> float:
+    return LONG_HOLD_S
+
+
+@pytest.fixture
+async def cluster(hold_s: float) -> AsyncIterator[LocalCluster]:
+    async with cluster_of(3, hold_timeout_s=hold_s) as cluster:
         yield cluster
 
 
@@ -93,10 +102,11 @@ async def test_a_follower_answers_stale_reads_itself(cluster: LocalCluster) -> N
 
 
 async def test_last_contact_is_small_while_the_leader_is_connected(cluster: LocalCluster) -> None:
-    follower = await cluster.follower()
+    follower, began_s = await cluster.follower(), time.monotonic()
+    await cluster.contact(follower)
     result = await follower.server.read(KvGet(key=b"a"), ReadOptions(mode="stale"))
     assert (result.mode, result.known_leader) == ("stale", True)
-    assert result.last_contact_ms < 300
+    assert result.last_contact_ms < (time.monotonic() - began_s) * 1000 + 100
 
 
 async def test_a_read_that_would_be_too_stale_goes_to_the_leader(cluster: LocalCluster) -> None:
@@ -172,6 +182,7 @@ async def test_a_cancelled_read_also_ends_at_the_leader(cluster: LocalCluster) -
         await until(lambda: leader.server.reads.blocking == 0, "the read ended at the leader")
 
 
+@short_hold
 async def test_a_blocking_read_ends_at_a_leader_that_is_cut_off(cluster: LocalCluster) -> None:
     """The other servers may elect a new leader, whose changes would never wake the read."""
     leader = await cluster.leader()
@@ -299,6 +310,7 @@ async def test_requests_at_a_vanished_leader_end_when_another_leads(
         assert isinstance(await writing, OutcomeUnknown)
 
 
+@short_hold
 async def test_without_a_leader_requests_are_held_then_refused(cluster: LocalCluster) -> None:
     leader, survivor = await cluster.leader(), await cluster.follower()
     third = next(each for each in cluster.members if each not in (leader, survivor))
@@ -351,6 +363,7 @@ async def test_a_request_is_forwarded_only_once(cluster: LocalCluster) -> None:
     connection.close()
 
 
+@short_hold
 async def test_two_servers_that_each_expect_the_other_to_lead(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

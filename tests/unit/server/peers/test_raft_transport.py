@@ -22,7 +22,6 @@ from registry.raft.messages import (
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.settings import RaftSettings
 from registry.rpc.connection import dial
-from registry.rpc.pool import RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.server.peers import peer_authenticator, raft_transport
 from registry.server.peers.network import NetworkSettings, ServerNetwork
@@ -31,6 +30,7 @@ from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports
 from registry.values.recorder import NullRecorder
+from support.hosts import LOCAL_POOL
 from support.pool import server_member
 from support.servers import LocalCluster, cluster_of
 from support.state import checksum
@@ -69,7 +69,7 @@ class End:
                 bind_host="127.0.0.1",
                 port=port,
                 advertise_host="127.0.0.1",
-                pool=RpcPoolSettings(ping_interval_s=0.05, silence_max_s=0.5),
+                pool=LOCAL_POOL,
             ),
             NullRecorder(),
         )
@@ -185,12 +185,12 @@ async def test_a_call_from_a_peer_ends_the_pause(ends: tuple[End, End]) -> None:
     a, b = ends
     async with running(a):
         a.network.transport.set_peers(peers(a, b))
-        raft_pool = a.network.transport._pool  # a pause that would be too long for the test
-        await until(lambda: raft_pool.retry_in("b") > 0.3)
+        raft_pool = a.network.transport._pool
+        await until(lambda: raft_pool.retry_in("b") > 0)
+        raft_pool._peers["b"].backoff.retry_at += 3600
         async with running(b):
             b.network.transport.set_peers(peers(a, b))
-            async with asyncio.timeout(0.3):
-                await until(lambda: _sent(a, b))
+            await until(lambda: _sent(a, b))
 
 
 async def test_a_full_queue_drops_messages_and_counts_them(
