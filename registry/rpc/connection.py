@@ -163,11 +163,14 @@ class Connection(asyncio.Protocol):
         """Wait until the send buffer has room, or the connection has ended."""
         await self._writable.wait()
 
-    def check(self, silence_max_s: float) -> None:
-        """Ping the peer if needed. End the connection after `silence_max_s` without an answer."""
+    def check(self, silence_max_s: float, stalled_s: float = 0.0) -> None:
+        """Ping the peer if needed. End the connection after `silence_max_s` without an answer.
+
+        The last `stalled_s` do not count: this process stood still, so an answer may be unread.
+        """
         now = self._loop.time()
         if self._pinged_at is not None:
-            if now - self._pinged_at > silence_max_s:
+            if now - stalled_s - self._pinged_at > silence_max_s:
                 self._end(f"no sign of life for {silence_max_s:g} s")
             return
         expected = self.calls_open > self._long_polls or self._asked_at >= self.heard_at

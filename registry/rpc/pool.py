@@ -117,8 +117,9 @@ class Pool:
                         if not self._connections:
                             self._connected.clear()
                             await self._connected.wait()
+                        due_s = asyncio.get_running_loop().time() + self._settings.ping_interval_s
                         await asyncio.sleep(self._settings.ping_interval_s)
-                        self._check_connections()
+                        self._check_connections(due_s)
                 finally:
                     self._tasks = None  # the group accepts no more tasks
         finally:
@@ -262,7 +263,7 @@ class Pool:
         if self._peers.get(address) is not peer and peer.connection is not None:
             peer.connection.close()  # `forget` was called meanwhile
 
-    def _check_connections(self) -> None:
+    def _check_connections(self, due_s: float) -> None:
         now = asyncio.get_running_loop().time()
         settings = self._settings
         current = {peer.connection for peer in self._peers.values()}
@@ -275,7 +276,7 @@ class Pool:
                 connection.close()
                 self._connections.remove(connection)
             else:
-                connection.check(settings.silence_max_s)
+                connection.check(settings.silence_max_s, stalled_s=now - due_s)
 
 
 def hello_error(ours: Hello, theirs: Hello) -> str:

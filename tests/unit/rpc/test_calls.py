@@ -296,6 +296,40 @@ async def test_a_silent_peer_is_disconnected() -> None:
             assert not connection.ended_by_peer
 
 
+def test_a_stall_of_this_process_is_not_the_silence_of_the_peer() -> None:
+    """The check that is due after the stall runs before the pong is read."""
+
+    class Loop(asyncio.SelectorEventLoop):
+        stalled_s = 0.0
+
+        def time(self) -> float:
+            return super().time() + self.stalled_s
+
+    async def scenario(loop: Loop) -> None:
+        async with _silent_peer() as address:
+            pool = Pool(CLIENT, RpcPoolSettings(ping_interval_s=0.02, silence_max_s=60))
+            async with running(pool):
+                connection = await pool.connect(address)
+                check = connection.check
+
+                def check_and_stall(silence_max_s: float, stalled_s: float = 0.0) -> None:
+                    check(silence_max_s, stalled_s)
+                    if loop.stalled_s:
+                        ended.append(connection.has_ended)
+                    elif connection._pinged_at is not None:
+                        loop.call_soon(setattr, loop, "stalled_s", 100.0)
+
+                connection.check = check_and_stall  # type: ignore[method-assign]
+                with pytest.raises(ConnectionLost, match="no sign of life"):
+                    await connection.call("echo", b"")
+
+    ended: list[bool] = []
+    loop = Loop()
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(scenario(loop))
+    assert ended == [False, True]
+
+
 @pytest.mark.parametrize("cause", ["another call", "its own interval"])
 async def test_a_long_poll_causes_no_ping_before(
     cause: str, address: str, handlers: Handlers, monkeypatch: pytest.MonkeyPatch
