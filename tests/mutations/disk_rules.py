@@ -61,22 +61,22 @@ DISK_RULES = {
             (LeaderSnapshots._new_sending, "leadership.is_over", "False"),
             (LeaderSnapshots._new_sending, "leadership.term", "self._core.term"),
         ],
-        Seed(3, "--seconds 20 --servers 3 --engine raft --faults broken_snapshot"),
+        Seed(1, "--seconds 20 --servers 3 --engine raft --faults broken_snapshot"),
     ),
     "received-snapshots": Rule(
         "a follower keeps the snapshots that it has installed",
         [(GroupCommit._complete, "self._compaction.drop_snapshot(ready.snapshot)", "pass")],
-        Seed(0, "--seconds 10 --servers 3 --engine raft --faults broken_snapshot"),
+        Seed(1, "--seconds 10 --servers 3 --engine raft --faults broken_snapshot"),
     ),
     "record-checksum": Rule(
         "an agent accepts a registration with a flipped bit",
         [(record_file._read_line, "found[1] != checksum(line[1 : found.start()])", "False")],
-        Seed(1, "--seconds 30 --servers 1 --faults damaged_file failing_files"),
+        Seed(8, "--seconds 30 --servers 1 --faults damaged_file failing_files"),
     ),
     "torn-record": Rule(
         "an agent takes a torn last registration for damage, and does not start",
         [(record_file._is_torn, "return", "return False and")],
-        Seed(1, "--seconds 60 --servers 1 --faults torn_write failing_files"),
+        Seed(3, "--seconds 60 --servers 1 --faults torn_write failing_files"),
     ),
     "sync": Rule(
         "group commit does not reach the disk",

@@ -17,7 +17,7 @@ ENGINE_RULES = {
     "position": Rule(
         "the engine takes an append twice",
         [(LogInMemory.append, _APPEND_RULE, "epoch != self.epoch")],
-        Seed(10, "--seconds 20 --servers 3 --engine etcd"),
+        Seed(9, "--seconds 20 --servers 3 --engine etcd"),
     ),
     "seal-snapshot": Rule(
         "a pre-candidate sends no snapshot to a voter that missed the seal",
@@ -38,6 +38,6 @@ ENGINE_RULES = {
     "read-confirmation": Rule(
         "a consistent read does not ask the engine",
         [(EngineCalls._exchange, "not await self._read()", "True")],
-        Seed(9, "--seconds 10 --servers 3 --engine etcd --faults expired_lease"),
+        Seed(4, "--seconds 10 --servers 3 --engine etcd --faults expired_lease"),
     ),
 }

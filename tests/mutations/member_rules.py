@@ -62,7 +62,7 @@ MEMBER_RULES = {
     "join-again": Rule(
         "an agent that has lost all servers does not use retry_join again",
         [(stay_joined, "while plan.retry", "while False")],
-        Seed(0, "--seconds 1 --servers 3 --faults transfer unseen_move"),
+        Seed(1, "--seconds 1 --servers 3 --faults transfer unseen_move"),
     ),
     "min-quorum": Rule(
         "autopilot removes dead voters below min_quorum",
@@ -72,7 +72,7 @@ MEMBER_RULES = {
     "default-min-quorum": Rule(
         "min_quorum is 0 unless an operator sets it",
         [(min_quorum, "if chosen:", "if True:")],
-        Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer second_failure"),
+        Seed(1, "--seconds 1 --servers 3 --engine raft --faults transfer second_failure"),
     ),
     "ok-to-stop": Rule(
         "ok-to-stop counts servers that are not ready",
@@ -87,11 +87,11 @@ MEMBER_RULES = {
     "forged-leave": Rule(
         "gossip alone removes a server that still answers",
         [(PeerVerifier.change_error, '"it still answers"', "None")],
-        Seed(0, "--seconds 1 --servers 3 --faults forged_gossip"),
+        Seed(9, "--seconds 1 --servers 3 --faults forged_gossip"),
     ),
     "stranger": Rule(
         "a server takes Raft messages from any caller that names a peer",
         [(RpcTransport.receive_notice, "not caller.is_identified", "False")],
-        Seed(0, "--seconds 20 --servers 3 --engine raft --faults impostor"),
+        Seed(1, "--seconds 20 --servers 3 --engine raft --faults impostor"),
     ),
 }

@@ -54,7 +54,7 @@ STATE_RULES = {
     "dns-health": Rule(
         "DNS returns instances that are critical in the catalog",
         [(is_critical, "check.status == CRITICAL", "False")],
-        Seed(6, f"--seconds 1 {_CALM}"),
+        Seed(9, f"--seconds 1 {_CALM}"),
     ),
     "renewal": Rule(
         "a renewal is acknowledged, but does not prolong the session",
@@ -62,12 +62,12 @@ STATE_RULES = {
             (SessionTimers.renew, "self.end", "session_id in self._deadlines or self.end"),
             (sessions.SessionRenew.apply, "_note_renewal(tx, session)", "pass"),
         ],
-        Seed(1, f"--seconds 120 {_CALM}"),
+        Seed(2, f"--seconds 120 {_CALM}"),
     ),
     "one-holder": Rule(
         "a session takes a lock from its holder",
         [(locks.lock_key, "holder != session_id", "False")],
-        Seed(0, f"--seconds 30 {_CALM}"),
+        Seed(1, f"--seconds 30 {_CALM}"),
     ),
     "wait-first-long": Rule(
         "a blocking read misses the changes that come while its long query runs",
@@ -107,7 +107,7 @@ STATE_RULES = {
     "pending-expiry": Rule(
         "a renewal does not wait for a proposed expiry",
         [(SessionExpiry.renew, "session.id in self._expiring", "False")],
-        Seed(9, f"--seconds 1 {_CALM} last_moment_renewal"),
+        Seed(2, f"--seconds 1 {_CALM} last_moment_renewal"),
     ),
     "inherited-ttl": Rule(
         "a new leader gives a session less than its TTL",
@@ -143,7 +143,7 @@ STATE_RULES = {
     "lock-delay": Rule(
         "a lock is free as soon as its session ends",
         [(sessions.end_session, "delay_ms > 0", "False")],
-        Seed(5, "--seconds 1"),
+        Seed(1, "--seconds 1"),
     ),
     "read-lease": Rule(
         "a leader without a lease answers reads, also from its response cache",
@@ -153,7 +153,7 @@ STATE_RULES = {
     "first-contact": Rule(
         "a server that never heard a leader answers stale reads",
         [(is_fresh_enough, "NEVER_MS - 1", "NEVER_MS")],
-        Seed(5, "--seconds 20 --faults crash_all"),
+        Seed(10, "--seconds 20 --faults crash_all"),
     ),
     "session-ttl": Rule(
         "a session ends before its TTL",
@@ -182,7 +182,7 @@ STATE_RULES = {
     "deposed-reader": Rule(
         "a blocking read sleeps on at a leader that was cut off",
         [(Reads.read, "(LEADERSHIP,)", "()")],
-        Seed(0, "--seconds 1 --servers 3 --faults transfer cut_off_server"),
+        Seed(1, "--seconds 1 --servers 3 --faults transfer cut_off_server"),
     ),
     "leader-time": Rule(
         "each server applies commands with its own wall clock",
