@@ -25,7 +25,7 @@ RESTORE_RULES = {
             (encode_command, "_command_bounds(type(command)).decode(raw)", "pass"),
             (StateMachine._apply_command, "return self._failed(entry, error)", "raise"),
         ],
-        Seed(4, "--seconds 30 --faults extreme_commands"),
+        "state/test_failures.py::test_a_command_that_raises_is_refused_and_the_batch_goes_on",
     ),
     "wrong-rows": Rule(
         "a restore verifies only the checksums",
