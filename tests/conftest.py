@@ -31,6 +31,7 @@ settings.load_profile("tests")
 #: The folders with slow files, in `tests` or beside it, the slowest first.
 SLOW = [
     "conformance",
+    "from_consul",
     "browser",
     "engines",
     "simulation",

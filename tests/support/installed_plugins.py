@@ -15,7 +15,7 @@ import pytest
 from registry.plugins.discovery import IGNORE_VARIABLE
 from support.packages import PLUGIN_NAMES, ignore_plugins
 
-FOLDERS_WITH_PLUGINS = ("tests/cluster/", "tests/conformance/")
+FOLDERS_WITH_PLUGINS = ("tests/cluster/", "tests/conformance/", "tests/from_consul/")
 
 
 def pytest_configure() -> None:

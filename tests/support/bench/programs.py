@@ -14,6 +14,9 @@ from pathlib import Path
 
 from registry.plugins.discovery import GROUP, IGNORE_VARIABLE
 
+#: Names the Consul of the tests and of the benchmark.
+CONSUL_VARIABLE = "REGISTRY_TEST_CONSUL"
+
 _INSTALLERS = ("micromamba", "mamba", "conda")
 _LOAD_SOURCES = Path(__file__).parent / "load"
 
@@ -47,14 +50,24 @@ def the_registry(plugins: Collection[str]) -> Program:
     return Program(command, {**os.environ, IGNORE_VARIABLE: hidden})
 
 
+def find_consul() -> Program | None:
+    """Return the program that the environment names, else `consul` on the path, else None."""
+    named = os.environ.get(CONSUL_VARIABLE) or "consul"
+    if found := shutil.which(named):
+        return Program([str(Path(found).absolute())], os.environ)
+    if named != "consul":
+        raise MissingProgram(f"{CONSUL_VARIABLE} names {named}, which is not a program")
+    return None
+
+
 def the_peer(command: str | None, prefix: Path) -> Program:
-    """Return `command`, else `consul` on the path, else conda-forge's, installed in `prefix`.
+    """Return `command`, else what `find_consul` finds, else conda-forge's, installed in `prefix`.
 
     Raises MissingProgram if there is neither Consul nor an installer.
     """
     if command:
         return Program(shlex.split(command), os.environ)
-    return Program([shutil.which("consul") or str(_install_consul(prefix))], os.environ)
+    return find_consul() or Program([str(_install_consul(prefix))], os.environ)
 
 
 def _install_consul(prefix: Path) -> Path:

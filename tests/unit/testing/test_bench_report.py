@@ -103,6 +103,7 @@ def test_rows_are_chosen_by_patterns(capsys: pytest.CaptureFixture[str]) -> None
 def test_without_consul_and_installer_the_error_says_what_to_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.delenv(programs.CONSUL_VARIABLE, raising=False)
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(programs.MissingProgram, match="make bench VS="):
         programs.the_peer(None, tmp_path / "consul")

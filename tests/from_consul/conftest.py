@@ -1,0 +1,19 @@
+"""Tests with a real Consul. `tests/support/consul.py` finds the program and starts its agents."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+
+import pytest
+
+from support.consul import ConsulAgent
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add the end of each Consul agent's log to the report of a failure."""
+    report = yield
+    if report.failed:
+        for agent in sorted(ConsulAgent.instances, key=lambda agent: agent.log_path):
+            report.sections.append((str(agent.log_path), agent.log_tail()))
+    return report
