@@ -99,10 +99,10 @@ def decode_event(payload: bytes) -> AgentEvent:
     return AgentEvent(**msgspec.structs.asdict(wire))
 
 
-def _with_new_id(event: AgentEvent) -> AgentEvent:
-    """Validate the event and return it with a new id. Raises `Rejected`, `TooLarge`."""
+def _with_id(event: AgentEvent) -> AgentEvent:
+    """Validate the event, and give it an id if it has none. Raises `Rejected`, `TooLarge`."""
     validate_event(event)
-    return msgspec.structs.replace(event, id=str(uuid.uuid4()))
+    return msgspec.structs.replace(event, id=event.id or str(uuid.uuid4()))
 
 
 def validate_event(event: AgentEvent) -> None:
@@ -135,7 +135,7 @@ class Events(Protocol):
     """User events of this agent: the last 256, newest last."""
 
     async def fire(self, event: AgentEvent) -> AgentEvent:
-        """Send the event with a new id, and return it. Raises `Rejected`, `TooLarge`."""
+        """Send the event, and return it with its id. Raises `Rejected`, `TooLarge`."""
         ...
 
     def list(self, name: str = "") -> list[AgentEvent]:
@@ -160,8 +160,8 @@ class LocalEvents:
         self._changed = asyncio.Event()
 
     async def fire(self, event: AgentEvent) -> AgentEvent:
-        """Store the event with a new id, and return it. Raises `Rejected`, `TooLarge`."""
-        fired = _with_new_id(event)
+        """Store the event, and return it with its id. Raises `Rejected`, `TooLarge`."""
+        fired = _with_id(event)
         self.receive(fired)
         return fired
 
@@ -198,19 +198,19 @@ class GossipEvents(LocalEvents):
         self._awaited: dict[str, asyncio.Event] = {}  # by the id of an event sent from here
 
     async def fire(self, event: AgentEvent) -> AgentEvent:
-        """Send the event with a new id, and return once it is listed here.
+        """Send the event, and return it with its id once it is listed here.
 
         Raises `Rejected`, `TooLarge`.
         """
-        fired = _with_new_id(event)
-        returned = self._awaited[fired.id] = asyncio.Event()
+        fired = _with_id(event)
+        returned = self._awaited.setdefault(fired.id, asyncio.Event())  # an id can be sent twice
         try:
             self._send(PREFIX + fired.name, encode_event(fired))
             with suppress(TimeoutError):
                 async with asyncio.timeout(RETURN_S):
                     await returned.wait()
         finally:
-            del self._awaited[fired.id]
+            self._awaited.pop(fired.id, None)
         return fired
 
     def receive_gossip(self, name: str, payload: bytes) -> None:
@@ -238,8 +238,8 @@ class EventsElsewhere:
         self._seen, self._there = seen, there
 
     async def fire(self, event: AgentEvent) -> AgentEvent:
-        """Send the event with a new id, and return it. Raises `Rejected`, `TooLarge`, `NoPath`."""
-        fired = _with_new_id(event)
+        """Send the event, and return it with its id. Raises `Rejected`, `TooLarge`, `NoPath`."""
+        fired = _with_id(event)
         await self._there.ask(FireCall(fired.name, encode_event(fired)))
         return fired
 

@@ -49,6 +49,7 @@ from registry.http.errors import accepted, to_error
 from registry.http.operations import (
     BOOLEAN,
     ErrorResponse,
+    Parameter,
     Parsed,
     argument,
     indexed,
@@ -125,6 +126,7 @@ _CONNECT = Parsed(
     parse=parse_bool,
     invalid=ErrorResponse(500, f"Error parsing 'connect' value: {NO_BOOL}"),
 )
+_AGENT = Parameter("agent", "The node that `_agent` in the query stands for; by default this one.")
 
 _NOT_FOUND = ErrorResponse(404, "Query not found")
 _HAS_ID = ErrorResponse(500, "ID must be empty when creating a new prepared query")
@@ -262,7 +264,7 @@ async def list_queries(request: ApiRequest) -> ReadResponse[list[QueryView]]:
 
 
 _BY_NAME: Parts = (_NAME, *READ, _LIMIT, _NOT_FOUND, *_UNRUNNABLE)
-_EXECUTION: Parts = (*_BY_NAME, _EXECUTE, CACHED, NEAR, _CONNECT, indexed(ExecutionView))
+_EXECUTION: Parts = (*_BY_NAME, _EXECUTE, CACHED, NEAR, _AGENT, _CONNECT, indexed(ExecutionView))
 _EXPLANATION: Parts = (*_BY_NAME, _EXPLAIN, indexed(ExplanationView))
 
 
@@ -350,7 +352,7 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     query = ExecuteQuery(
         name=name,
         near=near,
-        agent_node=request.agent.node_name,
+        agent_node=_AGENT.of(request) or request.agent.node_name,
         connect=bool(_CONNECT.of(request)),
     )
     # Executing a query has no index to wait for.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import uuid
 
 import msgspec
 
@@ -26,7 +27,9 @@ from registry.http.operations import (
     BYTES_MEDIA,
     EACH,
     Body,
+    ErrorResponse,
     Parameter,
+    Parsed,
     Requires,
     SuccessResponse,
     argument,
@@ -49,6 +52,13 @@ _NAME = Parameter("name", "Return only events with this name.")
 _NODE = Parameter("node", "Only for nodes whose name matches this regular expression.")
 _SERVICE = Parameter("service", "Only for nodes with a service whose name matches.")
 _TAG = Parameter("tag", "Only for nodes where that service has a matching tag; needs `service`.")
+_ID = Parsed(
+    "id",
+    "The id of the event, for a caller that has chosen one already.",
+    {"type": "string", "format": "uuid"},
+    parse=lambda text: str(uuid.UUID(text)),
+    invalid=ErrorResponse(400, "Bad request: the id of an event must be a UUID"),
+)
 _PAYLOAD = Body(BYTES, "The payload.", BYTES_MEDIA, required=False, errors=(BODY_TOO_LARGE,))
 _UNSENDABLE = rejections(
     "… user event exceeds configured limit of … bytes before encoding…",
@@ -70,6 +80,7 @@ _UNSENT = '1 error occurred:\n\t* error broadcasting event to segment "": {}\n\n
     _NODE,
     _SERVICE,
     _TAG,
+    _ID,
     _PAYLOAD,
     *_UNSENDABLE,
     Requires("event", ARGUMENT, "write"),
@@ -77,7 +88,7 @@ _UNSENT = '1 error occurred:\n\t* error broadcasting event to segment "": {}\n\n
 async def fire(request: ApiRequest) -> EventObject:
     """Fire an event."""
     event = AgentEvent(
-        id="",
+        id=_ID.of(request) or "",
         name=_EVENT.of(request),
         node_filter=_NODE.of(request),
         service_filter=_SERVICE.of(request),

@@ -21,7 +21,7 @@ from registry.features.acl.usage import GatherUsageCall, ServerUsage
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE
 from registry.http.operations import ErrorResponse, argument
-from registry.http.params import DATACENTER
+from registry.http.params import CONSISTENCY, DATACENTER
 from registry.http.schemas.body_readers import fields, many, read_body, struct, text
 from registry.runtime.background import Throttle, in_background
 from registry.state.acl.grants import Grant, permissions_of
@@ -90,7 +90,14 @@ _PERMISSION: Final = struct(_permission, fields(resource=text, name=text, access
 _BODY: Final = fields(accessor_id=text, rules=text, requests=many(_PERMISSION))
 
 
-@routes.post("/v1/acl/explain", DATACENTER, object_body(_BODY, UNDECODABLE), _INVALID, NOT_FOUND)
+@routes.post(
+    "/v1/acl/explain",
+    DATACENTER,
+    *CONSISTENCY,
+    object_body(_BODY, UNDECODABLE),
+    _INVALID,
+    NOT_FOUND,
+)
 async def explain(request: ApiRequest) -> ExplanationObject:
     """List the rules of a token, and decide requests without making them.
 

@@ -47,6 +47,13 @@ async def node(request: ApiRequest) -> ReadResponse[UiNodeView]:
     return read_response(query, meta, node_view(meta.value[0]))
 
 
+@routes.get("/v1/internal/ui/instances", *READ, FILTER)
+async def instances(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
+    """List the instances of all services with their health."""
+    request.declare(subjects.of_service(""))
+    return await respond(request, AllHealth(), instance_view, InstanceView)
+
+
 @routes.get("/v1/internal/ui/services", *READ, FILTER, SUMMARIES)
 async def services(request: ApiRequest) -> ApiResponse:
     """Summarize the services."""

@@ -163,6 +163,13 @@ async def test_instances_are_shuffled_unless_sorted(api: Handlers) -> None:
     assert [each["Node"]["Node"] for each in result["Nodes"]] == ["a", "b", "c"]
 
 
+async def test_a_request_can_name_the_agent_that_a_query_is_near(api: Handlers) -> None:
+    await three_instances(api)
+    await create(api, Service={"Service": "web", "Near": "_agent"})
+    result = await api.json("GET", "/v1/query/q/execute?agent=c")
+    assert result["Nodes"][0]["Node"]["Node"] == "c"
+
+
 @pytest.mark.parametrize(("stored", "asked"), [("_ip", ""), ("", "_ip")])
 async def test_near_the_address_of_the_client(api: Handlers, stored: str, asked: str) -> None:
     await three_instances(api)

@@ -360,5 +360,8 @@ async def test_ui_listings(api: Handlers) -> None:
         }
     ]
     assert await api.json("GET", "/v1/internal/ui/services?filter=Service.ID==none") == []
+    first, second = await api.json("GET", "/v1/health/service/web")
+    assert await api.json("GET", "/v1/internal/ui/instances") == [first, second]
+    assert await api.json("GET", "/v1/internal/ui/instances?filter=Service.ID==s2") == [second]
     [untagged] = await api.json("GET", "/v1/internal/ui/services?filter=Service.ID==s2")
     assert (untagged["Tags"], untagged["ChecksPassing"]) == (None, 1)

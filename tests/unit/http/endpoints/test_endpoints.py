@@ -704,6 +704,15 @@ def test_idle_connections_outlive_client_pools() -> None:
     assert Deadlines().idle_s > 90
 
 
+async def test_an_event_keeps_the_id_that_its_sender_has_chosen(serve: Any) -> None:
+    chosen = "0a1b2c3d-0000-4000-8000-00000000000e"
+    async with session_of(await serve()) as session:
+        assert (await session.put("/v1/event/fire/deploy?id=other")).status_code == 400
+        assert (await session.put(f"/v1/event/fire/deploy?id={chosen}")).status_code == 200
+        listed = (await session.get("/v1/event/list")).json()
+        assert [each["ID"] for each in listed] == [chosen]
+
+
 def test_an_event_without_filters_shows_empty_ones() -> None:
     shown = AgentEvent(id="i", name="n").to_api()
     assert (shown["NodeFilter"], shown["Payload"]) == ("", None)
