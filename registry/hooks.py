@@ -40,7 +40,7 @@ import msgspec
 import pluggy
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.plugin_api import Api, PluginStore, Rule
+from registry.plugin_api import Api, HttpRelay, PluginStore, Rule
 
 if TYPE_CHECKING:
     from asyncio import Task
@@ -915,6 +915,11 @@ class PluginContext(Protocol):
     @property
     def store(self) -> PluginStore:
         """Replicated keys that only this plugin sees. It need not declare a permission for them."""
+        ...
+
+    @property
+    def http(self) -> HttpRelay:
+        """The agent's HTTP API, for requests on behalf of a client, with that client's token."""
         ...
 
     async def call(self, handler: CallHandler, request: Any, *, token: str | None = None) -> Any:

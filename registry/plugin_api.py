@@ -29,7 +29,18 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Generator,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
@@ -390,4 +401,65 @@ class Api(Protocol):
 
     async def permissions(self) -> Permissions:
         """Return the permissions in force in the agent's datacenter, to filter data of your own."""
+        ...
+
+
+class RelayedRequest(msgspec.Struct, frozen=True):
+    """A request to the agent's HTTP API that a plugin makes on behalf of a client."""
+
+    method: str
+    path: str  # escaped, as on the wire
+    query: Sequence[tuple[str, str]] = ()
+    body: bytes | AsyncIterable[bytes] = b""
+    #: The client's token. "" is the anonymous token, never the agent's default token.
+    token: str = ""
+    #: The client's IP address, for `allow_write_http_from`, the audit log and fair shares.
+    client: str = ""
+    #: Whether the client is another agent, which has applied its own `block_endpoints`,
+    #: `allow_write_http_from` and filter of unprintable paths. Then those of this agent do not
+    #: apply, as for calls to the server port.
+    is_from_agent: bool = False
+
+
+class RelayedResponse(msgspec.Struct, frozen=True):
+    """A complete response. A long body has several parts."""
+
+    status: int
+    headers: Mapping[str, str]  # names in lower case
+    parts: Sequence[bytes] = ()
+
+    @property
+    def body(self) -> bytes:
+        return b"".join(self.parts)
+
+    def items(self) -> Iterator[Any]:
+        """Yield the items of a JSON array. It decodes one at a time, so the caller can pause."""
+        last = len(self.parts) - 1
+        for at, part in enumerate(self.parts):
+            # Each part begins with "[" or ",", and has whole items.
+            inner = part.strip()[: -1 if at == last else None][1:]
+            for raw in msgspec.json.decode(b"[%b]" % inner, type=list[msgspec.Raw]):
+                yield msgspec.json.decode(raw)
+
+
+class HttpRelay(Protocol):
+    """`context.http`: passes the requests of clients to the agent's HTTP API, in process.
+
+    A request has the permissions of its token, never those of the plugin. Limits, validators,
+    middleware and the audit log apply as on the HTTP port, and errors are responses. The routes of
+    plugins are not served. Cancelling a call is like closing a connection. The plugin must limit
+    the number of requests that its clients make at once, and the responses that they leave unread.
+    """
+
+    async def send(self, request: RelayedRequest) -> RelayedResponse:
+        """Return the whole response."""
+        ...
+
+    def stream(
+        self, request: RelayedRequest
+    ) -> AbstractAsyncContextManager[tuple[RelayedResponse, AsyncIterator[bytes]]]:
+        """Give the response without its body, and the body in parts: for snapshots and streams.
+
+        The parts raise `PermissionDenied` if the token loses its permissions before their end.
+        """
         ...

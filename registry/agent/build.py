@@ -18,11 +18,10 @@ from collections.abc import (
     Coroutine,
     Iterator,
     Mapping,
-    Sequence,
 )
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from registry.agent.access.own_backend import OwnBackend
 from registry.agent.access.resolver import TokenResolver
@@ -55,6 +54,7 @@ from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.hooks import FrontEndServer, MetricsSink
 from registry.membership.serf.values import UserEvent
+from registry.plugin_api import HttpRelay
 from registry.plugins import Plugins
 from registry.plugins.lifecycle import Lifecycle
 from registry.raft.shell.disk import stored_identity
@@ -65,10 +65,16 @@ from registry.storage.store import Store
 from registry.values.durations import SECOND
 
 
+class HttpFrontEnd(FrontEndServer, Protocol):
+    def relay(self) -> HttpRelay:
+        """Return the `context.http` of plugins. Call it on the agent's event loop."""
+        ...
+
+
 class FrontEnds(NamedTuple):
     """What the agent needs of the layers above it, which it cannot import."""
 
-    makers: Sequence[Callable[[AgentFacade], FrontEndServer]]
+    create_http: Callable[[AgentFacade], HttpFrontEnd]
     #: These convert data to the form of the API, for watches and for the change feed.
     render_watch: Render
     show_record: RowView
@@ -221,8 +227,8 @@ class AgentParts:
             server_token=_server_token(role),
         )
         self.watches = Watches(facade, front_ends.render_watch, data_dir)
-        makers = (*front_ends.makers, *(each.create for each in self._plugins.front_ends()))
-        self.front_ends = [make(facade) for make in makers]
+        http = front_ends.create_http(facade)
+        self.front_ends = [http, *(each.create(facade) for each in self._plugins.front_ends())]
         self._metrics_feed = TaskSupervisor(partial(feed, metrics))
         self._metrics_feed.replace(self._metrics_sinks())
         self.expiries = ExpiryWarnings(
@@ -236,6 +242,7 @@ class AgentParts:
             partial(api_of_plugin, facade),
             partial(store_of_plugin, facade),
             partial(send_call, facade),
+            http.relay(),
         )
         self.lifecycle = Lifecycle(self._plugins, facts, SourcedServices(self.local))
         self.reloader = Reloader(

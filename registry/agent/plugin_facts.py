@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from registry.config.discovery import JOIN_KEYS
 from registry.config.values import AgentConfig, Tokens
-from registry.plugin_api import Api, PluginStore
+from registry.plugin_api import Api, HttpRelay, PluginStore
 from registry.plugins.lifecycle import AgentFacts, SendCall
 from registry.values.discovery import redact_join
 from registry.values.recorder import Recorder
@@ -24,6 +24,7 @@ def agent_facts(
     api_of: Callable[[str], Api],
     store_of: Callable[[str], PluginStore],
     send_call: SendCall,
+    http: HttpRelay,
 ) -> AgentFacts:
     safe = replace(config, encrypt="", acl=replace(config.acl, tokens=Tokens()))
     safe = replace(safe, **{key: (*map(redact_join, getattr(config, key)),) for key in JOIN_KEYS})
@@ -38,4 +39,5 @@ def agent_facts(
         data_dir=data_dir,
         recorder=recorder,
         send_call=send_call,
+        http=http,
     )

@@ -13,4 +13,4 @@ from registry.http.server import HttpServer
 
 def front_ends(sockets: OpenSockets | None = None) -> FrontEnds:
     """Return the HTTP server. `sockets` listen already."""
-    return FrontEnds((partial(HttpServer, sockets=sockets),), render_watch, show_record)
+    return FrontEnds(partial(HttpServer, sockets=sockets), render_watch, show_record)

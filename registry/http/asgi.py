@@ -176,11 +176,14 @@ async def respond(
         await send({"type": "http.response.body", "body": b""})
 
 
-def _start_of(response: ApiResponse) -> Message:
-    """The encoded head is the source: the response cache keeps nothing else of the headers."""
+def headers_of(response: ApiResponse) -> list[tuple[bytes, bytes]]:
+    """Return the headers in the encoded head: the response cache keeps nothing else of them."""
     lines = (line.partition(b": ") for line in response.head.split(b"\r\n")[1:-1])
-    headers = [(name, value.strip()) for name, _, value in lines]
-    headers.append((b"Date", http_date(time.time() // 1)))
+    return [(name, value.strip()) for name, _, value in lines]
+
+
+def _start_of(response: ApiResponse) -> Message:
+    headers = [*headers_of(response), (b"Date", http_date(time.time() // 1))]
     return {"type": "http.response.start", "status": response.status, "headers": headers}
 
 

@@ -95,6 +95,13 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     send_early: Callable[[ApiResponse], object] | None = None  # see `ApiRequest`
     #: Set by an interceptor that wants to know the subjects. The handler adds them, in order.
     declared: dict[Subject, None] | None = None
+    #: These two are for `registry.plugin_api.RelayedRequest`.
+    is_relayed: bool = False
+    is_from_agent: bool = False
+
+    def default_token(self, agent: AgentFacade) -> str:
+        """Return the token that counts if the client has sent none."""
+        return "" if self.is_relayed else agent.tokens.default
 
     async def read_body(self, limit: int | None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 beyond `limit` bytes."""
@@ -278,7 +285,7 @@ class RequestPipeline:
             response = text_response("Not Found", 404)
         elif b"%" in incoming.raw_path and _BAD_ESCAPE.search(incoming.raw_path):
             response = text_response("400 Bad Request", 400)
-        elif self._is_unprintable(incoming.method, path):
+        elif not incoming.is_from_agent and self._is_unprintable(incoming.method, path):
             response = ApiResponse(400)
         elif incoming.match is not None:
             return await self._serve(incoming, path, incoming.match)
@@ -354,15 +361,19 @@ class RequestPipeline:
             return self._with_head(ApiResponse(500, headers=[("Vary", "Accept-Encoding")]))
         agent = self.agent
         if self._has_acl:
-            agent = agent.acting_as(sent_token(query, incoming) or agent.tokens.default)
+            agent = agent.acting_as(sent_token(query, incoming) or incoming.default_token(agent))
         hosts, headers = self._allowed_hosts, incoming.headers
         is_observed = self._is_observed(headers)
-        has_subjects = self._blocked or incoming.declared is not None
+        blocked, responder = self._blocked, self._responder
+        if blocked and incoming.is_from_agent:
+            # Without the cache: its short path would give the response to clients of the port.
+            blocked, responder = set(), ViewResponder(None)
+        has_subjects = blocked or incoming.declared is not None
         request = ApiRequest(
             agent=agent,
             method=incoming.method,
             path=path,
-            subjects=Subjects(self._blocked, incoming.declared) if has_subjects else None,
+            subjects=Subjects(blocked, incoming.declared) if has_subjects else None,
             raw_target=(incoming.raw_path, incoming.query),
             argument=match.argument,
             query=query,
@@ -372,7 +383,7 @@ class RequestPipeline:
             client=incoming.client,
             pattern=match.endpoint.pattern,
             shared=self._shared,
-            responder=self._responder,
+            responder=responder,
             send_early=None if is_observed else incoming.send_early,
         )
         try:
@@ -381,7 +392,7 @@ class RequestPipeline:
             if incoming.method == "POST":
                 hosts.validate_post(headers)
             if self._middleware is None:
-                response = await self._handle(request, match.endpoint)
+                response = await self._handle(request, incoming, match.endpoint)
             else:
                 response = await self._middleware.respond(
                     request,
@@ -403,11 +414,13 @@ class RequestPipeline:
         self, request: ApiRequest, incoming: IncomingRequest, endpoint: RoutedPattern
     ) -> ApiResponse:
         try:
-            return await self._handle(request, endpoint)
+            return await self._handle(request, incoming, endpoint)
         except Exception as error:  # as in `_serve`
             return self._error_response(request, incoming.raw_path, incoming.query, error)
 
-    async def _handle(self, request: ApiRequest, endpoint: RoutedPattern) -> ApiResponse:
+    async def _handle(
+        self, request: ApiRequest, incoming: IncomingRequest, endpoint: RoutedPattern
+    ) -> ApiResponse:
         method = request.method
         if request.subjects is not None:
             request.subjects.validate([Subject(request.path)])
@@ -416,7 +429,7 @@ class RequestPipeline:
             if method == "OPTIONS":
                 return ApiResponse(headers=[("Allow", endpoint.allow)])
             raise HttpError(405, f"method {method} not allowed", (("Allow", endpoint.allow),))
-        if self._writers and method not in READING:
+        if self._writers and method not in READING and not incoming.is_from_agent:
             self._validate_writer(request.client[0])
         return await handler(resolve(request, endpoint.operations[method]))
 

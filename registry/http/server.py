@@ -32,6 +32,7 @@ from registry.http.deadlines import Deadlines
 from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import ApiProtocol, BurstQueue, ConnectionLimit
+from registry.http.relay import PipelineRelay
 from registry.http.tls import HttpsContext
 from registry.membership.addresses import format_address
 from registry.runtime.listener import Accepted, Listener, Port
@@ -113,6 +114,11 @@ class HttpServer:
     def port(self) -> int:
         """Port of the first TCP listener, or 0 if there is none."""
         return next((item[1] for item in self.addresses if isinstance(item, tuple)), 0)
+
+    def relay(self) -> PipelineRelay:
+        """Return the `context.http` of plugins. Call it on the agent's event loop."""
+        loop = asyncio.get_running_loop()
+        return PipelineRelay(self.request_pipeline, self.memory.requests, loop)
 
     def configure(self, agent: AgentFacade) -> None:
         """Apply the settings that can change without a restart."""

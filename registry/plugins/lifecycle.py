@@ -14,7 +14,7 @@ import msgspec
 
 from registry.errors import RegistryError
 from registry.hooks import CallHandler
-from registry.plugin_api import Api, PluginStore
+from registry.plugin_api import Api, HttpRelay, PluginStore
 from registry.plugins.applications import IsolatedRoute
 from registry.plugins.calls import decode_message, encode_message
 from registry.plugins.collection import Plugins
@@ -59,6 +59,7 @@ class AgentFacts(msgspec.Struct, frozen=True):
     recorder: Recorder
     #: Takes a plugin's name, its handler, a request and a token. Runs on the agent's event loop.
     send_call: SendCall
+    http: HttpRelay
 
 
 class _Context:
@@ -70,6 +71,7 @@ class _Context:
         self.datacenter, self.is_server = facts.datacenter, facts.is_server
         self.config = facts.config
         self.api, self.store = facts.api_of(record.name), facts.store_of(record.name)
+        self.http = facts.http
         self.tasks = Supervisor(record)
         self.metrics = BufferedMetrics(record.name, facts.recorder)
         self.logger = logging.getLogger(f"registry.plugin.{record.name}")

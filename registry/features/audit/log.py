@@ -78,7 +78,7 @@ class AuditLog:
             query = NO_PARAMETERS  # the request fails, too
         token = sent_token(query, incoming)
         # Resolved first, because the request may delete its own token.
-        auth = await self._auth(token)
+        auth = await self._auth(token or incoming.default_token(self._agent))
         request = self._request(incoming, path, match, query)
         event = {"id": str(uuid.uuid4()), "auth": auth, "request": request}
 
@@ -123,9 +123,7 @@ class AuditLog:
             return {"accessor_id": ""}
         try:
             async with asyncio.timeout(ACCESSOR_TIMEOUT_S):
-                permissions = await self._agent.acting_as(
-                    token or self._agent.tokens.default
-                ).permissions()
+                permissions = await self._agent.acting_as(token).permissions()
         except TokenNotFound:
             return {"accessor_id": "", "error": "unknown token"}
         except (RegistryError, TimeoutError):

@@ -96,7 +96,7 @@ def test_reports_of_the_configuration_hide_credentials() -> None:
     shown = debug_config(loaded.config)
     assert shown["RetryJoinLAN"] == ["provider=cloud then=x api_key=hidden"]
     for_plugins = agent_facts(
-        loaded.config, "", None, NullRecorder(), Mock(), Mock(), Mock()
+        loaded.config, "", None, NullRecorder(), Mock(), Mock(), Mock(), Mock()
     ).config
     assert "hunter2" not in json.dumps([shown, plan_reload(load(), loaded).plain()])
     assert "hunter2" not in repr(for_plugins)

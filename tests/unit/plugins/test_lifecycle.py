@@ -63,6 +63,7 @@ def life_of(plugins: Plugins, data_dir: Path | None = None) -> Lifecycle:
         data_dir=data_dir,
         recorder=NullRecorder(),
         send_call=Mock(),
+        http=Mock(),
     )
     return Lifecycle(plugins, facts, SourcedServices(LocalState(AgentConfig(), plugins.check_type)))
 

@@ -1,0 +1,167 @@
+"""`context.http`: passes the requests of a plugin's clients through the pipeline, in process.
+
+The plugin calls from its own event loop. Each request is one task on the agent's loop, which
+reaches back to the plugin's loop for the parts of streamed bodies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from urllib.parse import urlencode
+
+from starlette.types import Message
+
+from registry.agent.access.revocation import PermissionsChanged
+from registry.errors import Overloaded, PermissionDenied
+from registry.http.api import ApiResponse, text_response
+from registry.http.asgi import decode_headers, headers_of
+from registry.http.errors import to_response
+from registry.http.formatting import encode_head
+from registry.http.memory import FREE_BYTES
+from registry.http.pipeline import IncomingRequest, RequestPipeline
+from registry.plugin_api import RelayedRequest, RelayedResponse
+from registry.runtime.shares import Budget, caller_at, current_caller
+from registry.runtime.tasks import run_on
+from registry.values import limits
+
+#: What a streamed request gives: its response, the parts of the body, then an error or None.
+_Item = RelayedResponse | bytes | Exception | None
+
+
+@dataclass(frozen=True, slots=True)
+class PipelineRelay:
+    """Implements `registry.plugin_api.HttpRelay`."""
+
+    _pipeline: RequestPipeline
+    #: The memory of large requests, which the HTTP port uses too.
+    _budget: Budget
+    _loop: asyncio.AbstractEventLoop
+
+    async def send(self, request: RelayedRequest) -> RelayedResponse:
+        return await run_on(self._collect(request, asyncio.get_running_loop()), self._loop)
+
+    @asynccontextmanager
+    async def stream(
+        self, request: RelayedRequest
+    ) -> AsyncIterator[tuple[RelayedResponse, AsyncIterator[bytes]]]:
+        items = asyncio.Queue[_Item](maxsize=1)
+
+        async def take() -> RelayedResponse | bytes | None:
+            if isinstance(item := await items.get(), Exception):
+                raise item
+            return item
+
+        async def parts() -> AsyncIterator[bytes]:
+            while isinstance(part := await take(), bytes):
+                yield part
+
+        pump = self._pump(request, asyncio.get_running_loop(), items)
+        pumping = asyncio.run_coroutine_threadsafe(pump, self._loop)
+        try:
+            head = await take()
+            assert isinstance(head, RelayedResponse)
+            yield head, parts()
+        finally:
+            pumping.cancel()
+
+    async def _collect(
+        self, request: RelayedRequest, home: asyncio.AbstractEventLoop
+    ) -> RelayedResponse:
+        parts: list[bytes] = []
+
+        async def keep(part: bytes) -> None:
+            parts.append(part)
+
+        response = await self._respond(request, home)
+        await _each_part(response, keep)
+        return RelayedResponse(response.status, _headers(response), parts)
+
+    async def _pump(
+        self, request: RelayedRequest, home: asyncio.AbstractEventLoop, items: asyncio.Queue[_Item]
+    ) -> None:
+        async def give(item: _Item) -> None:
+            await run_on(items.put(item), home)
+
+        try:
+            response = await self._respond(request, home)
+            await give(RelayedResponse(response.status, _headers(response)))
+            await _each_part(response, give)
+        except Exception as error:  # `stream` raises it
+            await give(error)
+        else:
+            await give(None)
+
+    async def _respond(
+        self, request: RelayedRequest, home: asyncio.AbstractEventLoop
+    ) -> ApiResponse:
+        incoming = self._incoming(request, home)
+        url_bytes = len(incoming.raw_path) + len(incoming.query)
+        if url_bytes > limits.URL.maximum:
+            return _finished(text_response(str(limits.URL.error()), 414))
+        size = url_bytes + len(request.token) + len(incoming.body or b"")
+        respond = partial(self._pipeline.respond, incoming)
+        current_caller.set(caller := caller_at(request.client))
+        try:
+            return await (
+                self._budget.run(caller, size, respond) if size > FREE_BYTES else respond()
+            )
+        except Overloaded as error:
+            return _finished(to_response(error))
+
+    def _incoming(
+        self, request: RelayedRequest, home: asyncio.AbstractEventLoop
+    ) -> IncomingRequest:
+        path, body = request.path.encode(), request.body
+        parts = None if isinstance(body, bytes) else aiter(body)
+
+        async def receive() -> Message:
+            part = None if parts is None else await run_on(_next_part(parts), home)
+            return {"type": "http.request", "body": part or b"", "more_body": part is not None}
+
+        headers = {"host": "", "x-consul-token": request.token}
+        if isinstance(body, bytes):
+            headers["content-length"] = str(len(body))
+        return IncomingRequest(
+            request.method,
+            path,
+            urlencode(request.query, errors="surrogateescape").encode(),
+            headers,
+            receive,
+            self._pipeline.router.route(request.method, path),
+            (request.client, 0),
+            body if isinstance(body, bytes) else None,
+            is_relayed=True,
+            is_from_agent=request.is_from_agent,
+        )
+
+
+async def _next_part(parts: AsyncIterator[bytes]) -> bytes | None:
+    return await anext(parts, None)
+
+
+def _finished(response: ApiResponse) -> ApiResponse:
+    response.head = encode_head(response)
+    return response
+
+
+def _headers(response: ApiResponse) -> dict[str, str]:
+    return {name.lower(): value for name, value in decode_headers(headers_of(response))}
+
+
+async def _each_part(response: ApiResponse, give: Callable[[bytes], Awaitable[None]]) -> None:
+    for part in response.pieces or filter(None, (response.body,)):
+        await give(part)
+    if (stream := response.stream) is None:
+        return
+    try:
+        async for part in stream:
+            await give(part)
+    except PermissionsChanged as error:
+        raise PermissionDenied("Permission denied: the permissions have changed") from error
+    finally:
+        if isinstance(stream, AsyncGenerator):
+            await stream.aclose()
