@@ -1,0 +1,248 @@
+"""`Call`: makes the requests to the HTTP API that answer one call of a client agent.
+
+The options of a query, the facts about its result, and errors are the same for all methods, and are
+translated here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+from urllib.parse import quote
+
+import msgspec
+
+from registry.hooks import PluginContext
+from registry.plugin_api import RelayedRequest, RelayedResponse
+
+from .. import codec
+from ..caller import Caller
+
+T = TypeVar("T")
+
+Parameters = Iterable[tuple[str, str]]
+
+#: A long list is converted for this time, then the agent's thread gets the interpreter.
+_SLICE_S: Final = 0.001
+
+#: Arguments that are parameters of the HTTP API.
+_TEXT_OPTIONS: Final = {"Datacenter": "dc", "Filter": "filter"}
+
+#: The same for features that the API refuses by name.
+_SCOPES: Final = {
+    "Namespace": "ns",
+    "Partition": "partition",
+    "PeerName": "peer",
+    "SamenessGroup": "sameness-group",
+}
+
+#: A client agent finds its HTTP status by searching the error for one of these texts. If the
+#: response has none of them, the first one is added.
+_ERROR_MARKS: Final = {
+    403: ("Permission denied", "ACL not found"),
+    429: ("RPC rate limit exceeded",),
+}
+
+
+class CallError(Exception):
+    """A call has failed. The client agent gets the text, and decides by it whether to retry."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """An encoded list. It may be a reply, or a field of a reply."""
+
+    count: int
+    parts: list[bytes]
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """A response of the HTTP API."""
+
+    response: RelayedResponse
+
+    @property
+    def is_found(self) -> bool:
+        return self.response.status != 404
+
+    @property
+    def meta(self) -> dict[str, Any]:
+        """The fields of Consul's `QueryMeta`."""
+        headers = self.response.headers
+        return {
+            "Index": int(headers.get("x-consul-index", 0)),
+            "LastContact": int(headers.get("x-consul-lastcontact", 0)) * 1_000_000,
+            "KnownLeader": headers.get("x-consul-knownleader") == "true",
+            "ConsistencyLevel": headers.get("x-consul-effective-consistency", ""),
+            "ResultsFilteredByACLs": "x-consul-results-filtered-by-acls" in headers,
+        }
+
+    def value(self) -> Any:
+        """Return the body in Go's form, or None if it is empty or nothing was found."""
+        body = self.response.body if self.is_found else b""
+        return codec.from_json(msgspec.json.decode(body)) if body else None
+
+    async def rows(self, change: Callable[[Any], Any] = lambda row: row) -> Rows | None:
+        """Return a list of any length, or None if nothing was found.
+
+        `change` gets each item in Go's form, and returns what to send, or None to leave it out.
+        """
+        if not self.is_found:
+            return None
+        packer, parts, count = codec.packer(), [], 0
+        encoded, began_s = bytearray(), time.perf_counter()
+        for item in self.response.items():
+            if (row := change(codec.from_json(item))) is not None:
+                encoded += packer.pack(row)
+                count += 1
+            if time.perf_counter() - began_s > _SLICE_S:
+                parts.append(bytes(encoded))
+                await asyncio.sleep(_SLICE_S)
+                encoded, began_s = bytearray(), time.perf_counter()
+        return Rows(count, [*parts, bytes(encoded)])
+
+    async def listing(self, field: str) -> dict[str, Any]:
+        """Return the usual reply to a query: the list in `field`, and `meta`."""
+        return {field: await self.rows(), **self.meta}
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """One call. `arguments` is the decoded struct; embedded structs are flat in it."""
+
+    context: PluginContext
+    caller: Caller
+    arguments: Mapping[str, Any]
+
+    def text(self, path: str) -> str:
+        return self.argument(path, str)
+
+    def argument(self, path: str, kind: type[T]) -> T:
+        """Return a field such as "DirEnt.Flags", or the zero value of `kind` if it is not set.
+
+        Raises `CallError` if it has another type.
+        """
+        value: Any = self.arguments
+        for name in path.split("."):
+            value = value.get(name) if isinstance(value, dict) else None
+        try:
+            return kind() if value is None else msgspec.convert(value, kind)
+        except ValueError as error:
+            raise CallError(f"invalid argument {path}: {error}") from None
+
+    def body(self, path: str) -> Any:
+        """Return a struct among the arguments in the form of the HTTP API."""
+        return self.to_json(self.argument(path, dict), path.rpartition(".")[2])
+
+    def to_json(self, value: Any, holder: str = "") -> Any:
+        """Like `codec.to_json`, but raises `CallError`."""
+        try:
+            return codec.to_json(value, holder)
+        except (ValueError, TypeError) as error:
+            raise CallError(f"invalid arguments: {error}") from None
+
+    async def get(self, path: str, name: str = "", parameters: Parameters = ()) -> Reply:
+        """Read `path` + `name`. A 404 that has an index is an empty result, and no error."""
+        response = await self.context.http.send(self.request("GET", path, name, parameters))
+        is_empty = response.status == 404 and "x-consul-index" in response.headers
+        return Reply(response if is_empty else validated(response))
+
+    async def send(
+        self,
+        method: str,
+        path: str,
+        name: str = "",
+        parameters: Parameters = (),
+        *,
+        body: Any = b"",
+        accept: int = 200,
+    ) -> Reply:
+        """Make any request. Raises `CallError` unless the status is 200 or `accept`."""
+        response = await self.context.http.send(self.request(method, path, name, parameters, body))
+        return Reply(response if response.status == accept else validated(response))
+
+    def request(
+        self, method: str, path: str, name: str = "", parameters: Parameters = (), body: Any = b""
+    ) -> RelayedRequest:
+        """Return a request with the token and the options of the call.
+
+        `name` is escaped and appended to the path. A list or dictionary as `body` is sent as JSON.
+        """
+        try:
+            content = codec.json_bytes(body) if isinstance(body, dict | list) else body
+        except (TypeError, RecursionError) as error:
+            raise CallError(f"invalid arguments: {error}") from None
+        return RelayedRequest(
+            method,
+            path + quote(codec.as_bytes(name), safe=""),
+            [
+                *parameters,
+                *self._options(is_read=method == "GET" or "AllowStale" in self.arguments),
+            ],
+            content,
+            token=self.text("Token"),
+            client=self.caller.address,
+            is_from_agent=True,
+        )
+
+    def scope(self, struct: str = "") -> Iterator[tuple[str, str]]:
+        """Yield the parameters for namespace, partition and peer, of the call or of a struct."""
+        for field, parameter in _SCOPES.items():
+            # "*" means all of them, which is the default one here.
+            if (text := self.text(f"{struct}.{field}" if struct else field)) not in ("", "*"):
+                yield parameter, text
+
+    def _options(self, *, is_read: bool) -> Iterator[tuple[str, str]]:
+        for field, parameter in _TEXT_OPTIONS.items():
+            if text := self.text(field):
+                yield parameter, text
+        yield from self.scope()
+        if not is_read:
+            return
+        yield self._consistency()
+        if index := self.argument("MinQueryIndex", int):
+            yield "index", str(index)
+            yield "wait", f"{self.argument('MaxQueryTime', int)}ns"
+        for key, value in self.argument("NodeMetaFilters", dict[str, str]).items():
+            yield "node-meta", f"{key}:{value}"
+        # Coordinates of different datacenters cannot be compared.
+        is_home = self.text("Datacenter") in ("", self.text("Source.Datacenter"))
+        if is_home and (near := self.text("Source.Node")):
+            yield "near", near
+
+    def _consistency(self) -> tuple[str, str]:
+        if self.argument("RequireConsistent", bool):
+            return "consistent", ""
+        if not self.argument("AllowStale", bool):
+            return "leader", ""  # the client has applied its own `discovery_max_stale`
+        age_ns = self.argument("MaxStaleDuration", int)
+        return ("max_stale", f"{age_ns}ns") if age_ns > 0 else ("stale", "")
+
+
+def validated(response: RelayedResponse) -> RelayedResponse:
+    """Return a successful response. Raises `CallError` with the text of any other."""
+    if 200 <= response.status < 300:
+        return response
+    text = response.body.decode("utf-8", "replace").strip() or f"HTTP status {response.status}"
+    marks = _ERROR_MARKS.get(response.status)
+    if marks and not any(mark in text for mark in marks):
+        text = f"{marks[0]}: {text}"
+    raise CallError(text)
+
+
+Method = Callable[[Call], Awaitable[Any]]
+
+
+class Methods(dict[str, Method]):
+    """The methods of one module, by name. A method returns its reply as a plain value."""
+
+    def add(self, *names: str) -> Callable[[Method], Method]:
+        def register(method: Method) -> Method:
+            self.update(dict.fromkeys(names, method))
+            return method
+
+        return register
