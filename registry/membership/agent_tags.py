@@ -111,7 +111,15 @@ class ServerTags(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_server(tags: Mapping[str, str]) -> ServerTags | None:
-    """Return None for a client, and for invalid tags, which any member can send."""
+    """Return the tags of a server of this program.
+
+    Returns None for a client, for a Consul server, and for invalid tags, which any member can send.
+    """
+    return read_any_server(tags) if _is_ours(tags) else None
+
+
+def read_any_server(tags: Mapping[str, str]) -> ServerTags | None:
+    """Like `read_server`, but also for a Consul server."""
     if tags.get("role") != SERVER_ROLE:
         return None
     try:
@@ -148,10 +156,19 @@ def is_server(tags: Mapping[str, str]) -> bool:
     return tags.get("role") == SERVER_ROLE
 
 
+def is_consul_server(tags: Mapping[str, str]) -> bool:
+    """Whether the member is a server of Consul, which speaks neither our RPC nor our Raft."""
+    return is_server(tags) and not _is_ours(tags)
+
+
 def is_obsolete(tags: Mapping[str, str]) -> bool:
     """Whether an earlier 0.x version sent the tags. The first ones cannot be told from Consul."""
-    is_ours = _OBSOLETE_LEVEL_TAG in tags or ":registry-" in tags.get("build", "")
-    return is_ours and _LEVEL_TAG not in tags
+    return _is_ours(tags) and _LEVEL_TAG not in tags
+
+
+def _is_ours(tags: Mapping[str, str]) -> bool:
+    has_level = _LEVEL_TAG in tags or _OBSOLETE_LEVEL_TAG in tags
+    return has_level or ":registry-" in tags.get("build", "")
 
 
 def is_cluster_id(text: str) -> bool:

@@ -101,6 +101,10 @@ class Delegate(Protocol):
         """Return why a push/pull with Join that has these nodes must be refused, or None."""
         ...
 
+    def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
+        """Return why a joiner that lists these nodes must not even learn our nodes, or None."""
+        ...
+
     def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
         """Return why a push/pull with these nodes is from another cluster, or None.
 

@@ -5,7 +5,7 @@ Source: gossip.md, section 12.3.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
 import msgspec
@@ -14,10 +14,15 @@ from registry.membership.agent_tags import (
     UNIQUE_IDS_SINCE,
     build_of,
     is_client,
+    is_consul_server,
     is_obsolete,
+    read_any_server,
     read_server,
 )
 from registry.values.members import Member, MemberStatus
+
+#: An error names at most this many members.
+NAMES_MAX = 7
 
 #: Returns why these members must not join, or None if they may.
 MergeRules: TypeAlias = Callable[[Sequence[Member]], str | None]
@@ -55,7 +60,7 @@ class LanRules(msgspec.Struct, frozen=True, kw_only=True):
 
     def _place_error(self, member: Member) -> str | None:
         datacenter = member.tags.get("dc", "")
-        belongs = is_client(member.tags) or read_server(member.tags) is not None
+        belongs = is_client(member.tags) or read_any_server(member.tags) is not None
         if belongs and datacenter != self.datacenter:
             return f"Member '{member.name}' part of wrong datacenter '{datacenter}'"
         segment = member.tags.get("segment", "")
@@ -72,9 +77,35 @@ def wan_merge_error(members: Sequence[Member]) -> str | None:
     for member in members:
         if reason := _version_error(member):
             return reason
-        if read_server(member.tags) is None:
+        if read_any_server(member.tags) is None:
             return f"Member '{member.name}' is not a server"
     return None
+
+
+def has_server(members: Iterable[Member]) -> bool:
+    """Whether a server of this program is alive among the members."""
+    return any(each.status is MemberStatus.ALIVE and read_server(each.tags) for each in members)
+
+
+def consul_servers_in_charge(pool: Sequence[Member]) -> list[Member]:
+    """Return the live Consul servers of a pool that no server of this program has entered.
+
+    After the switch, an old server that comes back must not keep our own servers out.
+    """
+    found = [m for m in pool if m.status is MemberStatus.ALIVE and is_consul_server(m.tags)]
+    return [] if found and has_server(pool) else found
+
+
+def consul_pool_error(pool: Sequence[Member]) -> str | None:
+    """Return why the servers of this program must stay out of a pool, or None."""
+    names = sorted(server.name for server in consul_servers_in_charge(pool))
+    if not names:
+        return None
+    return (
+        f"Consul servers are alive in that pool ({', '.join(names[:NAMES_MAX])}), and its clients "
+        "would use both clusters: join only the new servers to each other, and switch with "
+        "`registry from-consul run`"
+    )
 
 
 def _version_error(member: Member) -> str | None:

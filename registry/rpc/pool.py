@@ -215,8 +215,8 @@ class Pool:
         peer.missing_hellos += 1
         if peer.missing_hellos == MISSING_HELLOS_MAX:
             logger.warning(
-                "server speaks another protocol; a Consul server can be in the gossip pool, but not"
-                " in the cluster; or it requires TLS or a gossip key: peer=%s",
+                "server speaks another protocol; another program has its address, or it"
+                " requires TLS or a gossip key: peer=%s",
                 error.address,
             )
 

@@ -75,7 +75,7 @@ class Members:
 
 
 def server_of(member: Member) -> ServerMember | None:
-    """The server that `member` is, or None if it is a client or its tags are unreadable."""
+    """The server that `member` is, or None for a client, a Consul server or unreadable tags."""
     tags = read_server(member.tags)
     if tags is None:
         return None

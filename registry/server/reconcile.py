@@ -3,7 +3,7 @@
 A live member gets a node with a passing check in the catalog. A live server is also added to the
 Raft configuration as a learner, which autopilot promotes later. The check of a failed member
 becomes critical, but its node stays. A member that left, or that the pool has forgotten, is removed
-from both.
+from both. A Consul server is never part of either.
 
 The leader does this for each member event. It also checks all members when it gains leadership and
 every minute, because events can be lost: the queue is bounded, and no leader handles the events
@@ -28,7 +28,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from registry.errors import NotLeader, RegistryError, StorageError
-from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client
+from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client, is_consul_server
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration
 from registry.runtime.tasks import is_set_within
@@ -113,11 +113,16 @@ class LocalServerFacts:
 def catalog_command(member: Member, reader: Reader, facts: LocalServerFacts) -> Command | None:
     """The next catalog change that `member` needs, or None if the catalog is up to date."""
     server = server_of(member)
-    if server is None and not is_client(member.tags):
+    is_old_server = is_consul_server(member.tags)
+    if server is None and not (is_old_server or is_client(member.tags)):
         return None
     if member.tags.get("dc") != facts.datacenter or (server is not None and server.segment):
         return None
     node = get_node(reader, member.name)
+    if member.status.is_gone or is_old_server:
+        if node is None or _is_self(member.name, facts):
+            return None
+        return DeregisterMember(node=node.node)
     if member.status is MemberStatus.ALIVE:
         if OUTDATED_TAG in member.tags and node is not None and _failed(node, reader) is None:
             return None  # it stays failed until its agent has written its checks
@@ -127,8 +132,6 @@ def catalog_command(member: Member, reader: Reader, facts: LocalServerFacts) -> 
         return failed or _alive(member, server, node, reader, facts)
     if member.status is MemberStatus.FAILED:
         return _failed(node, reader)
-    if member.status.is_gone and node is not None and not _is_self(member.name, facts):
-        return DeregisterMember(node=node.node)
     return None
 
 
@@ -273,6 +276,21 @@ def orphans(reader: Reader, members: Sequence[Member]) -> list[Node]:
     ]
 
 
+def is_consul_server_node(reader: Reader, node: Node) -> bool:
+    """Whether Consul's leader has registered the node as a server, so it came in a snapshot.
+
+    Consul's versions write either no meta for this service, or more than `_server_service` does.
+    """
+    service = get_service(reader, node.node, SERVER_SERVICE)
+    return service is not None and (not service.meta or "version" in service.meta)
+
+
+def has_restored_client(reader: Reader, members: Sequence[Member], restore_index: int) -> bool:
+    """Whether the agent of a client node from the restored snapshot is in the pool."""
+    nodes = (get_node(reader, member.name) for member in members if is_client(member.tags))
+    return any(node is not None and node.create_index < restore_index for node in nodes)
+
+
 def orphan_member(node: Node, facts: LocalServerFacts) -> Member:
     """The member that an orphaned node once was, so that it is removed from the catalog like one.
 
@@ -312,6 +330,7 @@ class Reconciler:
         self._wake = asyncio.Event()
         self._is_running = False
         self._orphans: dict[str, float] = {}  # when the pool was first seen without a node, by name
+        self._awaits_switch = False  # see `_reap_orphans`
         self._too_old: set[str] = set()  # the names of the servers that were logged as such
         #: The number of events that did not fit into the queue.
         self.dropped = 0
@@ -361,8 +380,10 @@ class Reconciler:
         while not self._is_pass_due and loop.time() < until:
             self._wake.clear()
             while self._events:
-                name = next(iter(self._events))
-                if not await self.handle(self._events.pop(name)):
+                member = self._events.pop(next(iter(self._events)))
+                if self._awaits_switch and is_client(member.tags):
+                    self.request_pass()
+                if not await self.handle(member):
                     until = min(until, loop.time() + self.retry_s)
             if not await is_set_within(self._wake, until - loop.time()):
                 break
@@ -388,16 +409,27 @@ class Reconciler:
         """Deregister nodes that have not been members for `ORPHAN_GRACE_S` of this leadership.
 
         A new leader's pool may not have found the other members yet, and their sessions and locks
-        must survive that.
+        must survive that. After the restore of a Consul snapshot, the clients are in Consul's pool
+        until this cluster joins it, however long that takes. Then Consul's servers go at once.
         """
-        members = self.pool.members()
+        members, restore_index = self.pool.members(), self.machine.index_floor
+
+        def read(reader: Reader) -> tuple[list[Node], list[Node], bool]:
+            unknown = orphans(reader, members)
+            old = [node for node in unknown if is_consul_server_node(reader, node)]
+            return unknown, old, bool(old) and has_restored_client(reader, members, restore_index)
+
         # In the background, because it reads every node of the catalog.
-        unknown = await read_on_snapshot(
-            self.machine.snapshot(), lambda reader: orphans(reader, members)
-        )
+        unknown, old_servers, has_switched = await read_on_snapshot(self.machine.snapshot(), read)
+        self._awaits_switch = not has_switched and 0 < len(old_servers) < len(unknown)
+        if self._awaits_switch:
+            self._orphans.clear()
+            return True
         now = self.monotonic()
         self._orphans = {node.node: self._orphans.get(node.node, now) for node in unknown}
         gone = [node for node in unknown if now - self._orphans[node.node] >= ORPHAN_GRACE_S]
+        if has_switched:
+            gone += old_servers
         results = [await self.handle(orphan_member(node, self.facts)) for node in gone]
         return all(results)
 

@@ -39,6 +39,13 @@ def server_member(
     return Member(name, address, 8301, {**usual.tags, **tags, **more}, status)
 
 
+def consul_server_member(name: str, status: MemberStatus = MemberStatus.ALIVE) -> Member:
+    """Return a server of Consul as gossip shows it."""
+    ours = server_member(name, status)
+    tags = {key: value for key, value in ours.tags.items() if key != "ft_level"}
+    return Member(name, "10.0.0.100", 8301, tags, status)
+
+
 def client_member(
     name: str,
     status: MemberStatus = MemberStatus.ALIVE,

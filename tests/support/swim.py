@@ -81,6 +81,9 @@ class RecordingDelegate:
     def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
         return next((reason for node in nodes if (reason := self.refuses(node))), None)
 
+    def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
+        return None
+
     def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
         return None
 

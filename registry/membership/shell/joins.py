@@ -9,17 +9,20 @@ import socket
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from registry.errors import Unavailable
+from registry.errors import RemoteProtocolError, Unavailable
 from registry.membership.addresses import Address, parse_address
 from registry.membership.interfaces import JoinFinished
+from registry.membership.shell.consul_servers import ConsulServers
 from registry.membership.shell.live_core import LiveCore
+
+_STOPPED = "this agent has stopped"
 
 
 class Joins:
     """Runs joins. The core gives each one a token, by which its result finds the caller."""
 
-    def __init__(self, live: LiveCore) -> None:
-        self._live = live
+    def __init__(self, live: LiveCore, consul: ConsulServers) -> None:
+        self._live, self._consul = live, consul
         self._joining = 0  # calls of `join` in progress
         self._waiting: dict[int, asyncio.Future[str | None]] = {}
 
@@ -52,12 +55,24 @@ class Joins:
 
     async def _join_address(self, address: Address) -> str | None:
         """Join through one address. Returns None, or why it failed."""
+        try:
+            stopped = await self._consul.validate_join(address)
+            await self._exchange_states(address)
+        except RemoteProtocolError as error:
+            return f"Failed to join {address[0]}: {error}"
+        for server in stopped:  # or Consul's clients would call them for some more seconds
+            self._live.now().swim.declare_dead(server.name)
+        return None
+
+    async def _exchange_states(self, address: Address) -> None:
+        if self._live.left.is_set():  # meanwhile; no loop would send the request
+            raise RemoteProtocolError(_STOPPED)
         token = self._live.now().swim.join(address)
         waiting: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
         self._waiting[token] = waiting
         try:
-            error = await waiting
-            return None if error is None else f"Failed to join {address[0]}: {error}"
+            if (error := await waiting) is not None:
+                raise RemoteProtocolError(error)
         finally:
             self._waiting.pop(token, None)
 
@@ -85,7 +100,7 @@ class Joins:
         """End all waiting joins with an error."""
         for waiting in self._waiting.values():
             if not waiting.done():
-                waiting.set_result("this agent has stopped")
+                waiting.set_result(_STOPPED)
 
 
 async def resolve(text: str, default_port: int) -> list[Address]:

@@ -37,6 +37,7 @@ from registry.membership.serf.values import (
     SerfEvent,
 )
 from registry.membership.settings import PoolSettings
+from registry.membership.shell.consul_servers import ConsulServers
 from registry.membership.shell.files import PoolFiles
 from registry.membership.shell.joins import Joins
 from registry.membership.shell.listeners import EventStream, Listeners
@@ -67,7 +68,8 @@ class GossipPool:
         self._listeners = Listeners()
         self._files = PoolFiles(live)
         self._streams = Streams(live)
-        self._joins = Joins(live)
+        self._consul = ConsulServers(live, self._streams)
+        self._joins = Joins(live, self._consul)
         self._answers: dict[int, asyncio.Queue[QueryAnswer | QueryClosed]] = {}  # by query id
         #: The addresses of the other members that were alive in the last run.
         self._last_addresses: list[str] = []
@@ -200,6 +202,7 @@ class GossipPool:
             kind, member = event.kind.name, event.member
             # Operators search the log for these words: EventMemberJoin, EventMemberFailed …
             self._log.info("serf: EventMember%s: %s %s", kind.title(), member.name, member.address)
+            self._consul.member_changed(event)
         self._listeners.put(event)
 
     # Joining and leaving.

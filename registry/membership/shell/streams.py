@@ -12,17 +12,19 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final
 
 from registry.errors import RemoteProtocolError
-from registry.membership.addresses import format_address
+from registry.membership.addresses import Address, format_address
 from registry.membership.interfaces import STREAMS_MAX, OpenStream, StreamContent
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.shell.measuring import PoolMetrics
+from registry.membership.swim.exchange import validate_reply
 from registry.membership.swim.stream_reading import NoReply, StreamBuffer, StreamResult, read_stream
+from registry.membership.swim.wire import PushPull, SwimNode, encode_push_pull
 from registry.runtime.listener import Accepted, Listener, StreamProtocol
 from registry.runtime.shares import Budget, Claim, expire, outgoing_slots
 from registry.values.source_address import source_address
@@ -102,6 +104,35 @@ class Streams:
 
     async def exchange(self, request: OpenStream) -> None:
         """Send the request, and pass the reply or the failure to the core."""
+        result = await self._ask(request)
+        await self._run_steps(self._live.running.swim.handle_reply(request.token, result))
+        self._live.wake.set()
+
+    async def read_nodes(self, address: Address) -> Sequence[SwimNode]:
+        """Return the nodes that another node knows, and tell it none.
+
+        Raises `RemoteProtocolError`.
+        """
+        envelope = self._live.running.swim.envelope
+        content = StreamContent(
+            lambda: envelope.encode_stream(encode_push_pull(PushPull(join=False, nodes=())))
+        )
+        request = OpenStream(0, address, content, self._live.settings.swim.stream_timeout_ms)
+        return validate_reply(await self._ask(request)).nodes
+
+    async def is_refused(self, address: Address) -> bool:
+        """Whether the host answers that nothing listens at the address."""
+        settings = self._live.settings
+        source = source_address(settings.bind[0], address[0])
+        try:
+            async with asyncio.timeout(settings.swim.probe_interval_ms / 1000):
+                _, writer = await asyncio.open_connection(*address, local_addr=source)
+        except OSError as error:
+            return isinstance(error, ConnectionRefusedError)
+        writer.close()
+        return False
+
+    async def _ask(self, request: OpenStream) -> StreamResult:
         try:
             async with asyncio.timeout(request.timeout_ms / 1000), outgoing_slots("gossip"):
                 reply = await exchange_message(
@@ -109,11 +140,8 @@ class Streams:
                 )
         except (OSError, RemoteProtocolError) as error:
             address = format_address(request.address)
-            result: StreamResult = NoReply(f"dial tcp {address}: {dial_error(error)}")
-        else:
-            result = await self._decode(reply)
-        await self._run_steps(self._live.running.swim.handle_reply(request.token, result))
-        self._live.wake.set()
+            return NoReply(f"dial tcp {address}: {dial_error(error)}")
+        return await self._decode(reply)
 
     # Both directions.
 

@@ -232,6 +232,12 @@ class SwimCore:
     def expel(self, name: str) -> None:
         self._precedence.expel(name)
 
+    def declare_dead(self, name: str) -> None:
+        """Tell all nodes that a node is dead, without a suspicion first. A live one refutes it."""
+        context = self._context
+        if (entry := context.nodes.get(name)) is not None:
+            self._precedence.dead(Dead(entry.incarnation, name, context.name))
+
     def leave(self) -> None:
         """Announce that this node leaves. `LeaveSent` follows when that was sent often enough.
 

@@ -163,7 +163,7 @@ class Exchange:
 
         def replied(result: StreamResult) -> Iterator[None]:
             try:
-                reply = _validate_reply(result)
+                reply = validate_reply(result)
                 yield from self._merge(reply, join=join)
             except RemoteProtocolError as error:
                 finished(error)
@@ -202,11 +202,15 @@ class Exchange:
         return None
 
     def _serve_push_pull(self, message: PushPull) -> StreamSteps:
+        context = self._context
+        if message.join and (reason := context.delegate.reply_error(message.nodes)):
+            context.drop("join", reason)
+            return context.stream_content(encode(ErrorReply(reason)))
         reply = self._local_state(join=message.join)
         try:
             yield from self._merge(message, join=message.join)
         except RemoteProtocolError as error:
-            self._context.drop("merge", str(error))
+            context.drop("merge", str(error))
         return reply
 
     def _local_state(self, *, join: bool) -> StreamContent:
@@ -259,7 +263,7 @@ class Exchange:
                 self._precedence.suspect(Suspect(node.incarnation, node.name, accuser))
 
 
-def _validate_reply(result: StreamResult) -> PushPull:
+def validate_reply(result: StreamResult) -> PushPull:
     """Return the reply as a push/pull. Raises `RemoteProtocolError` if it is anything else."""
     if isinstance(result, RemoteProtocolError):
         raise result

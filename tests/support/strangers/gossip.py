@@ -44,7 +44,12 @@ def say(agent: AgentProcess, message: bytes) -> None:
 
 def tags(node_id: str, *, port: int = 1, is_server: bool = True, datacenter: str = "dc1") -> bytes:
     agent_tags = AgentTags(
-        node_id=node_id, datacenter=datacenter, build="1.8.4", is_server=is_server, rpc_port=port
+        node_id=node_id,
+        datacenter=datacenter,
+        build="1.8.4",
+        is_server=is_server,
+        rpc_port=port,
+        feature_level=1,
     )
     return serf_messages.encode_tags(agent_tags.to_tags())
 

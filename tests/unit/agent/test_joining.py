@@ -217,7 +217,7 @@ async def test_an_agent_joins_again_while_it_misses_servers(
     ],
 )
 def test_who_searches_for_servers(changes: str, by_server: bool, by_client: bool) -> None:
-    server_tags = {"role": "consul", "port": "8300", "vsn": "2", "build": "1.8.4"}
+    server_tags = {"role": "consul", "port": "8300", "vsn": "2", "build": "1.8.4", "ft_level": "1"}
     for is_server, searches in (True, by_server), (False, by_client):
         missing = MissingServers(is_server=is_server)
         for name, status in (each.split(":") for each in changes.split()):

@@ -9,7 +9,13 @@ from registry.membership.agent_tags import AgentTags, ServerTags, is_client, rea
 
 CLIENT = AgentTags(node_id="id-1", datacenter="dc1", build="1.8.4")
 SERVER = msgspec.structs.replace(
-    CLIENT, node_id="id-2", is_server=True, rpc_port=8300, wan_join_port=8302
+    CLIENT,
+    node_id="id-2",
+    is_server=True,
+    rpc_port=8300,
+    wan_join_port=8302,
+    revision="registry-1",
+    feature_level=1,
 )
 
 
@@ -26,6 +32,7 @@ def test_a_server_is_read_back_from_its_tags() -> None:
         raft_version=3,
         wan_join_port=8302,
         non_voter=True,
+        feature_level=1,
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -20,6 +21,7 @@ from registry.raft.membership import (
 )
 from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.server import reconcile
+from registry.server.members import servers_of
 from registry.server.reconcile import (
     ORPHAN_GRACE_S,
     LocalServerFacts,
@@ -27,15 +29,17 @@ from registry.server.reconcile import (
     catalog_command,
     raft_change,
 )
+from registry.server.restores import replace_state
+from registry.state.backup.dump import write_dump
 from registry.state.base import Command
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_node, get_service
 from registry.state.sessions import SessionCreate, SessionList
 from registry.testing.consensus import InstantBackend
-from registry.values.catalog import Check
+from registry.values.catalog import Check, Service
 from registry.values.members import Member, MemberStatus
-from support.pool import FakePool, client_member, server_id, server_member
+from support.pool import FakePool, client_member, consul_server_member, server_id, server_member
 from support.waiting import until
 
 FACTS = LocalServerFacts(
@@ -552,3 +556,48 @@ def test_a_server_that_returns_during_a_pass_keeps_its_vote() -> None:
     before, now = (server_member("b", status, address="10.0.0.2") for status in (LEFT, ALIVE))
     assert isinstance(raft_change(before, [before], configuration, FACTS), Remove)
     assert raft_change(before, [now], configuration, FACTS) is None
+
+
+class TestAfterConsul:
+    @pytest.fixture
+    async def restored(self, cluster: Cluster) -> Cluster:
+        """The catalog of a Consul snapshot: the server "old", and the clients "c" and "d"."""
+        source, serf = InstantBackend(), (Check(check_id="serfHealth", name="s", status="passing"),)
+        service = Service(id="consul", name="consul", meta={"version": "1.8.4"})
+        await source.write(Register(node="old", address="10.0.0.100", service=service, checks=serf))
+        for name in "cd":
+            await source.write(
+                Register(node=name, id=server_id(name), address="10.0.0.9", checks=serf)
+            )
+        dump = io.BytesIO(b"".join(write_dump(source.machine.reader)))
+        assert await replace_state(cluster.backend.write, dump) is None
+        return cluster
+
+    @pytest.mark.parametrize("status", [ALIVE, LEAVING, FAILED, LEFT])
+    async def test_a_consul_server_is_neither_peer_nor_node(
+        self, restored: Cluster, status: MemberStatus
+    ) -> None:
+        old = consul_server_member("old", status)
+        assert servers_of([old], "dc1") == []
+        await restored.reconciler(FakePool(FACTS.as_member(), old)).handle(old)
+        assert (restored.changes, restored.nodes()) == ([], ["c", "d"])
+
+    async def test_the_nodes_wait_for_the_switch_and_then_the_old_servers_go(
+        self, restored: Cluster
+    ) -> None:
+        clock = [0.0]
+        pool = FakePool(FACTS.as_member(), client_member("new"))
+        reconciler = restored.reconciler(pool, monotonic=lambda: clock[0], interval_s=3600)
+        for clock[0] in (0.0, 100 * ORPHAN_GRACE_S):
+            await reconciler.pass_over_all()
+        assert restored.nodes() == ["a", "c", "d", "new", "old"]
+        async with asyncio.TaskGroup() as group:
+            barriers, running = restored.barriers, group.create_task(reconciler.run())
+            await until(lambda: restored.barriers > barriers)
+            reconciler.member_changed(pool.put(client_member("c")))
+            await until(lambda: "old" not in restored.nodes())
+            running.cancel()
+        assert restored.nodes() == ["a", "c", "d", "new"]
+        clock[0] += ORPHAN_GRACE_S
+        await reconciler.pass_over_all()
+        assert restored.nodes() == ["a", "c", "new"]

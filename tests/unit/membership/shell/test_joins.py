@@ -18,12 +18,16 @@ class StubPool:
         self.swim = self.serf = self.events = self.intents = self
         self.ignores_old = False
         self.tokens = count(1)
+        self.left = asyncio.Event()
 
     def now(self) -> StubPool:
         return self
 
     def raise_if_left(self) -> None:
         pass
+
+    async def validate_join(self, address: Address) -> tuple[()]:
+        return ()
 
     def join(self, address: Address) -> int:
         return next(self.tokens)
@@ -34,7 +38,7 @@ class StubPool:
 
 async def test_old_events_are_ignored_until_the_last_join_ends() -> None:
     pool: Any = StubPool()
-    joins = Joins(pool)
+    joins = Joins(pool, pool)
     async with asyncio.TaskGroup() as group:
         first, second = (group.create_task(joins.join(["10.0.0.1"], 8301)) for _ in range(2))
         await asyncio.sleep(0)
