@@ -45,6 +45,7 @@ from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
 from registry.agent.reloading import Reloader
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
+from registry.agent.takeover.directory import take_over
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.reporting import report
 from registry.agent.telemetry.sinks import feed
@@ -96,9 +97,13 @@ class Resources:
         self.plugins.events.subscribe(
             lambda event: self.metrics.count(event.metric, plugin=event.plugin, hook=event.hook)
         )
-        self.data_dir = None if config.dev_mode or not config.data_dir else Path(config.data_dir)
-        if self.data_dir is not None:
-            prepare_data_directory(self.data_dir)
+        #: The directory of this agent's files; None if it stores nothing.
+        self.data_dir: Path | None = None
+        if config.data_dir and not config.dev_mode:
+            configured = Path(config.data_dir)
+            self.data_dir = prepare_data_directory(configured)
+            if self.data_dir != configured:
+                take_over(configured, self.data_dir, startup.loaded, self.plugins.check_types())
         self.tokens = AgentTokens(config.acl, self.data_dir)
         #: Set once the catalog has no healthy state that this agent lost at its start.
         self.has_caught_up = asyncio.Event()

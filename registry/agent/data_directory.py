@@ -7,12 +7,12 @@ or belongs to 0.x; the other files tell which.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
+from registry.config.data_dir import LAYOUT_FILE, MEMBERS_FILE, own_directory
 from registry.errors import OlderFormat, StorageError
 from registry.runtime.private_files import make_private_directory, open_private, sync_directory
-
-LAYOUT_FILE = "layout-1"
 
 #: Files that Consul does not write. In 0.x, the suffix of a checksum file was `.guard`.
 _OWN_FILES = ("registrations", "check-states", "cluster-id", "node-id.crc", "node-id.guard")
@@ -21,22 +21,55 @@ _OWN_FILES = ("registrations", "check-states", "cluster-id", "node-id.crc", "nod
 _OWN_REGISTRATIONS = {"services/*": b'{"service":', "checks/*": b'{"check":'}
 
 
-def prepare_data_directory(data_dir: Path) -> None:
-    """Raises `OlderFormat` before anything is changed, and `StorageError`."""
-    marker = data_dir / LAYOUT_FILE
+def prepare_data_directory(data_dir: Path) -> Path:
+    """Return the directory for the agent's files (`own_directory`).
+
+    Raises `OlderFormat` before anything is changed, and `StorageError`.
+    """
+    own = own_directory(data_dir)
+    marker = own / LAYOUT_FILE
     try:
         is_marked = marker.exists()
-        if not is_marked and _was_used(data_dir):
-            raise OlderFormat(data_dir, f". If only {marker} was lost, create it as an empty file")
-        make_private_directory(data_dir)
+        if not is_marked and (used := next(filter(_was_used, (data_dir, own)), None)):
+            lost = used / LAYOUT_FILE
+            raise OlderFormat(used, f". If only {lost} was lost, create it as an empty file")
+        make_private_directory(own)
         if not is_marked:
             open(marker, "wb", opener=open_private).close()
-            sync_directory(data_dir)
+            for directory in {own, data_dir}:
+                sync_directory(directory)
     except OSError as error:
         raise StorageError(
             f"cannot make the data directory {data_dir}: {error.strerror}; choose one that this "
             "user may write with -data-dir"
         ) from error
+    return own
+
+
+def validate_consul_stopped(data_dir: str) -> None:
+    """Raise `StorageError` if Consul still runs in the directory.
+
+    That is known on Linux, for the processes that this user can see.
+    """
+    if own_directory(data_dir) == Path(data_dir):
+        return
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            # Other programs may have very many files open, and the start must be quick.
+            is_agent = b"agent" in (process / "cmdline").read_bytes().split(b"\0")
+            if is_agent and _has_open(process, Path(data_dir, MEMBERS_FILE)):
+                raise StorageError(
+                    f"Consul still uses the data directory {data_dir}; stop it with `kill -KILL "
+                    f"{process.name}`, so that the node keeps its services and sessions"
+                )
+
+
+def _has_open(process: Path, file: Path) -> bool:
+    for link in (process / "fd").iterdir():
+        with suppress(FileNotFoundError):  # closed meanwhile
+            if link.readlink().name == file.name and link.samefile(file):
+                return True
+    return False
 
 
 def _was_used(data_dir: Path) -> bool:

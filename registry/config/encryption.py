@@ -9,6 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from registry.config.data_dir import own_directory
 from registry.config.findings import Finding, Verdict
 from registry.config.tls import LISTENERS
 from registry.config.values import AgentConfig
@@ -24,7 +25,9 @@ def has_gossip_key(config: AgentConfig, file: str = "local.keyring") -> bool:
     """Return whether gossip has a key: from `encrypt`, or in the keyring of an earlier run."""
     if config.encrypt or config.dev_mode or config.disable_keyring_file:
         return bool(config.encrypt)
-    return os.path.exists(Path(config.data_dir, "serf", file))
+    own = own_directory(config.data_dir)
+    # Until the first start in a Consul client's directory, the keyring is Consul's.
+    return os.path.exists(Path(own if os.path.exists(own) else config.data_dir, "serf", file))
 
 
 def requires_certificates(config: AgentConfig) -> bool:

@@ -19,6 +19,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from registry.config import auto_config
 from registry.config.address_templates import HostInterfaces
 from registry.config.definition_bodies import service_body, transformed_now
 from registry.config.definition_reader import read_check, read_service, read_watch
@@ -131,7 +132,7 @@ def examine_flags(
 ) -> Examination:
     """Like `load_flags`, but returns the errors."""
     errors = ErrorCollector()
-    sources = list(_sources(flags, file_formats(plugins), errors))
+    sources = _sources(flags, file_formats(plugins), errors)
     values: dict[str, Any] = {}
     for source in sources:
         values = merged(values, with_new_names(source.decoded.values))
@@ -186,7 +187,7 @@ def reload_definitions(
     Raises `ConfigError` for wrong definitions.
     """
     errors = ErrorCollector()
-    sources = list(_sources(flags, file_formats(plugins), errors))
+    sources = _sources(flags, file_formats(plugins), errors)
     if errors.found or _keys_text(sources) != loaded.keys_text:
         return None
     if _certificate_versions(loaded.config) != loaded.certificates:
@@ -240,6 +241,15 @@ def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -
 
 def _sources(
     flags: AgentFlags, formats: Mapping[str, Load], errors: ErrorCollector
+) -> list[ConfigSource]:
+    """Return all sources. Later ones win."""
+    given = list(_given_sources(flags, formats, errors))
+    received = auto_config.received_settings(given, errors)
+    return [received, *given] if received else given
+
+
+def _given_sources(
+    flags: AgentFlags, formats: Mapping[str, Load], errors: ErrorCollector
 ) -> Iterator[ConfigSource]:
     if flags.dev:
         yield _dev_source()
@@ -268,7 +278,10 @@ def _keys_text(sources: Sequence[ConfigSource]) -> str:
 
 
 def _ignored(sources: Sequence[ConfigSource]) -> dict[str, Any]:
-    return {path: value for each in sources for path, value in each.decoded.ignored.items()}
+    ignored = {path: value for each in sources for path, value in each.decoded.ignored.items()}
+    if ignored.get(auto_config.SWITCH) and isinstance(sources[0], auto_config.ReceivedSettings):
+        del ignored[auto_config.SWITCH]  # it has an effect
+    return ignored
 
 
 def _add_new(

@@ -151,8 +151,8 @@ def _foreign_data(config: AgentConfig) -> _Errors:
         yield (
             "data_dir",
             f"data_dir {data_dir} belongs to a Consul server: it holds {found[0]}, which this"
-            " program does not read. Choose an empty directory; to take the keys along, run"
-            " `consul kv export >FILE` there and `registry kv import @FILE` here",
+            " program does not read. Choose an empty directory, and move the cluster's state"
+            " with `registry from-consul`",
         )
 
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
+from registry.config.data_dir import own_directory
 from registry.config.error_collector import InvalidKey
 from registry.config.values import AgentConfig, ListenerTls, Tls
 from registry.rpc.security import BOUND_KEY_PROTOCOL
@@ -102,7 +103,7 @@ def dialling_context(config: AgentConfig) -> ssl.SSLContext:
 
 def issued_file(config: AgentConfig) -> Path:
     """Return the file with the key and the certificate that `auto_encrypt` has fetched."""
-    return Path(config.data_dir, "auto_encrypt", "agent.pem")
+    return own_directory(config.data_dir) / "auto_encrypt" / "agent.pem"
 
 
 def uses_issued(config: AgentConfig, listener: Listener) -> bool:

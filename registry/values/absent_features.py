@@ -33,7 +33,7 @@ def is_absent(name: str, value: Any) -> bool:
     """True if the field belongs to an absent feature and is empty, so that it can be ignored."""
     name = _folded(name)
     is_default = value == DEFAULT_SCOPE and name in ("namespace", "partition")
-    return is_default or (name in _REASONS and _is_empty(value))
+    return is_default or (name in _REASONS and is_empty(value))
 
 
 def absence_reason(name: str) -> str:
@@ -46,10 +46,10 @@ def _folded(name: str) -> str:
     return name.casefold().replace("_", "")
 
 
-def _is_empty(value: Any) -> bool:
+def is_empty(value: Any) -> bool:
     """True for null, false, zero, "", and collections that hold only such values."""
     if isinstance(value, Mapping):
-        return all(map(_is_empty, value.values()))
+        return all(map(is_empty, value.values()))
     if isinstance(value, list):
-        return all(map(_is_empty, value))
+        return all(map(is_empty, value))
     return not value

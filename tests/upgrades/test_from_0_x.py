@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from damage.files import image_of
-from registry.agent.data_directory import LAYOUT_FILE, prepare_data_directory
+from registry.agent.data_directory import prepare_data_directory
 from registry.client import Client
+from registry.config.data_dir import LAYOUT_FILE
 from registry.errors import OlderFormat
 from registry.state.level import FEATURE_LEVEL
 from registry.storage.rocks import RocksStore

@@ -109,13 +109,18 @@ class AgentTokens:
             listener()
 
 
+def parse_tokens(raw: bytes) -> dict[str, str]:
+    """Return the tokens in the content of the file, by kind. Raises `ValueError`."""
+    stored = msgspec.json.decode(raw, type=dict[str, str])
+    return {OLD_KINDS.get(kind, kind): token for kind, token in stored.items()}
+
+
 def _read(path: Path) -> dict[str, str]:
     try:
-        stored = read_checksummed(path, msgspec.json.Decoder(dict[str, str]).decode, _REMEDY) or {}
+        return read_checksummed(path, parse_tokens, _REMEDY) or {}
     except (OSError, ValueError, msgspec.MsgspecError) as error:
         remedy = f"repair it, or delete it and its .crc file, {_REMEDY}"
         raise StorageError(f"cannot read {path}: {error}; {remedy}") from error
-    return {OLD_KINDS.get(kind, kind): token for kind, token in stored.items()}
 
 
 def _write(path: Path, tokens: dict[str, str]) -> None:

@@ -13,6 +13,9 @@ are removed, except the gossip check and the servers' own service, which the lea
 After a reboot or a partition, the catalog may show checks as passing that have failed. Until they
 are written, a gossip tag keeps the leader from marking this node healthy again.
 
+A check that was taken over from Consul starts with its state in the catalog, so that a healthy
+service stays healthy until the check has run here.
+
 With access control on, each record is written with its own token, and the node with the agent
 token. A denial is no failure of the sync: the record loses its mark, so that it holds up no other
 record, and a later full sync finds it again.
@@ -334,6 +337,8 @@ class AntiEntropy:
                 self._local.removed_checks[check_id] = there.service_id
 
     async def _write_marked(self) -> None:
+        if self._local.needs_catalog_states:
+            await self._adopt_states()
         version = self._local.version
         if self._local.removed_services or self._local.removed_checks:
             await self._write_all(self._removals())
@@ -344,6 +349,12 @@ class AntiEntropy:
             await self._register_node()
         await self._write_all(self._registrations())
         self._synced_version = version
+
+    async def _adopt_states(self) -> None:
+        checks, options = [], ReadOptions(datacenter=self._node.datacenter)
+        with self._unless_denied("node", self._node.node):
+            checks = (await self._backend.read(NodeChecks(node=self._node.node), options)).value
+        self._local.adopt_states({check.check_id: check for check in checks})
 
     def _removals(self) -> list[CatalogWrite]:
         """Return removals, services first: removing a service in the catalog removes its checks."""
@@ -404,7 +415,11 @@ class AntiEntropy:
             marked.setdefault(check.service_id, []).append(check)
         return [
             *(partial(self._register, None, [check]) for check in marked.pop("", ())),
-            *(partial(self._register, services.get(key), checks) for key, checks in marked.items()),
+            *(
+                partial(self._register, services.get(key), checks)
+                for key, checks in marked.items()
+                if not _is_undecided(checks)
+            ),
         ]
 
     async def _register(self, service: LocalService | None, checks: list[LocalCheck]) -> None:
@@ -491,6 +506,12 @@ class AntiEntropy:
                     group.create_task(work())
         if errors:
             raise errors[0]
+
+
+def _is_undecided(checks: Sequence[LocalCheck]) -> bool:
+    """Whether a service would be written as critical only because a check has no result yet."""
+    critical = [check for check in checks if check.status == CRITICAL]
+    return bool(critical) and all(check.awaits_state for check in critical)
 
 
 # The records as the catalog has them

@@ -36,6 +36,9 @@ WRITE_INTERVAL_S = 1.0
 #: The file is rewritten when it has doubled, and is at least this long.
 REWRITE_BYTES_MIN = 256 * 1024
 
+#: In place of a status: another program ran the check, and only the catalog has its last result.
+IN_CATALOG = "in-catalog"
+
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -66,6 +69,13 @@ def boot_id() -> str:
         return str(round((time.time() - time.monotonic()) / 60))
 
 
+def store_states(data_dir: Path, states: list[CheckState]) -> None:
+    """Replace all stored states by these, as states of this boot, before the agent runs. Blocks."""
+    boot = boot_id()
+    file = _StateFile(data_dir)
+    file.write([msgspec.structs.replace(each, boot_id=boot) for each in states])
+
+
 class CheckStates:
     """The stored states of `checks`. Call `load` first. Without a directory nothing is stored."""
 
@@ -88,6 +98,9 @@ class CheckStates:
 
     def restore(self, check: LocalCheck, state: CheckState) -> None:
         """Give the check its stored state, or make it critical if that cannot be trusted."""
+        if state.status == IN_CATALOG:
+            check.awaits_state = state.boot_id == self._boot_id
+            return
         wall, now = self._clock.wall(), self._clock.monotonic()
         is_same_probe = state.probe == check.probe
         # A TTL check has its own deadline.
@@ -134,7 +147,7 @@ class CheckStates:
         due = wall if ran_at is None else ran_at + period_s(check.definition)
         return CheckState(
             check_id=check_id,
-            status=check.status,
+            status=IN_CATALOG if check.awaits_state else check.status,
             output=check.output,
             boot_id=self._boot_id,
             probe=check.probe,
@@ -177,7 +190,7 @@ class _StateFile:
                 self._lines.pop(state.check_id, None)
         self._room_bytes -= sum(map(len, lines))
         try:
-            if self._room_bytes < 0:
+            if self._room_bytes <= 0:
                 self._rewrite()
             else:
                 with open(self._path, "ab", opener=open_private) as file:

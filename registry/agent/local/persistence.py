@@ -23,6 +23,7 @@ import msgspec
 from registry.agent.clock import Clock, pause
 from registry.agent.local.record_file import EncodedRecords, RecordFile, encode_record
 from registry.agent.local.records import Listing
+from registry.config.data_dir import own_directory
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import DiskFull, StorageError
 from registry.runtime.tasks import wait_despite_cancellation
@@ -73,12 +74,24 @@ def stored_services(data_dir: str) -> Callable[[str], bool]:
 
     @cache
     def ids() -> set[str]:
-        file = RecordFile(Path(data_dir, _REGISTRATIONS))
+        file = RecordFile(own_directory(data_dir) / _REGISTRATIONS)
         with _storage_errors("read", file.path):
             file.read()
         return set(file.values(_SERVICES))
 
     return lambda service_id: bool(data_dir) and service_id in ids()
+
+
+def store_change(data_dir: Path, change: EncodedRecords, *, replaces: bool) -> None:
+    """Store a change before the agent runs. With `replaces`, all other records are removed.
+
+    Blocks. Raises `OSError` and `Corrupt`.
+    """
+    file = RecordFile(data_dir / _REGISTRATIONS)
+    if not replaces:
+        file.read()
+    file.update(change)
+    file.rewrite()
 
 
 class Persistence:

@@ -66,6 +66,8 @@ class LocalCheck:
     #: When the changes of the output so far would have been written, at one per update interval.
     outputs_written_by: float = 0.0
     progress: CheckProgress = field(default_factory=CheckProgress)
+    #: The check was taken over from Consul, and has neither a result nor the catalog's state yet.
+    awaits_state: bool = False
     #: A hash of what the check tests. Its times, thresholds and texts do not count.
     probe: int = field(init=False)
 
@@ -81,9 +83,18 @@ class LocalCheck:
     def continue_from(self, before: LocalCheck) -> None:
         """Take the state of the check that this one replaces."""
         self.status, self.output = before.status, before.output
-        self.critical_since = before.critical_since
+        self.critical_since, self.awaits_state = before.critical_since, before.awaits_state
         if self.probe == before.probe:
             self.progress = before.progress
+
+    @property
+    def has_verdict(self) -> bool:
+        """Whether enough runs in a row have had the same result to decide the status."""
+        definition, progress = self.definition, self.progress
+        if not definition.interval_ns or progress.ran_at is None:
+            return False
+        has_failed = progress.failures >= definition.failures_before_critical
+        return self.status != CRITICAL or (has_failed and not progress.successes)
 
     @property
     def given(self) -> CheckDefinition:

@@ -60,7 +60,7 @@ from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult
 from registry.redaction import redact_urls
 from registry.state.topics import TopicHub, Waiter
-from registry.values.catalog import CRITICAL, fold
+from registry.values.catalog import CRITICAL, Check, fold
 from registry.values.durations import SECOND
 from registry.values.quote import quote
 
@@ -153,6 +153,8 @@ class LocalState:
         self._stored_states: dict[str, CheckState] = {}
         #: Whether the catalog may still show a check as healthy that is critical since the start.
         self.has_lost_states = False
+        #: Whether `adopt_states` must be called before any check is written to the catalog.
+        self.needs_catalog_states = False
 
     # Reading
 
@@ -217,6 +219,7 @@ class LocalState:
             if state.status != CRITICAL and (check is None or check.status == CRITICAL):
                 self.has_lost_states = True
         self._stored_states = {}
+        self.needs_catalog_states = any(each.awaits_state for each in self.checks.values())
 
     def _restore_check(self, stored: StoredCheck) -> None:
         """Install a stored check. Without a stored state, it is critical until its first run."""
@@ -588,6 +591,9 @@ class LocalState:
                 self._set_state(check, result.status, _capped(result.output, limit))
 
         def ran(has_counted: bool) -> None:
+            if check.awaits_state and check.has_verdict and self.checks.get(definition.id) is check:
+                check.awaits_state = False
+                self.mark_unsynced(check)
             self._states.note(check.check_id, is_urgent=has_counted)
 
         job = partial(
@@ -645,9 +651,27 @@ class LocalState:
             raise Rejected(f"CheckID {quote(check_id)} does not have associated TTL")
         output = _capped(output, self._output_bytes_max(check.definition))
         check.runner.refresh(output)
+        check.awaits_state = False
         self._set_state(check, status, output)
         check.progress.ran_at = self.clock.monotonic()
         self._states.note(check_id)
+
+    def adopt_states(self, in_catalog: Mapping[str, Check]) -> None:
+        """Give each check that was taken over from Consul the state that Consul wrote last.
+
+        With access control, a check that is missing may only be hidden from the agent token. It
+        goes on waiting for its first result, if it will get one.
+        """
+        self.needs_catalog_states = False
+        for check in [each for each in self.checks.values() if each.awaits_state]:
+            there = in_catalog.get(check.check_id)
+            may_be_hidden = self.config.acl.enabled and check.service_id and there is None
+            check.awaits_state = bool(may_be_hidden and check.definition.interval_ns)
+            self._states.note(check.check_id)
+            if there is not None:
+                self._set_state(check, there.status, there.output)
+                if not check.definition.interval_ns:
+                    self._start_check(check)  # an alias or a TTL reports only changes
 
     def _output_bytes_max(self, definition: CheckDefinition) -> int:
         limit = self.config.check_output_max_size

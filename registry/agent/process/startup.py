@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,6 +19,7 @@ from registry.agent.local.preparing import (
 )
 from registry.agent.local.records import FROM_FILE
 from registry.agent.process.host import host_errors
+from registry.agent.takeover.formats import consul_services
 from registry.agent.watches.handlers import make_handler
 from registry.config.error_collector import ErrorCollector
 from registry.config.flags import AgentFlags, parse_agent_flags
@@ -90,12 +92,13 @@ def _definition_errors(loaded: LoadedConfig, plugins: Plugins) -> Iterator[Confi
     config = loaded.config
     services = {complete_service(service).id for service in loaded.services}
     is_stored = stored_services(config.data_dir)
+    of_consul = cache(partial(consul_services, config.data_dir, plugins.check_types()))
     of_services = (check for service in loaded.services for check in service_checks(service))
     for given in (*loaded.checks, *of_services):
         check = complete_check(given, config)
         owner = check.service_id
         try:
-            if owner and owner not in services and not is_stored(owner):
+            if owner and not (owner in services or is_stored(owner) or owner in of_consul()):
                 raise Rejected(f'ServiceID "{owner}" does not exist')
             prepare_check(check, FROM_FILE, config, plugins.check_type)
         except (Rejected, ConfigError) as error:

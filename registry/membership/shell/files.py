@@ -110,12 +110,13 @@ def open_keyring(settings: PoolSettings, log: logging.Logger) -> Keyring | None:
 def load_keyring(path: Path, reset: str = "") -> tuple[bytes, ...]:
     """Return the keys in the file, or none without a file. Raises `ConfigError`, `Corrupt`."""
     try:
-        return read_checksummed(path, lambda raw: _parse_keyring(raw, path), _REMEDY, reset) or ()
+        return read_checksummed(path, lambda raw: parse_keyring(raw, path), _REMEDY, reset) or ()
     except OSError as error:
         raise ConfigError(f"the keyring cannot be read: {error}", file=str(path)) from error
 
 
-def _parse_keyring(raw: bytes, path: Path) -> tuple[bytes, ...]:
+def parse_keyring(raw: bytes, path: Path) -> tuple[bytes, ...]:
+    """Return the keys in the content of the file `path`. Raises `ConfigError`."""
     try:
         keys = json.loads(raw)
     except ValueError as error:

@@ -1,0 +1,83 @@
+"""The settings that a Consul client with `auto_config` has received from its servers.
+
+Our servers do not hand out settings. But Consul keeps the last ones in its data directory, and an
+agent that takes that over reads them before its files, as Consul does.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from registry.config.error_collector import ErrorCollector
+from registry.config.files import ConfigSource, Unreadable, read_source
+
+SWITCH = "auto_config.enabled"
+FILE_NAME = "auto-config.json"
+
+#: Our keys, and where the file has them below `Config`.
+_KEYS = {
+    "datacenter": "Datacenter",
+    "primary_datacenter": "PrimaryDatacenter",
+    "node_name": "NodeName",
+    "retry_join": "Gossip.RetryJoinLAN",
+    "encrypt": "Gossip.Encryption.Key",
+    "encrypt_verify_incoming": "Gossip.Encryption.VerifyIncoming",
+    "encrypt_verify_outgoing": "Gossip.Encryption.VerifyOutgoing",
+    "acl.enabled": "ACL.Enabled",
+    "acl.policy_ttl": "ACL.PolicyTTL",
+    "acl.role_ttl": "ACL.RoleTTL",
+    "acl.token_ttl": "ACL.TokenTTL",
+    "acl.down_policy": "ACL.DownPolicy",
+    "acl.default_policy": "ACL.DefaultPolicy",
+    "acl.enable_key_list_policy": "ACL.EnableKeyListPolicy",
+    "acl.enable_token_persistence": "ACL.EnableTokenPersistence",
+    "acl.tokens.agent": "ACL.Tokens.Agent",
+    "tls.defaults.verify_outgoing": "TLS.VerifyOutgoing",
+    "tls.defaults.tls_min_version": "TLS.MinVersion",
+    "tls.defaults.tls_cipher_suites": "TLS.CipherSuites",
+    "tls.internal_rpc.verify_server_hostname": "TLS.VerifyServerHostname",
+}
+
+
+class ReceivedSettings(ConfigSource, frozen=True):
+    """The source that `auto_config.enabled` stands for. Without it, that key is refused."""
+
+
+def received_settings(
+    sources: Sequence[ConfigSource], errors: ErrorCollector
+) -> ReceivedSettings | None:
+    """Return them if the sources turn `auto_config` on and Consul has stored any, else None."""
+    if not any(SWITCH in source.decoded.ignored for source in sources):
+        return None
+    written = {path: value for source in sources for path, value in source.written().items()}
+    if not written[SWITCH] or not written.get("data_dir"):
+        return None
+    path = Path(written["data_dir"], FILE_NAME)
+    try:
+        stored = json.loads(path.read_bytes())
+        if not isinstance(_member(stored, "Config"), dict):
+            raise ValueError("it has no member Config")
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError) as error:
+        errors.add(Unreadable(f"cannot read Consul's settings: {error}", file=str(path)))
+        return None
+    # The stored certificate is one of the mesh's authority. The agent fetches a new one.
+    keys: dict[str, Any] = {"auto_encrypt": {"tls": bool(stored.get("Certificate"))}}
+    for key, place in _KEYS.items():
+        if (value := _member(stored["Config"], place)) not in (None, ""):
+            *sections, name = key.split(".")
+            section = keys
+            for each in sections:
+                section = section.setdefault(each, {})
+            section[name] = value
+    return ReceivedSettings(str(path), "", read_source(str(path), "", keys, errors).decoded)
+
+
+def _member(value: Any, place: str) -> Any:
+    for name in place.split("."):
+        value = value.get(name) if isinstance(value, dict) else None
+    return value
