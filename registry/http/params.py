@@ -154,6 +154,7 @@ NODE_META: Final = Parameter(
     "node-meta", "Return only nodes with this metadata, `key:value`.", repeated=True
 )
 TAG: Final = Parameter("tag", "Return only services with this tag.", repeated=True)
+NULL_TAGS: Final = QueryFlag("null-tags", "Show tags that were never set as null, not as `[]`.")
 
 # Writes
 

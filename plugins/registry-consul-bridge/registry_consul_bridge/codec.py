@@ -104,7 +104,7 @@ _FORMS: Final[Mapping[str, _Form]] = {
 #: Fields that are maps and no structs. Their keys are the user's, and their values stay unchanged.
 _MAPS: Final = frozenset(
     {"Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses"}
-    | {"Config", "Header"}
+    | {"Config", "Header", "SidecarService"}
 )
 
 #: Fields that only the client agent itself uses, by the name of the field that holds their struct.

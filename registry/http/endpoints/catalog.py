@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.bodies import json_body
@@ -15,6 +16,7 @@ from registry.http.params import (
     FILTER,
     NEAR,
     NODE_META,
+    NULL_TAGS,
     READ,
     REASON,
     TAG,
@@ -202,7 +204,7 @@ async def node(request: ApiRequest) -> ReadResponse[NodeServicesView | None]:
     return read_response(query, meta, NodeServicesView(node_view(found.node), by_id))
 
 
-@routes.get("/v1/catalog/node-services/", NODE_NAME, *READ, FILTER)
+@routes.get("/v1/catalog/node-services/", NODE_NAME, *READ, FILTER, NULL_TAGS)
 async def node_services(request: ApiRequest) -> ReadResponse[NodeServiceListView]:
     """Show a node and its services in a list."""
     query = NodeServices(node=NODE_NAME.of(request))
@@ -210,5 +212,6 @@ async def node_services(request: ApiRequest) -> ReadResponse[NodeServiceListView
     found: NodeServicesResult | None = meta.value
     if found is None:
         return read_response(query, meta, NodeServiceListView(None, None))
-    rendered = apply_filter(fits, map(service_view, found.services))
+    show = partial(service_view, null_tags=NULL_TAGS.of(request))
+    rendered = apply_filter(fits, map(show, found.services))
     return read_response(query, meta, NodeServiceListView(node_view(found.node), rendered))

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
 from registry.http.operations import FLAG, ErrorResponse, Parsed, argument, parse_bool
-from registry.http.params import CACHED, FILTER, NEAR, NODE_META, READ, TAG
+from registry.http.params import CACHED, FILTER, NEAR, NODE_META, NULL_TAGS, READ, TAG
 from registry.http.reads import node_choice, respond
 from registry.http.schemas.catalog_views import CheckView, InstanceView, check_view, instance_view
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
@@ -26,12 +28,15 @@ STATE = argument(
     "Missing check state",
 )
 
+_check_with_null_tags = partial(check_view, null_tags=True)
 
-@routes.get("/v1/health/node/", NODE_NAME, *READ, FILTER)
+
+@routes.get("/v1/health/node/", NODE_NAME, *READ, FILTER, NULL_TAGS)
 async def node(request: ApiRequest) -> ReadResponse[list[CheckView]]:
     """List the checks of a node and of its services."""
     query = NodeChecks(node=NODE_NAME.of(request))
-    return await respond(request, query, check_view, CheckView)
+    show = _check_with_null_tags if NULL_TAGS.of(request) else check_view
+    return await respond(request, query, show, CheckView)
 
 
 @routes.get("/v1/health/checks/", SERVICE, *READ, NEAR, NODE_META, FILTER)

@@ -14,11 +14,11 @@ from registry.hooks import PluginContext
 
 from .. import codec
 from ..caller import Caller
-from . import kv
+from . import catalog, cluster, health, kv, session, txn
 from .call import Call, Method, Rows
 from .call import CallError as CallError
 
-_MODULES: Final = (kv,)
+_MODULES: Final = (catalog, cluster, health, kv, session, txn)
 
 METHODS: Final[dict[str, Method]] = {
     name: method for module in _MODULES for name, method in module.methods.items()
@@ -43,10 +43,17 @@ def _encoded(value: Any) -> Iterator[bytes]:
     if isinstance(value, Rows):
         yield codec.packer().pack_array_header(value.count)
         yield from value.parts
-    elif isinstance(value, dict) and any(isinstance(each, Rows) for each in value.values()):
+    elif isinstance(value, dict) and _has_rows(value):
         yield codec.packer().pack_map_header(len(value))
         for name, item in value.items():
             yield codec.encode(name)
             yield from _encoded(item)
     else:
         yield codec.encode(value)
+
+
+def _has_rows(struct: dict[str, Any], levels: int = 2) -> bool:
+    return any(
+        isinstance(each, Rows) or (levels > 1 and isinstance(each, dict) and _has_rows(each, 1))
+        for each in struct.values()
+    )

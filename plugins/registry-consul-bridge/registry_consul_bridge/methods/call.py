@@ -24,6 +24,9 @@ from ..caller import Caller
 T = TypeVar("T")
 
 Parameters = Iterable[tuple[str, str]]
+Change = Callable[[Any], Any]
+
+_decode_json = msgspec.json.decode
 
 #: A long list is converted for this time, then the agent's thread gets the interpreter.
 _SLICE_S: Final = 0.001
@@ -53,10 +56,28 @@ class CallError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """An encoded list. It may be a reply, or a field of a reply."""
+    """An encoded list. It may be a reply, or a field of a reply or of a struct in it."""
 
     count: int
     parts: list[bytes]
+
+
+def _unchanged(row: Any) -> Any:
+    return row
+
+
+async def _encode_rows(items: Iterable[Any], change: Change) -> Rows:
+    packer, parts, count = codec.packer(), [], 0
+    encoded, began_s = bytearray(), time.perf_counter()
+    for item in items:
+        if (row := change(codec.from_json(item))) is not None:
+            encoded += packer.pack(row)
+            count += 1
+        if time.perf_counter() - began_s > _SLICE_S:
+            parts.append(bytes(encoded))
+            await asyncio.sleep(_SLICE_S)
+            encoded, began_s = bytearray(), time.perf_counter()
+    return Rows(count, [*parts, bytes(encoded)])
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,24 +107,22 @@ class Reply:
         body = self.response.body if self.is_found else b""
         return codec.from_json(msgspec.json.decode(body)) if body else None
 
-    async def rows(self, change: Callable[[Any], Any] = lambda row: row) -> Rows | None:
+    async def rows(self, change: Change = _unchanged) -> Rows | None:
         """Return a list of any length, or None if nothing was found.
 
         `change` gets each item in Go's form, and returns what to send, or None to leave it out.
         """
-        if not self.is_found:
-            return None
-        packer, parts, count = codec.packer(), [], 0
-        encoded, began_s = bytearray(), time.perf_counter()
-        for item in self.response.items():
-            if (row := change(codec.from_json(item))) is not None:
-                encoded += packer.pack(row)
-                count += 1
-            if time.perf_counter() - began_s > _SLICE_S:
-                parts.append(bytes(encoded))
-                await asyncio.sleep(_SLICE_S)
-                encoded, began_s = bytearray(), time.perf_counter()
-        return Rows(count, [*parts, bytes(encoded)])
+        return await _encode_rows(self.response.items(), change) if self.is_found else None
+
+    async def struct(self, field: str, change: Change = _unchanged) -> dict[str, Any]:
+        """Return an object that has a list of any length in `field`. `change` is as for `rows`."""
+        fields = msgspec.json.decode(self.response.body, type=dict[str, msgspec.Raw])
+        items = msgspec.json.decode(fields.pop(field), type=list[msgspec.Raw] | None)
+        rows = None if items is None else await _encode_rows(map(_decode_json, items), change)
+        return {
+            **codec.from_json({name: _decode_json(fields[name]) for name in fields}),
+            field: rows,
+        }
 
     async def listing(self, field: str) -> dict[str, Any]:
         """Return the usual reply to a query: the list in `field`, and `meta`."""
@@ -137,6 +156,10 @@ class Call:
     def body(self, path: str) -> Any:
         """Return a struct among the arguments in the form of the HTTP API."""
         return self.to_json(self.argument(path, dict), path.rpartition(".")[2])
+
+    def whole_body(self) -> Any:
+        """Return all arguments but the token in the form of the HTTP API."""
+        return self.to_json({**self.arguments, "Token": None})
 
     def to_json(self, value: Any, holder: str = "") -> Any:
         """Like `codec.to_json`, but raises `CallError`."""
