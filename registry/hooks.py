@@ -34,13 +34,14 @@ from collections.abc import (
     Sequence,
 )
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol, get_origin
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol, TypeVar, get_origin
 
 import msgspec
 import pluggy
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.plugin_api import Api, HttpRelay, PluginStore, Rule
+from registry.values.first_bytes import is_own_first_byte
 
 if TYPE_CHECKING:
     from asyncio import Task
@@ -50,6 +51,8 @@ else:
     Mount = Route = Any  # the command line does not load Starlette
 
 PROJECT = "registry"
+
+_T = TypeVar("_T")
 
 #: The permission that a route or panel needs while access control is on: resource, name and access,
 #: such as `("operator", "", "read")`. The name "{node}" is the agent's node, and "{argument}" the
@@ -783,6 +786,105 @@ class FrontEnd(msgspec.Struct, frozen=True, kw_only=True):
     create: Callable[[Any], FrontEndServer]
 
 
+class ServerConnection(Protocol):
+    """A connection to the server port, after its first byte. Use it on the plugin's event loop.
+
+    Call `start_tls` if the protocol asks for it, and then `establish`, within
+    `limits.rpc_handshake_timeout`. The server ends a connection on which nothing has arrived for 30
+    seconds, unless a `call` is open. The caller has not proved the gossip key, and it is never a
+    server, whatever its certificate says.
+    """
+
+    @property
+    def address(self) -> str:
+        """The caller's IP address."""
+        ...
+
+    @property
+    def is_encrypted(self) -> bool: ...
+    @property
+    def is_verified(self) -> bool:
+        """Whether the caller showed a trusted certificate; only `verify_incoming` asks for it."""
+        ...
+
+    @property
+    def request_bytes_max(self) -> int:
+        """The largest request that the server takes from its own agents."""
+        ...
+
+    async def start_tls(self, *, is_applicant: bool = False, authorities: str = "") -> None:
+        """Accept a TLS handshake that follows the first byte, with the settings of the server port.
+
+        With `verify_incoming`, the caller needs a certificate of `ca_file`, of `auto_encrypt`, or
+        of `authorities` (PEM text). An applicant needs none, if `auto_encrypt.allow_tls` is set:
+        let it do nothing but ask for one. Raises `Rejected` and `RemoteProtocolError`.
+        """
+        ...
+
+    async def establish(self) -> None:
+        """End the handshake. Raises `Rejected` if `verify_incoming` requires TLS and there is none,
+        or if the address has `limits.rpc_max_conns_per_client` connections of plugins."""
+        ...
+
+    async def read(self) -> bytes:
+        """Return the next bytes, or b"" if the caller sends no more. It may still read then.
+
+        Raises `ConnectionError`, and `RemoteProtocolError` for TLS. Cancelling may lose bytes.
+        """
+        ...
+
+    async def write(self, data: bytes) -> None:
+        """Send all bytes. Raises `ConnectionError`, also if the caller reads nothing for 30 s."""
+        ...
+
+    def hold(self, *, unfinished_bytes: int, unsent_bytes: int) -> None:
+        """Report the memory that the plugin now holds for this caller's requests and responses.
+
+        If all callers together have too much, the connection that has the most is ended.
+        """
+        ...
+
+    async def call(
+        self, size: int, work: Callable[[], Awaitable[_T]], *, blocks: bool = False
+    ) -> _T:
+        """Await `work` for a request of `size` bytes, within the caller's fair share of calls.
+
+        Raises `Overloaded` before `work` starts, or at any time if it `blocks` like a long poll.
+        """
+        ...
+
+    def warn(self, text: str) -> None:
+        """Log a warning about the caller, at most once an hour for each address and text."""
+        ...
+
+    async def ending(self) -> None:
+        """Wait until the server asks to finish the open calls; it soon ends the connection.
+
+        It asks when it stops, and within 15 seconds after the caller's certificate has become
+        invalid or the plugin's settings have changed.
+        """
+        ...
+
+
+class ServerProtocol(msgspec.Struct, frozen=True, kw_only=True):
+    """Serves the connections to the server port that begin with `first_byte`.
+
+    The bytes of the agents' own protocol cannot be claimed: 22, 114, and those from 128 on.
+    `serve(context, connection)` receives the `PluginContext` and a `ServerConnection`, which is
+    closed when it returns. It is cancelled when the server ends the connection. To refuse a caller,
+    it raises `Rejected` or `RemoteProtocolError` of `registry.errors`; the server logs the text
+    like `ServerConnection.warn`. `ConnectionError` and `TimeoutError` are no failures of the
+    plugin either. A plugin can have 4,096 connections. The agent checks no permissions of callers.
+    """
+
+    first_byte: int
+    serve: Callable[[Any, ServerConnection], Awaitable[None]]
+
+    def __post_init__(self) -> None:
+        if (byte := self.first_byte) not in range(256) or is_own_first_byte(byte):
+            raise ValueError(f"ServerProtocol.first_byte: {byte} is not free for plugins")
+
+
 class LeaderTask(msgspec.Struct, frozen=True, kw_only=True):
     """Work that starts each time a server becomes the leader, and is cancelled when that ends.
 
@@ -1211,6 +1313,17 @@ def registry_front_ends() -> Iterable[FrontEnd]:
 
     Called once at start, on every agent. The servers run on the plugin's own event loop. If the
     hook raises, this plugin's front ends are not available. Since 0.3.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_server_protocols() -> Iterable[ServerProtocol]:
+    """Return further protocols for the server port.
+
+    Called once at start, on servers. `serve` runs on the plugin's own event loop, for connections
+    that arrive between `registry_start` and `registry_stop`. If the hook raises, callers of this
+    plugin's protocols are refused. Since 0.3.
     """
     raise NotImplementedError
 

@@ -175,6 +175,15 @@ class SnapshotInfo(msgspec.Struct, frozen=True, kw_only=True):
     state_bytes: int
 
 
+class AgentCertificate(msgspec.Struct, frozen=True, kw_only=True):
+    """The certificate of a client agent, and what the agent needs to verify the servers; in PEM."""
+
+    certificate: str
+    authority: str  # the one that has signed it
+    server_authorities: tuple[str, ...]  # those of `ca_file` and `ca_path`
+    verify_server_hostname: bool  # whether the servers' certificates have the name of servers
+
+
 class Keys(Protocol):
     """The key-value store."""
 
@@ -370,6 +379,28 @@ class Snapshots(Protocol):
         ...
 
 
+class Certificates(Protocol):
+    """The certificates of `auto_encrypt`. Raises `Rejected` unless the servers have `allow_tls`."""
+
+    def authority(self) -> Read[str]:
+        """The certificate of the authority in PEM form. It needs no permission."""
+        ...
+
+    async def issue(
+        self,
+        node: str,
+        public_key: str,
+        *,
+        dns_names: Sequence[str] = (),
+        addresses: Sequence[str] = (),
+    ) -> AgentCertificate:
+        """Sign an ECDSA key in PEM form for 72 hours. It needs "write" on the node.
+
+        Raises `Rejected` for the DNS names of servers.
+        """
+        ...
+
+
 class Api(Protocol):
     """The agent's API for one plugin, or for the client of one request."""
 
@@ -385,6 +416,8 @@ class Api(Protocol):
     def sessions(self) -> Sessions: ...
     @property
     def snapshots(self) -> Snapshots: ...
+    @property
+    def certificates(self) -> Certificates: ...
     def using(
         self,
         *,

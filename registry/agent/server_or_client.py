@@ -16,6 +16,7 @@ from pathlib import Path
 
 from registry.agent.autopilot import configured_autopilot
 from registry.agent.client_backend import ClientBackend
+from registry.agent.encryption.foreign import ForeignTls
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.cluster_file import ClusterFile
@@ -270,12 +271,14 @@ class ServerRole(AgentRole):
                 from registry.agent.encryption.issuer import CertificateIssuer  # loads cryptography
 
                 self._issuer = CertificateIssuer(machine.reader, config)
+            self._foreign_tls = ForeignTls(machine.reader, config)
             self.security = RpcSecurity(
                 security_rules(config),
                 lan_keys=self.pools.lan.keys,
                 wan_keys=self.pools.wan.keys if self.pools.wan else tuple,
                 keys_loaded=asyncio.Event(),
                 accepting_issued=self._issuer.context if self._issuer else None,
+                accepting_foreign=self._foreign_tls.context,
             )
             settings = server_settings(config, node_id, data_dir, self.security, plugins)
             engines = _LogEngines(plugins, config.first_engine)
@@ -362,6 +365,7 @@ class ServerRole(AgentRole):
         self._limits.configure(agent.config.limits.request_limits)
         agent.backend = self.views.backend = self.backend_of_requests(agent.config)
         agent.fields_changed()
+        self._foreign_tls.configure(agent.config)
         if self._issuer is not None:
             self._issuer.configure(agent.config)
         self.server.driver.reopen_log()
@@ -489,6 +493,7 @@ def _server_plugins(config: AgentConfig, plugins: Plugins) -> ServerPlugins:
         validators=plugins.kv_validators(),
         login_types=plugins.login_types() if config.acl.enabled else (),
         leader_tasks=plugins.leader_tasks(),
+        protocols={each.first_byte: each.for_connection for each in plugins.server_protocols()},
     )
 
 

@@ -25,6 +25,7 @@ from registry.plugins.fields import struct_error
 from registry.plugins.front_ends import IsolatedFrontEnd
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
 from registry.plugins.redacted_settings import redacted_settings
+from registry.plugins.server_protocols import IsolatedServerProtocol
 from registry.plugins.service_sources import IsolatedSource
 from registry.plugins.settings import SETTINGS_KEY, PluginSelection, read_settings
 from registry.plugins.threads import CLOSE_LIMIT_S
@@ -433,6 +434,9 @@ class Plugins:
 
     def leader_tasks(self) -> list[hooks.LeaderTask]:
         return self._collect(hooks.LeaderTask)
+
+    def server_protocols(self) -> list[IsolatedServerProtocol]:
+        return cast("list[IsolatedServerProtocol]", self._collect(hooks.ServerProtocol))
 
     def call_handlers(self) -> list[hooks.CallHandler]:
         """The call handlers of the built-in features."""

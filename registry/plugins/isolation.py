@@ -47,6 +47,7 @@ from registry.hooks import (
     LoginType,
     MetricsSink,
     PanelRequest,
+    ServerProtocol,
     ServiceSource,
     ServiceTransform,
     StorageEngine,
@@ -63,6 +64,7 @@ from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.login_isolation import isolate_login_type
 from registry.plugins.record import PluginRecord, timeout_text
 from registry.plugins.secret_isolation import isolate_key_service, without_error_text
+from registry.plugins.server_protocols import isolate_server_protocol
 from registry.plugins.service_sources import isolate_service_source
 from registry.runtime.tasks import shielded
 
@@ -452,6 +454,9 @@ RULES: dict[type, HookRule] = {
     UiPanel: HookRule("registry_ui_panels", isolate_panel, "{plugin}/{item.slug}"),
     DnsFilter: HookRule("registry_dns_filters", isolate_dns_filter),
     FrontEnd: HookRule("registry_front_ends", isolate_front_end),
+    ServerProtocol: HookRule(
+        "registry_server_protocols", isolate_server_protocol, "first byte {item.first_byte}"
+    ),
     LeaderTask: HookRule("registry_leader_tasks", isolate_leader_task),
     CallHandler: HookRule("registry_calls", isolate_call_handler, "{plugin}/{item.name}"),
     CliCommand: HookRule("registry_cli_commands", isolate_command),

@@ -35,7 +35,7 @@ STOP_LIMIT_S = 5.0
 
 START, STOP, CHANGED = "registry_start", "registry_stop", "registry_settings_changed"
 #: A plugin that has one of these hooks gets a context.
-_WITH_CONTEXT = (START, STOP, CHANGED, "registry_service_sources")
+_WITH_CONTEXT = (START, STOP, CHANGED, "registry_service_sources", "registry_server_protocols")
 #: The same, except for built-in features, which receive the core's objects there.
 _WITH_CONTEXT_UNLESS_BUILTIN = ("registry_leader_tasks", "registry_front_ends", "registry_calls")
 

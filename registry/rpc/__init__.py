@@ -8,5 +8,6 @@ text and fields (`faults`).
 
 Start at `stream`, the protocol without a socket. `connection` and `server` run it on sockets.
 `pool` keeps one connection per peer, and pauses before it dials a failed peer again.
-`security` says what protects the connections, and `encryption` does it.
+`security` says what protects the connections, and `encryption` does it. `foreign` gives the
+connections of other protocols to those who serve them.
 """

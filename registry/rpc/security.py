@@ -71,6 +71,9 @@ class RpcSecurity:
     #: Returns the context for callers with an issued certificate; None: they are refused.
     #: Only a server that issues certificates has it.
     accepting_issued: Callable[[], ssl.SSLContext | None] | None = None
+    #: Returns the context that verifies callers of a foreign protocol. It also trusts the issued
+    #: certificates, and the authorities in its argument (PEM text). None: they are refused.
+    accepting_foreign: Callable[[str], ssl.SSLContext | None] | None = None
     #: Set when a handshake with a server fails.
     rejected: asyncio.Event = field(default_factory=asyncio.Event)
 

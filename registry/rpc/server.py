@@ -9,6 +9,8 @@ Without `RpcSecurity`, any host may connect. So callers get fair shares of conne
 memory (`registry.runtime.shares`). A connection that was proved to come from a server of the
 cluster (`Identify`) has no limit. The other connections of that server, which carry forwarded
 requests, have a budget of their own.
+
+A connection that begins with the byte of another protocol is given away (`foreign`), or refused.
 """
 
 from __future__ import annotations
@@ -20,7 +22,6 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -36,12 +37,16 @@ from registry.rpc.caller import NOT_A_SERVER
 from registry.rpc.caller import Caller as Caller
 from registry.rpc.connection import GATHERED_BYTES_MAX, SEND_BUFFER_BYTES
 from registry.rpc.faults import fault_of
+from registry.rpc.foreign import FindProtocol, ForeignCallers, ForeignSession
 from registry.rpc.security import RpcSecurity
-from registry.rpc.stream import ConnectionLimits, Hello, Side, Stream, StreamPhase
+from registry.rpc.settings import CALLS_SCALE
+from registry.rpc.settings import RpcServerSettings as RpcServerSettings
+from registry.rpc.stream import Hello, Side, Stream, StreamPhase
 from registry.runtime.listener import Accepted, Listener
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.open_files import BACKLOG
 from registry.runtime.shares import Budget, CallBudget, Claim, current_caller
+from registry.values.first_bytes import is_own_first_byte
 from registry.values.limits import CALL
 from registry.values.recorder import Recorder
 from registry.values.value_room import LARGEST
@@ -58,11 +63,13 @@ DRAIN_S = 0.5
 #: Within one period, each refused host is logged once, and at most this many.
 REFUSAL_LINES_MAX, REFUSAL_PERIOD_S = 1000, 3600.0
 
-#: An acceptor allows this many times the calls that one agent sends.
-CALLS_SCALE = 2
-
 #: A caller's pings wait behind its large frame. Ours tell it meanwhile that we are alive.
 _ARRIVING_PING_S = 0.25
+
+_NOT_SERVED = (
+    "caller speaks another protocol, which no plugin of this server serves; if it is a Consul"
+    " agent, see `registry docs from-consul`"
+)
 
 #: The group of connections that are known to come from servers.
 _SERVERS = "servers"
@@ -78,27 +85,6 @@ Identify = Callable[[Hello, str], Awaitable[str]]
 IsBlocking = Callable[[str, bytes], bool]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RpcServerSettings:
-    """Times in seconds."""
-
-    handshake_timeout_s: float = 5.0
-    #: A caller that was silent for this long is gone, as callers ping every few seconds.
-    silence_max_s: float = 30.0
-    connections_per_address_max: int = 100  # 0 or less: no limit
-    #: A request that takes longer to arrive ends its connection. Otherwise a caller could occupy
-    #: the memory for as long as it sends a byte now and then.
-    frame_timeout_s: float = 30.0
-    #: Limits for all unidentified callers together: requests that have partly arrived, and answers
-    #: that wait for a slow reader.
-    unfinished_bytes_max: int = 64 << 20
-    unsent_bytes_max: int = 256 << 20
-    limits: ConnectionLimits = field(default_factory=ConnectionLimits)
-    security: RpcSecurity | None = None
-    #: The only methods that applicants for a certificate may call.
-    applicant_methods: tuple[str, ...] = ()
-
-
 class RpcServer:
     """The listener of one agent. Call `bind` first, then `run`."""
 
@@ -110,6 +96,7 @@ class RpcServer:
         admit: Admit,
         identify: Identify | None = None,
         is_blocking: IsBlocking = lambda method, body: False,
+        find_protocol: FindProtocol = lambda first_byte: None,
         settings: RpcServerSettings | None = None,
     ) -> None:
         self.hello = hello
@@ -137,6 +124,8 @@ class RpcServer:
         self._reserves: dict[str, tuple[str, CallBudget]] = {}
         #: Hosts that were already logged as refused, each with the reason.
         self._refusal_log_limiter = LogLimiter(REFUSAL_LINES_MAX, REFUSAL_PERIOD_S)
+        self._find_protocol = find_protocol
+        self._foreign = ForeignCallers(self.settings, self.security, self.log_refusal)
         self.end_reason = ""
         self._has_ended = False
 
@@ -195,7 +184,7 @@ class RpcServer:
                 try:
                     while True:
                         await asyncio.sleep(self.settings.silence_max_s / 2)
-                        for session in list(self._sessions):
+                        for session in self._all_sessions():
                             session.check()
                 finally:
                     self._has_ended = True
@@ -208,7 +197,7 @@ class RpcServer:
     def announce_end(self, reason: str) -> None:
         """Refuse new requests and connections with `reason`, but answer the open requests."""
         self.end_reason = reason
-        for session in list(self._sessions):
+        for session in self._all_sessions():
             session.say_goodbye(reason)
 
     def admit_again(self) -> None:
@@ -219,13 +208,16 @@ class RpcServer:
     async def drain(self, limit_s: float = DRAIN_S) -> None:
         """Wait until all open requests are answered, but not longer than `limit_s`."""
         answering = [task for session in self._sessions for task in session.answering.values()]
-        if answering:
-            await asyncio.wait(answering, timeout=limit_s)
+        if working := [*answering, *self._foreign.sessions.values()]:
+            await asyncio.wait(working, timeout=limit_s)
 
     def close_all(self) -> None:
         """End every connection at once."""
-        for session in list(self._sessions):
+        for session in self._all_sessions():
             session.end()
+
+    def _all_sessions(self) -> list[_Session | ForeignSession]:
+        return [*self._sessions, *self._foreign.sessions]
 
     @property
     def connections(self) -> int:
@@ -239,6 +231,24 @@ class RpcServer:
             return False
         self._sessions.add(session)
         self.count("rpc.accept_conn")
+        return True
+
+    def give_away(self, accepted: Accepted, transport: asyncio.Transport, received: bytes) -> bool:
+        """Pass a copy of the socket to the protocol of the first byte. False if none takes it."""
+        assert self._tasks is not None, "sessions end before the tasks do"
+        if self.end_reason:
+            return False
+        if (protocol := self._find_protocol(received[0])) is None:
+            self.log_refusal(accepted.peer[0], _NOT_SERVED)
+            return False
+        try:
+            original = transport.get_extra_info("socket")
+            original.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock = original.dup()
+        except OSError:  # the caller has left, or the process has no file left
+            return False
+        sock.setblocking(False)
+        ForeignSession(self._foreign, protocol, accepted, sock, received, self._tasks)
         return True
 
     def make_room(self, caller: Caller) -> bool:
@@ -301,7 +311,7 @@ class _Session(asyncio.Protocol):
 
             self._channel = channel.AcceptingChannel(server.security)
         self._is_outdated = self._is_flush_due = False
-        self._entered = False
+        self._entered = self._has_spoken = self._is_given_away = False
         self.host, port = accepted.peer
         #: Each connection is a caller of its own, because several agents may share an address.
         self._path = (*accepted.caller, f"{self.host}:{port}")
@@ -328,6 +338,12 @@ class _Session(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._heard_at = self._loop.time()
+        if not self._has_spoken:
+            self._has_spoken = True
+            if not is_own_first_byte(data[0]):
+                self._is_given_away = self._server.give_away(self._accepted, self._transport, data)
+                self.end()
+                return
         try:
             data = self._channel.receive(data) if self._channel else data
         except RemoteProtocolError as error:
@@ -341,11 +357,7 @@ class _Session(asyncio.Protocol):
         try:
             frames = self._stream.receive(data)
         except stream.AnotherProtocol:
-            self._server.log_refusal(
-                self.host,
-                "caller speaks another protocol; a Consul agent can be in the gossip pool, but is"
-                " not served",
-            )
+            self._server.log_refusal(self.host, _NOT_SERVED)
             self.end()
         except RemoteProtocolError as error:
             if self._server.log_limiter.admits():
@@ -417,7 +429,8 @@ class _Session(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         """Cancel the handlers, and call the caller's `on_end` callbacks."""
         self._stream.close()
-        self._accepted.release()
+        if not self._is_given_away:
+            self._accepted.release()
         if not self._entered:
             return
         self._entered = False

@@ -59,7 +59,7 @@ _connections: WeakValueDictionary[int, _Connections] = WeakValueDictionary()
 class Accepted:
     """One connection. Its protocol must call `release` when the connection is lost."""
 
-    def __init__(self, port: Port, peer: object, close: Callable[[], None]) -> None:
+    def __init__(self, port: Port, peer: object, close: Callable[[], object]) -> None:
         self._port, self._close = port, close
         #: The client's address and port; ("", 0) on a unix socket.
         self.peer: tuple[str, int] = peer[:2] if isinstance(peer, tuple) else ("", 0)
@@ -81,6 +81,10 @@ class Accepted:
         """Never displace the connection. It uses a file of the reserve."""
         self._of_agent.release()
         self._of_port.release()
+
+    def close_with(self, close: Callable[[], object]) -> None:
+        """Let `abort` call this from now on, because the socket has a new owner."""
+        self._close = close
 
     def abort(self) -> None:
         """Close the connection at once, also during its handshake."""
@@ -108,7 +112,7 @@ class Accepted:
         self, sock: socket.socket, make: Callable[[Accepted], asyncio.BaseProtocol], **tls: Any
     ) -> None:
         """Give the socket to a new protocol, after the handshake if `tls` asks for one."""
-        loop = self._port.shared.loop
+        loop, close_socket = self._port.shared.loop, self._close
         try:
             transport, _ = await loop.connect_accepted_socket(partial(make, self), sock, **tls)
         except BaseException as error:
@@ -118,7 +122,7 @@ class Accepted:
         else:
             if self._is_over:
                 transport.abort()
-            else:
+            elif self._close is close_socket:
                 self._close = transport.abort
 
 

@@ -22,6 +22,7 @@ from typing import Any
 from registry.membership.addresses import format_address
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
+from registry.rpc.foreign import ForeignProtocol
 from registry.server.access.authorizer import Authorizer, GrantSource
 from registry.server.access.calls import CheckedCalls
 from registry.server.access.mixed import AclModeCheck
@@ -224,7 +225,7 @@ class _Core:
     ) -> None:
         self.settings, self.machine, self.host, self.caches = settings, machine, host, caches
         facts, hold_s, recorder = settings.facts, settings.hold_timeout_s, host.recorder
-        self.network = network = ServerNetwork(settings.network, recorder)
+        self.network = network = ServerNetwork(settings.network, recorder, self._find_protocol)
         self.driver = driver = _consensus(settings, store, machine, host, network, rng)
         network.enter_cluster(cluster_identity(machine.reader).id)
         self.peers = Peers(network.addresses, network.pool)
@@ -265,6 +266,10 @@ class _Core:
                 self.host.gossip.request_sync(request.node)
 
         applied.add_done_callback(announce)
+
+    def _find_protocol(self, first_byte: int) -> ForeignProtocol | None:
+        for_connection = self.plugins.protocols.get(first_byte)
+        return for_connection() if for_connection else None
 
     def use_plugins(self, plugins: ServerPlugins) -> None:
         self.plugins = plugins

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from registry.hooks import ChangeSink, ExternalLog, KvValidator, LeaderTask, LoginType
 from registry.raft.messages import Configuration
+from registry.rpc.foreign import ForeignProtocol
 from registry.server.access.observer import PermissionsObserver
 from registry.server.change_feed import RowView
 from registry.server.datacenters import DatacenterClients, WanPool
@@ -50,6 +51,8 @@ class ServerPlugins:
     validators: Sequence[KvValidator] = ()
     login_types: Sequence[LoginType] = ()
     leader_tasks: Sequence[LeaderTask] = ()
+    #: By the first byte of a connection. A function returns None while its plugin is not started.
+    protocols: Mapping[int, Callable[[], ForeignProtocol | None]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

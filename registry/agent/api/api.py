@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.agent.api.actor import Actor
 from registry.agent.api.catalog import AgentCatalog, AgentHealth
+from registry.agent.api.certificates import AgentCertificates
 from registry.agent.api.keys import AgentKeys
 from registry.agent.api.local import AgentServices
 from registry.agent.api.sessions import AgentSessions
@@ -31,6 +32,7 @@ class AgentApi:
         self.agent = AgentServices(actor)
         self.sessions = AgentSessions(actor)
         self.snapshots = AgentSnapshots(actor)
+        self.certificates = AgentCertificates(actor)
 
     def using(
         self,

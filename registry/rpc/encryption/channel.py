@@ -142,13 +142,7 @@ class AcceptingChannel(Channel):
             return "the gossip key is required now"
         if self._keyed is not None and self._keyed.key not in self._keys():
             return "the gossip key was removed"
-        if self._tls is not None:
-            if now > self._tls.expires_at:
-                return "the certificate has expired"
-            before, current = self._tls.context, self._context()
-            if current is not before and not _authorities(before) <= _authorities(current):
-                return "a certificate authority was removed"
-        return None
+        return None if self._tls is None else self._tls.outdated_error(self._context(), now)
 
     def _choose_tls(self, data: bytes) -> bytes:
         self._purpose = _PURPOSES.get(data[0])
@@ -185,7 +179,3 @@ class AcceptingChannel(Channel):
 
     def _keys(self) -> tuple[bytes, ...]:
         return (*self._security.lan_keys(), *self._security.wan_keys())
-
-
-def _authorities(context: ssl.SSLContext | None) -> set[bytes]:
-    return set(context.get_ca_certs(binary_form=True)) if context else set()

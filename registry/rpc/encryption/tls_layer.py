@@ -15,15 +15,20 @@ _RECORD_BYTES_MAX = 16 << 10
 
 
 class TlsLayer:
-    """One side of a connection. If `expected_name` is set, the peer's certificate must have it."""
+    """One side of a connection. If `expected_name` is set, the peer's certificate must have it.
 
-    def __init__(self, context: ssl.SSLContext, expected_name: str = "") -> None:
-        self.context = context
-        self._expected_name = expected_name
+    The peer's `close_notify` is an error, unless the protocol `half_closes`: it sets `has_ended`.
+    """
+
+    def __init__(
+        self, context: ssl.SSLContext, expected_name: str = "", *, half_closes: bool = False
+    ) -> None:
+        self._context = context
+        self._expected_name, self._half_closes = expected_name, half_closes
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         is_acceptor = context.protocol is ssl.PROTOCOL_TLS_SERVER
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_acceptor)
-        self.is_open = False
+        self.is_open = self.has_certificate = self.has_ended = False
         self._has_failed = False
         self._held = b""
         #: The DNS names in the peer's verified certificate, and its end as a Unix time.
@@ -63,7 +68,10 @@ class TlsLayer:
                 self._open()
             while self._incoming.pending or self._tls.pending():
                 if not (part := self._tls.read(_RECORD_BYTES_MAX)):
-                    raise ssl.SSLZeroReturnError
+                    if not self._half_closes:
+                        raise ssl.SSLZeroReturnError
+                    self.has_ended = True
+                    break
                 parts.append(part)
         except ssl.SSLWantReadError:
             pass
@@ -72,9 +80,22 @@ class TlsLayer:
             raise RemoteProtocolError(f"TLS failed: {_reason(error)}") from error
         return b"".join(parts)
 
+    def outdated_error(self, current: ssl.SSLContext | None, now: float) -> str | None:
+        """Return why the peer must authenticate again, or None.
+
+        `current` is the context for new connections, and `now` a Unix time.
+        """
+        if now > self.expires_at:
+            return "the certificate has expired"
+        before = self._context
+        if current is not before and not _authorities(before) <= _authorities(current):
+            return "a certificate authority was removed"
+        return None
+
     def _open(self) -> None:
         certificate: Any = self._tls.getpeercert()
         if certificate:
+            self.has_certificate = True
             names = certificate.get("subjectAltName", ())
             self.peer_names = frozenset(name.lower() for kind, name in names if kind == "DNS")
             self.expires_at = ssl.cert_time_to_seconds(certificate["notAfter"])
@@ -87,6 +108,10 @@ class TlsLayer:
         if is_agreed and self._tls.version() == "TLSv1.3":
             self.binding = self._tls.get_channel_binding("tls-unique") or b""
         self.is_open = True
+
+
+def _authorities(context: ssl.SSLContext | None) -> set[bytes]:
+    return set(context.get_ca_certs(binary_form=True)) if context else set()
 
 
 def _reason(error: ssl.SSLError) -> str:

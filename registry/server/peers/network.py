@@ -9,6 +9,7 @@ import msgspec
 
 from registry.errors import ConfigError
 from registry.membership.addresses import format_address
+from registry.rpc.foreign import FindProtocol
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
 from registry.rpc.server import RpcServer, RpcServerSettings
 from registry.rpc.stream import Hello
@@ -48,7 +49,12 @@ class ServerNetwork:
     tasks.
     """
 
-    def __init__(self, settings: NetworkSettings, recorder: Recorder) -> None:
+    def __init__(
+        self,
+        settings: NetworkSettings,
+        recorder: Recorder,
+        find_protocol: FindProtocol = lambda first_byte: None,
+    ) -> None:
         self.settings = settings
         self.hello = Hello(
             datacenter=settings.datacenter,
@@ -69,6 +75,7 @@ class ServerNetwork:
             admit=self._admit,
             identify=self._identify,
             is_blocking=is_blocking,
+            find_protocol=find_protocol,
             settings=settings.rpc,
         )
         self.rpc.serve(

@@ -1,0 +1,50 @@
+"""The TLS context for callers of the protocols that plugins serve on the server port.
+
+Such a caller does not say before the handshake who issued its certificate, so one context trusts
+all authorities. That is safe because these callers never count as servers.
+"""
+
+from __future__ import annotations
+
+import logging
+import ssl
+
+from registry.config.tls import accepting_context
+from registry.config.values import AgentConfig
+from registry.errors import ConfigError
+from registry.state.authority import stored_authority
+from registry.storage.store import Reader
+from registry.values.bounded_dict import BoundedDict
+
+logger = logging.getLogger("registry.agent")
+
+_CONTEXTS_MAX = 16
+
+
+class ForeignTls:
+    """Creates the contexts, and keeps them until the next reload."""
+
+    def __init__(self, reader: Reader, config: AgentConfig) -> None:
+        self._reader = reader
+        self.configure(config)
+
+    def configure(self, config: AgentConfig) -> None:
+        """Use the server's current certificate files for new connections."""
+        self._config = config
+        self._contexts: BoundedDict[str, ssl.SSLContext] = BoundedDict(_CONTEXTS_MAX)
+
+    def context(self, authorities: str) -> ssl.SSLContext | None:
+        """Trust `ca_file`, the authority of `auto_encrypt`, and these; None after an error."""
+        # Read each time, because a restored snapshot may bring another authority.
+        if self._config.auto_encrypt.allow_tls and (own := stored_authority(self._reader)):
+            authorities = own.certificate + authorities
+        if (context := self._contexts.get(authorities)) is None:
+            try:
+                context = accepting_context(self._config, "internal_rpc", verifies=True)
+                if authorities:
+                    context.load_verify_locations(cadata=authorities)
+            except (ConfigError, ssl.SSLError, TypeError, ValueError) as error:
+                logger.error("callers of plugins cannot be verified: error=%s", error)
+                return None
+            self._contexts[authorities] = context
+        return context

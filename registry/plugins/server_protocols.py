@@ -1,0 +1,60 @@
+"""Runs a plugin's protocol for the server port on that plugin's event loop."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol
+
+from msgspec.structs import asdict
+
+from registry.hooks import PluginContext, ServerConnection, ServerProtocol
+from registry.plugins.record import PluginRecord
+
+
+class _Connection(ServerConnection, Protocol):
+    async def run(self, serve: Callable[[], Awaitable[None]]) -> str: ...
+
+
+class IsolatedServerProtocol(ServerProtocol, frozen=True, kw_only=True):
+    """A plugin's protocol. Call `for_connection` instead of `serve`."""
+
+    record: PluginRecord
+    hook: str
+
+    def for_connection(self) -> ProtocolInUse | None:
+        """Return the protocol with the plugin's current settings; None unless it is started."""
+        context = self.record.context
+        return None if context is None else ProtocolInUse(self, context, context.settings)
+
+
+@dataclass(frozen=True, slots=True)
+class ProtocolInUse:
+    """Implements `registry.rpc.foreign.ForeignProtocol`."""
+
+    _protocol: IsolatedServerProtocol
+    _context: PluginContext
+    _settings: object
+
+    @property
+    def owner(self) -> str:
+        return self._context.plugin
+
+    async def serve(self, connection: _Connection) -> str:
+        protocol = self._protocol
+        serve = partial(protocol.serve, self._context, connection)
+        refusal: str = await protocol.record.call_for_client(
+            protocol.hook, connection.run, serve, limit_s=None, waits=True
+        )
+        return refusal
+
+    def outdated_error(self) -> str | None:
+        is_same = self._context.settings == self._settings
+        return None if is_same else "the settings of the plugin have changed"
+
+
+def isolate_server_protocol(
+    given: ServerProtocol, record: PluginRecord, hook: str
+) -> IsolatedServerProtocol:
+    return IsolatedServerProtocol(**asdict(given), record=record, hook=hook)

@@ -1,0 +1,347 @@
+"""Connections to the server port in a foreign protocol, which runs on another event loop.
+
+The listener reads the first bytes, and gives the socket away. A `ForeignSession` stays on the
+agent's loop: it counts the connection, and ends it. The protocol uses a `ForeignConnection` on its
+own loop, so its bytes and its TLS take no time of the agent's loop. `registry.hooks` describes the
+connection's methods, as `ServerConnection`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+import threading
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+from registry.errors import LocalProtocolError, RegistryError, Rejected, RemoteProtocolError
+from registry.rpc.security import RpcSecurity
+from registry.rpc.settings import CALLS_SCALE, RpcServerSettings
+from registry.runtime.listener import Accepted
+from registry.runtime.shares import Budget, CallBudget, CallerPath, Claim, current_caller, expire
+from registry.runtime.tasks import run_on
+
+if TYPE_CHECKING:
+    from registry.rpc.encryption.tls_layer import TlsLayer
+
+logger = logging.getLogger("registry.rpc")
+
+T = TypeVar("T")
+
+#: The most that one step reads or writes.
+_CHUNK_BYTES = 64 << 10
+
+
+class ForeignProtocol(Protocol):
+    """Serves one connection. Protocols with the same `owner` run on the same event loop."""
+
+    @property
+    def owner(self) -> str: ...
+
+    async def serve(self, connection: ForeignConnection) -> str:
+        """Await `connection.run` on the owner's loop, and return its result."""
+        ...
+
+    def outdated_error(self) -> str | None:
+        """Return why the caller must connect again, or None."""
+        ...
+
+
+#: Returns the protocol for a first byte, or None.
+FindProtocol = Callable[[int], ForeignProtocol | None]
+
+
+class _Budgets:
+    """What the callers of one owner share. Only the owner's event loop uses it."""
+
+    def __init__(self, settings: RpcServerSettings) -> None:
+        self.calls = CallBudget(CALLS_SCALE)
+        self.unfinished = Budget(settings.unfinished_bytes_max, "unfinished requests")
+        self.unsent = Budget(settings.unsent_bytes_max, "unread answers")
+
+
+class ForeignCallers:
+    """All foreign connections of one listener."""
+
+    def __init__(
+        self,
+        settings: RpcServerSettings,
+        security: RpcSecurity,
+        log_refusal: Callable[[str, str], None],
+    ) -> None:
+        self.settings, self.security, self.log_refusal = settings, security, log_refusal
+        self.sessions: dict[ForeignSession, asyncio.Task[None]] = {}
+        #: The established connections of each address. They do not count against the agents' own.
+        self.established = Counter[str]()
+        self._budgets: dict[str, _Budgets] = {}
+
+    def budgets_of(self, owner: str) -> _Budgets:
+        if owner not in self._budgets:
+            self._budgets[owner] = _Budgets(self.settings)
+        return self._budgets[owner]
+
+
+class ForeignSession:
+    """One foreign connection on the agent's event loop. It owns `sock` and `accepted`."""
+
+    def __init__(
+        self,
+        callers: ForeignCallers,
+        protocol: ForeignProtocol,
+        accepted: Accepted,
+        sock: socket.socket,
+        received: bytes,
+        tasks: asyncio.TaskGroup,
+    ) -> None:
+        self._callers, self._protocol, self._accepted = callers, protocol, accepted
+        self.loop = asyncio.get_running_loop()
+        self.settings, self.security = callers.settings, callers.security
+        self.host, port = accepted.peer
+        #: Each connection is a caller of its own, because several agents may share an address.
+        self.path: CallerPath = (*accepted.caller, f"{self.host}:{port}")
+        self.budgets = callers.budgets_of(protocol.owner)
+        self._connection = ForeignConnection(self, sock, received)
+        self._is_established = self._is_outdated = False
+        #: The arguments of `start_tls`.
+        self._tls_choice = False, ""
+        callers.sessions[self] = task = tasks.create_task(self._serve())
+        task.add_done_callback(self._ended)
+        accepted.close_with(task.cancel)
+
+    async def _serve(self) -> None:
+        current_caller.set(self.path)
+        with suppress(RegistryError):  # the owner is busy, or its failure is reported
+            if refusal := await self._protocol.serve(self._connection):
+                self.warn(f"caller refused: {refusal}")
+
+    def warn(self, text: str) -> None:
+        self._callers.log_refusal(self.host, text)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        del self._callers.sessions[self]
+        self._connection.close_unless_running()
+        self._accepted.release()
+        if self._is_established:
+            self._callers.established[self.host] -= 1
+            if not self._callers.established[self.host]:
+                del self._callers.established[self.host]
+
+    def end(self) -> None:
+        self._accepted.abort()
+
+    def say_goodbye(self, reason: str) -> None:
+        logger.debug("ending a connection: peer=%s reason=%s", self.host, reason)
+        self._connection.announce_end()
+
+    def check(self) -> None:
+        """End the connection if the peer is silent, or its certificate is no longer valid."""
+        if self._is_outdated or self._connection.idle_s > self.settings.silence_max_s:
+            self.end()
+        elif reason := self._protocol.outdated_error() or self._tls_error():
+            # Open calls may finish until the next check. A valid caller connects again.
+            self._is_outdated = True
+            self.say_goodbye(reason)
+
+    def _tls_error(self) -> str | None:
+        if (layer := self._connection.tls) is None:
+            return None
+        return layer.outdated_error(self._context(*self._tls_choice), time.time())
+
+    def _context(self, is_applicant: bool, authorities: str) -> ssl.SSLContext | None:
+        rules = self.security.rules
+        if is_applicant:
+            return rules.accepting_applicants
+        if rules.accepts_only_tls and self.security.accepting_foreign is not None:
+            return self.security.accepting_foreign(authorities)
+        return rules.accepting
+
+    # Called by the connection, through `run_on`
+
+    async def tls_context(self, is_applicant: bool, authorities: str) -> ssl.SSLContext:
+        if (context := self._context(is_applicant, authorities)) is None:
+            missing = "auto_encrypt.allow_tls" if is_applicant else "usable cert_file"
+            raise Rejected(f"it uses TLS, and this server has no {missing}")
+        self._tls_choice = is_applicant, authorities
+        return context
+
+    async def establish(self, *, is_encrypted: bool) -> None:
+        if self.security.rules.accepts_only_tls and not is_encrypted:
+            raise Rejected("it does not use TLS, which verify_incoming requires")
+        if 0 < self.settings.connections_per_address_max <= self._callers.established[self.host]:
+            raise Rejected(
+                "too many connections from this address (limits.rpc_max_conns_per_client)"
+            )
+        if self in self._callers.sessions:
+            self._is_established = True
+            self._callers.established[self.host] += 1
+            self._accepted.establish("foreign")
+
+
+class ForeignConnection:
+    """Implements `registry.hooks.ServerConnection`. Its session uses only the last methods."""
+
+    def __init__(self, session: ForeignSession, sock: socket.socket, received: bytes) -> None:
+        self._session, self._socket = session, sock
+        self.address = session.host
+        self.request_bytes_max = session.settings.limits.request_bytes_max
+        self.tls: TlsLayer | None = None
+        #: Bytes from the socket that nothing has handled yet.
+        self._received = received[1:]
+        #: Plain text that arrived with the end of the TLS handshake.
+        self._plain = b""
+        self._is_established = False
+        self._calls_open = 0
+        self._active_at = time.monotonic()
+        self._writing = asyncio.Lock()
+        self._ending = asyncio.Event()
+        self._is_ending = False
+        self._loop: asyncio.AbstractEventLoop | None = None
+        #: The side that takes it closes the socket: an event loop may still watch the socket while
+        #: the other side gives up.
+        self._ownership = threading.Lock()
+        self._limit: asyncio.Timeout | None = None
+        self._unfinished = Claim(session.budgets.unfinished, session.path, self._displaced)
+        self._unsent = Claim(session.budgets.unsent, session.path, self._displaced)
+
+    async def run(self, serve: Callable[[], Awaitable[None]]) -> str:
+        """Await `serve`, and close the socket. Returns why the caller was refused, or ""."""
+        if not self._ownership.acquire(blocking=False):
+            return ""
+        self._loop, refusal = asyncio.get_running_loop(), ""
+        try:
+            async with asyncio.timeout(self._session.settings.handshake_timeout_s) as self._limit:
+                await serve()
+        except* (Rejected, RemoteProtocolError) as errors:
+            refusal = str(errors.exceptions[0])
+        except* (ConnectionError, TimeoutError):
+            pass
+        finally:
+            self._unfinished.release()
+            self._unsent.release()
+            self._socket.close()
+        return refusal
+
+    def _displaced(self) -> None:
+        assert self._limit is not None, "claims are made within `run`"
+        expire(self._limit)
+
+    @property
+    def is_encrypted(self) -> bool:
+        return self.tls is not None and self.tls.is_open
+
+    @property
+    def is_verified(self) -> bool:
+        return self.tls is not None and self.tls.has_certificate
+
+    async def start_tls(self, *, is_applicant: bool = False, authorities: str = "") -> None:
+        from registry.rpc.encryption.tls_layer import TlsLayer  # late: it is optional
+
+        if self.tls is not None:
+            raise Rejected("it starts TLS within TLS")
+        choosing = self._session.tls_context(is_applicant, authorities)
+        self.tls = tls = TlsLayer(await run_on(choosing, self._session.loop), half_closes=True)
+        while not tls.is_open:
+            if not (data := await self._receive()):
+                raise ConnectionResetError("closed during the TLS handshake")
+            self._plain = await self._decrypt(tls, data)
+
+    async def establish(self) -> None:
+        assert self._limit is not None, "`serve` runs within `run`"
+        if self._is_established:
+            raise LocalProtocolError("the connection is established already")
+        await run_on(self._session.establish(is_encrypted=self.is_encrypted), self._session.loop)
+        if not self._limit.expired():
+            self._limit.reschedule(None)
+        self._is_established = True
+
+    async def read(self) -> bytes:
+        if (tls := self.tls) is None:
+            return await self._receive()
+        plain, self._plain = self._plain, b""
+        while not plain and not tls.has_ended and (data := await self._receive()):
+            plain = await self._decrypt(tls, data)
+        return plain
+
+    async def _receive(self) -> bytes:
+        data, self._received = self._received, b""
+        if not data:
+            await asyncio.sleep(
+                0
+            )  # `sock_recv` never yields to others while a caller keeps sending
+            try:
+                data = await asyncio.get_running_loop().sock_recv(self._socket, _CHUNK_BYTES)
+            except OSError as error:
+                raise ConnectionError(str(error)) from error
+            self._active_at = time.monotonic()
+        return data
+
+    async def _decrypt(self, tls: TlsLayer, data: bytes) -> bytes:
+        was_open = tls.is_open
+        try:
+            return tls.receive(data)
+        finally:
+            if not was_open:  # the handshake, or the alert that tells the caller what is wrong
+                with suppress(ConnectionError):
+                    await self._send(b"")
+
+    async def write(self, data: bytes) -> None:
+        for start in range(0, len(data), _CHUNK_BYTES):
+            await self._send(data[start : start + _CHUNK_BYTES])
+
+    async def _send(self, data: bytes) -> None:
+        async with self._writing:
+            data = data if self.tls is None else self.tls.send(data)
+            try:
+                async with asyncio.timeout(self._session.settings.silence_max_s):
+                    await asyncio.get_running_loop().sock_sendall(self._socket, data)
+            except OSError as error:
+                raise ConnectionError(str(error) or "the caller does not read") from error
+
+    def hold(self, *, unfinished_bytes: int, unsent_bytes: int) -> None:
+        self._validate_established()
+        self._unfinished.resize(unfinished_bytes)
+        self._unsent.resize(unsent_bytes)
+
+    async def call(self, size: int, work: Callable[[], Awaitable[T]], *, blocks: bool = False) -> T:
+        self._validate_established()
+        before = current_caller.set(self._session.path)
+        self._calls_open += 1
+        try:
+            return await self._session.budgets.calls.run(size, work, blocks=blocks)
+        finally:
+            self._active_at = time.monotonic()
+            self._calls_open -= 1
+            current_caller.reset(before)
+
+    def _validate_established(self) -> None:
+        if not self._is_established:
+            raise LocalProtocolError("call establish first")
+
+    def warn(self, text: str) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._session.loop.call_soon_threadsafe(self._session.warn, text)
+
+    async def ending(self) -> None:
+        if not self._is_ending:
+            await self._ending.wait()
+
+    # Called on the agent's event loop
+
+    @property
+    def idle_s(self) -> float:
+        return 0.0 if self._calls_open else time.monotonic() - self._active_at
+
+    def announce_end(self) -> None:
+        self._is_ending = True
+        if self._loop is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._ending.set)
+
+    def close_unless_running(self) -> None:
+        if self._ownership.acquire(blocking=False):
+            self._socket.close()

@@ -1,0 +1,11 @@
+"""The first byte of a connection to the server port names its protocol."""
+
+from __future__ import annotations
+
+
+def is_own_first_byte(byte: int) -> bool:
+    """Return whether the agents' own protocol begins with this byte, or may do so in the future.
+
+    These are the "r" of its preface, the start of TLS, and the marks of its other layers.
+    """
+    return byte in b"r\x16" or byte >= 0x80
