@@ -1,8 +1,16 @@
-"""Serves Consul's client agents on the server port."""
+"""Serves Consul's client agents on the server port.
+
+Start at `port`, which accepts a connection. `streams` reads its calls, and `methods` answers them.
+"""
 
 from __future__ import annotations
 
-from registry.hooks import hookimpl
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from registry.hooks import PluginContext, ServerProtocol, hookimpl
+from registry.plugin_api import Rule
 
 from .settings import Settings
 
@@ -12,3 +20,42 @@ __version__ = "0.1.0"
 @hookimpl
 def registry_settings() -> type[Settings]:
     return Settings
+
+
+@hookimpl
+def registry_permissions() -> list[Rule]:
+    return [Rule("node", "write")]  # for certificates, and only together with the caller's token
+
+
+@hookimpl
+def registry_server_protocols() -> list[ServerProtocol]:
+    from .port import Kind, serve  # late: only a server that has the settings needs it
+
+    return [ServerProtocol(first_byte=kind.value, serve=partial(serve, kind)) for kind in Kind]
+
+
+@hookimpl
+async def registry_start(context: PluginContext) -> None:
+    if context.is_server and context.settings.enabled and (gap := _missing(context.config)):
+        context.logger.warning(
+            "any host that reaches the server port can read and change the cluster, because the"
+            " gossip key does not protect Consul's protocol; %s",
+            gap,
+        )
+
+
+@hookimpl
+async def registry_settings_changed(context: PluginContext) -> None:
+    await registry_start(context)
+
+
+def _missing(config: Mapping[str, Any]) -> str | None:
+    """Return what would protect the bridge, or None if it is protected."""
+    acl = config["acl"]
+    if acl["enabled"] and acl["default_policy"] == "deny" and acl["mode"] == "enforce":
+        return None
+    if not config["tls"]["internal_rpc"]["verify_incoming"]:
+        return "set verify_incoming, or enforce ACLs with default_policy deny"
+    if config["auto_encrypt"]["allow_tls"]:
+        return "auto_encrypt gives it a certificate, so enforce ACLs with default_policy deny"
+    return None

@@ -2,9 +2,31 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import msgspec
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     #: It has no default, so that installing the package opens nothing.
     enabled: bool
+    #: Further authorities of client certificates: the roots of the old servers' `auto_encrypt`.
+    client_ca_file: str = ""
+
+    def __post_init__(self) -> None:
+        if self.client_ca_file:
+            read_authorities(self.client_ca_file)
+
+
+def read_authorities(file: str) -> str:
+    """Return the certificates in a file as PEM text. Raises `ValueError`."""
+    from cryptography import x509  # late: it loads slowly
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    try:
+        found = x509.load_pem_x509_certificates(Path(file).read_bytes())
+    except OSError as error:
+        raise ValueError(f"client_ca_file: cannot read {file}: {error.strerror}") from error
+    except (ValueError, x509.InvalidVersion) as error:
+        raise ValueError(f"client_ca_file: no certificates in PEM form: {file}") from error
+    return b"".join(each.public_bytes(Encoding.PEM) for each in found).decode()

@@ -14,11 +14,11 @@ from registry.hooks import PluginContext
 
 from .. import codec
 from ..caller import Caller
-from . import catalog, cluster, health, kv, session, txn
+from . import catalog, certificates, cluster, health, kv, session, txn
 from .call import Call, Method, Rows
 from .call import CallError as CallError
 
-_MODULES: Final = (catalog, cluster, health, kv, session, txn)
+_MODULES: Final = (catalog, certificates, cluster, health, kv, session, txn)
 
 METHODS: Final[dict[str, Method]] = {
     name: method for module in _MODULES for name, method in module.methods.items()

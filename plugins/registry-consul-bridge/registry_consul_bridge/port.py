@@ -1,0 +1,126 @@
+"""Consul's protocols on the server port. The first byte of a connection names one.
+
+After `TLS` and its handshake, another such byte follows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Final
+
+from registry.errors import Rejected
+from registry.hooks import PluginContext, ServerConnection
+
+from .caller import Caller
+from .messages import Request
+from .methods import METHODS, CallError, answer
+from .settings import read_authorities
+from .single_stream import SingleStream
+from .streams import Streams
+from .yamux import Yamux
+
+
+class Kind(enum.IntEnum):
+    PLAIN = 0
+    RAFT = 1
+    TLS = 3
+    YAMUX = 4
+    SNAPSHOT = 5
+    APPLICANT = 7  # TLS without a certificate, and then like PLAIN
+    GRPC = 8
+
+
+_REFUSALS: Final = {
+    Kind.RAFT: "it is a Consul server, which cannot be in this cluster; stop it",
+    Kind.GRPC: (
+        "it is a Consul client that opens a connection for streaming, which is not served; it needs"
+        " `use_streaming_backend = false`, and with that setting this is harmless"
+    ),
+}
+
+_APPLICANT_METHOD: Final = "AutoEncrypt.Sign"
+_APPLICANT_BYTES_MAX: Final = 64 << 10
+
+#: The number of connections of each agent; several agents may share a process.
+_open = Counter[PluginContext]()
+
+
+async def serve(kind: int, context: PluginContext, connection: ServerConnection) -> None:
+    """Serve a connection whose first byte was `kind`."""
+    if not context.settings.enabled:
+        raise Rejected("it is a Consul agent, and plugins.settings.consul-bridge.enabled is false")
+    received = b""
+    if kind == Kind.APPLICANT:
+        await connection.start_tls(is_applicant=True)
+    elif kind == Kind.TLS:
+        await connection.start_tls(authorities=await _further_authorities(context, connection))
+        if not (received := await connection.read()):
+            return
+        kind, received = received[0], received[1:]
+        if kind in (Kind.TLS, Kind.APPLICANT):
+            raise Rejected("it starts TLS within TLS")
+    if kind not in (Kind.PLAIN, Kind.YAMUX, Kind.APPLICANT):
+        raise Rejected(_REFUSALS.get(kind, "it speaks a protocol that Consul's clients do not use"))
+    await connection.establish()
+    caller = Caller(connection.address, connection.is_encrypted, connection.is_verified)
+    is_applicant = kind == Kind.APPLICANT
+    with _counted(context, Kind(kind)):
+        await Streams(
+            connection,
+            Yamux() if kind == Kind.YAMUX else SingleStream(),
+            partial(_answer_applicant if is_applicant else _answer, context, caller),
+            request_bytes_max=_APPLICANT_BYTES_MAX
+            if is_applicant
+            else connection.request_bytes_max,
+        ).run(received)
+
+
+async def _further_authorities(context: PluginContext, connection: ServerConnection) -> str:
+    if not (file := context.settings.client_ca_file):
+        return ""
+    try:
+        return await asyncio.to_thread(read_authorities, file)
+    except ValueError as error:
+        connection.warn(str(error))
+        return ""
+
+
+@contextmanager
+def _counted(context: PluginContext, kind: Kind) -> Iterator[None]:
+    context.metrics.count("accepted", kind=kind.name.lower())
+    _open[context] += 1
+    context.metrics.gauge("connections", _open[context])
+    try:
+        yield
+    finally:
+        _open[context] -= 1
+        context.metrics.gauge("connections", _open[context])
+        if not _open[context]:
+            del _open[context]
+
+
+async def _answer_applicant(context: PluginContext, caller: Caller, request: Request) -> bytes:
+    if request.head.method == _APPLICANT_METHOD:
+        return await _answer(context, caller, request)
+    return request.reply(error=f"a caller without a certificate can only call {_APPLICANT_METHOD}")
+
+
+async def _answer(context: PluginContext, caller: Caller, request: Request) -> bytes:
+    method = request.head.method
+    label = method if method in METHODS else "unknown"
+    context.metrics.count("calls", method=label)
+    try:
+        return request.reply(await answer(context, caller, method, request.arguments))
+    except CallError as error:
+        text = str(error)
+    except Exception as error:
+        # The edge of a call: a bug is logged, and ends only this call.
+        context.logger.exception("call failed: peer=%s method=%s", caller.address, label)
+        text = f"internal error: {type(error).__name__}; the log of {context.node_name} has more"
+    context.metrics.count("call_errors")
+    return request.reply(error=text or "the call has failed")

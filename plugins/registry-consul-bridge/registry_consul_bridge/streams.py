@@ -1,0 +1,189 @@
+"""Serves the calls on the streams of one connection: one at a time on each stream."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from registry.errors import Overloaded, RemoteProtocolError
+from registry.hooks import ServerConnection
+
+from .messages import Request, Requests
+from .single_stream import SingleStream
+from .yamux import End, Event, Yamux
+
+#: A client pings only every 30 s, which is when the server gives up a silent connection.
+PING_INTERVAL_S = 10.0
+UNANSWERED_PINGS_MAX: Final = 3
+
+#: The time in which a request must arrive, once it has begun.
+REQUEST_S_MAX = 30.0
+
+
+@dataclass(slots=True, eq=False)
+class _Stream:
+    """A stream with a call, or with a part of a request."""
+
+    id: int
+    requests: Requests
+    held_bytes: int = 0
+    deadline: float = math.inf
+    call: asyncio.Task[None] | None = None
+    blocks: bool = False
+    is_closed: bool = False  # by the client
+
+
+class Streams:
+    """The streams of one connection. `answer` returns the reply to a request."""
+
+    def __init__(
+        self,
+        connection: ServerConnection,
+        multiplexer: Yamux | SingleStream,
+        answer: Callable[[Request], Awaitable[bytes]],
+        *,
+        request_bytes_max: int,
+    ) -> None:
+        self._connection, self._multiplexer = connection, multiplexer
+        self._request_bytes_max = request_bytes_max
+        self._answer = answer
+        self._streams: dict[int, _Stream] = {}
+        self._held_bytes = 0
+        self._changed = asyncio.Event()
+        self._tasks = asyncio.TaskGroup()
+
+    async def run(self, received: bytes) -> None:
+        """Serve until the connection ends, and cancel its calls. `received` are its first bytes."""
+        async with self._tasks as tasks:
+            helpers = (self._read(received), self._watch(), self._end_when_asked())
+            running = [tasks.create_task(each) for each in helpers]
+            try:
+                await self._write()
+            finally:
+                for stream in list(self._streams.values()):
+                    self._drop(stream)
+            for task in running:
+                task.cancel()
+
+    async def _read(self, received: bytes) -> None:
+        data = received or await self._connection.read()
+        while True:
+            for event in self._multiplexer.receive(data):
+                self._handle(event)
+            self._note_change()
+            if not data:
+                return
+            data = await self._connection.read()
+
+    async def _write(self) -> None:
+        while not self._is_finished():
+            await self._changed.wait()
+            self._changed.clear()
+            while data := self._multiplexer.data_to_send():
+                await self._connection.write(data)
+                self._hold()
+                await asyncio.sleep(0)  # a write does not wait while the client reads fast
+
+    def _is_finished(self) -> bool:
+        """Blocking queries do not delay the end: the client sends them to another server."""
+        return (
+            self._multiplexer.is_ending
+            and not self._changed.is_set()
+            and not self._multiplexer.unsent_bytes
+            and all(each.blocks or each.call is None for each in self._streams.values())
+        )
+
+    async def _watch(self) -> None:
+        while True:
+            await asyncio.sleep(PING_INTERVAL_S)
+            if self._multiplexer.unanswered_pings >= UNANSWERED_PINGS_MAX:
+                raise TimeoutError
+            now = time.monotonic()
+            for stream in [each for each in self._streams.values() if each.deadline < now]:
+                self._reset(stream, "its request did not arrive in time")
+            self._multiplexer.ping()
+            self._note_change()
+
+    async def _end_when_asked(self) -> None:
+        await self._connection.ending()
+        self._multiplexer.go_away()
+        self._note_change()
+
+    def _note_change(self) -> None:
+        self._hold()
+        self._changed.set()
+
+    def _hold(self) -> None:
+        self._connection.hold(
+            unfinished_bytes=self._held_bytes + self._multiplexer.held_bytes,
+            unsent_bytes=self._multiplexer.unsent_bytes,
+        )
+
+    def _handle(self, event: Event) -> None:
+        if (stream := self._streams.get(event.stream)) is None:
+            stream = _Stream(event.stream, Requests(self._request_bytes_max))
+            self._streams[stream.id] = stream
+        if event.content is End.RESET:
+            self._drop(stream)
+        elif event.content is End.CLOSED:
+            stream.is_closed = True
+            self._advance(stream)
+        else:
+            self._advance(stream, event.content)
+
+    def _advance(self, stream: _Stream, data: bytes = b"") -> None:
+        """Add bytes to the stream, and start its next call if it has none."""
+        try:
+            if data:
+                stream.requests.add(data)
+            if stream.call is None and (request := stream.requests.take()):
+                self._start_call(stream, request)
+        except RemoteProtocolError as error:
+            self._reset(stream, str(error))
+            return
+        self._held_bytes += stream.requests.held_bytes - stream.held_bytes
+        stream.held_bytes = stream.requests.held_bytes
+        # A client closes a stream to cancel its query. Other calls are short, and get their reply.
+        if stream.is_closed and (stream.call is None or stream.blocks):
+            self._drop(stream)
+            self._multiplexer.close(stream.id)
+        elif stream.call is None:
+            self._multiplexer.allow_more(stream.id)
+            if stream.held_bytes:
+                stream.deadline = min(stream.deadline, time.monotonic() + REQUEST_S_MAX)
+            else:
+                self._drop(stream)
+
+    def _start_call(self, stream: _Stream, request: Request) -> None:
+        stream.deadline, stream.blocks = math.inf, request.blocks()
+        stream.call = self._tasks.create_task(self._call(stream, request))
+
+    async def _call(self, stream: _Stream, request: Request) -> None:
+        size, work = (
+            len(request.head.method) + len(request.arguments),
+            partial(self._answer, request),
+        )
+        try:
+            reply = await self._connection.call(size, work, blocks=stream.blocks)
+        except Overloaded as error:
+            reply = request.reply(error=str(error))
+        stream.call = None
+        self._multiplexer.send(stream.id, reply)
+        self._advance(stream)
+        self._note_change()
+
+    def _reset(self, stream: _Stream, reason: str) -> None:
+        self._connection.warn(f"a call is dropped: {reason}")
+        self._drop(stream)
+        self._multiplexer.reset(stream.id)
+
+    def _drop(self, stream: _Stream) -> None:
+        del self._streams[stream.id]
+        self._held_bytes -= stream.held_bytes
+        if stream.call is not None:
+            stream.call.cancel()
