@@ -15,7 +15,7 @@ import tarfile
 import tempfile
 import time
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import IO, Any
 
@@ -24,9 +24,11 @@ import msgspec
 from registry.errors import Corrupt
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle
+from registry.state.backup.consul.stream import is_consul_state
 from registry.state.backup.dump import StateDump, read_dump
 from registry.state.backup.rows import RowReader
 from registry.state.machine import SCHEMA
+from registry.values.quote import quote
 
 #: Largest uncompressed `state.bin`, as a protection from zip bombs.
 STATE_BYTES_MAX = 8 << 30
@@ -40,6 +42,9 @@ _SPOOL_BYTES_MAX = 8 << 20
 _PIECE_BYTES = 256 << 10
 
 _STATE, _META, _SUMS = "state.bin", "meta.json", "SHA256SUMS"
+
+#: Makes a rewound dump of Consul's `state.bin` and the content of its `meta.json`.
+ConvertState = Callable[[IO[bytes], dict[str, Any], Throttle], IO[bytes]]
 
 
 def spool() -> IO[bytes]:
@@ -107,15 +112,22 @@ def _add(tar: tarfile.TarFile, name: str, content: IO[bytes], size: int) -> None
     tar.addfile(entry, content)
 
 
-def read_archive(archive: IO[bytes], throttle: Throttle) -> IO[bytes]:
+def read_archive(
+    archive: IO[bytes], throttle: Throttle, convert: ConvertState | None = None
+) -> IO[bytes]:
     """Return the verified and rewound `state.bin` of a snapshot file.
 
     Every row can be restored. Raise `Corrupt` if the file is damaged or not a snapshot, and
-    `BadRow` if this version does not support the state.
+    `BadRow` if this version does not support the state. For a snapshot of Consul, return what
+    `convert` makes of it.
     """
     state = spool()
     try:
-        _unpack(archive, state, throttle)
+        meta = unpack_archive(archive, state, throttle)
+        if convert is not None and is_consul_state(state):
+            with state:
+                return convert(state, meta, throttle)
+        _validate_state(state, throttle)
     except BaseException:
         state.close()
         raise
@@ -126,7 +138,8 @@ def read_archive(archive: IO[bytes], throttle: Throttle) -> IO[bytes]:
 def inspect_archive(path: Path, throttle: Throttle) -> SnapshotInfo:
     """Verify a snapshot file like `read_archive`, and return what it says about itself."""
     with path.open("rb") as archive, spool() as state:
-        meta = _unpack(archive, state, throttle)
+        meta = unpack_archive(archive, state, throttle)
+        _validate_state(state, throttle)
         size = state.seek(0, io.SEEK_END)
     index, term = meta.get("Index"), meta.get("Term")
     if not (isinstance(index, int) and isinstance(term, int)):
@@ -134,18 +147,33 @@ def inspect_archive(path: Path, throttle: Throttle) -> SnapshotInfo:
     return SnapshotInfo(index=index, term=term, state_bytes=size)
 
 
-def _unpack(archive: IO[bytes], state: IO[bytes], throttle: Throttle) -> dict[str, Any]:
-    """Write the verified `state.bin` to `state`, and return the content of `meta.json`."""
+def unpack_archive(archive: IO[bytes], state: IO[bytes], throttle: Throttle) -> dict[str, Any]:
+    """Write `state.bin` to `state` and rewind it. Return the content of `meta.json`.
+
+    Raises `Corrupt` unless the hashes of both are right.
+    """
     meta = _verified_meta(*_members(archive, state, throttle))
     state.seek(0)
+    return meta
+
+
+def _validate_state(state: IO[bytes], throttle: Throttle) -> None:
     for _ in RowReader(SCHEMA.modules).validate_rows(throttle.through(read_dump(_pieces(state)))):
         """Iterating validates each row."""
-    return meta
 
 
 def _pieces(file: IO[bytes]) -> Iterator[bytes]:
     while piece := file.read(_PIECE_BYTES):
         yield piece
+
+
+class _InPieces(gzip.GzipFile):
+    """Refuses large reads. `tarfile` reads an extended header at once, whatever size it claims."""
+
+    def read(self, size: int | None = -1) -> bytes:
+        if size is None or not 0 <= size <= _TEXT_BYTES_MAX:
+            raise Corrupt("a header in the snapshot is too large")
+        return super().read(size)
 
 
 def _members(
@@ -155,10 +183,13 @@ def _members(
     texts: dict[str, bytes] = {}
     sums: dict[str, str] = {}
     try:
-        with tarfile.open(fileobj=archive, mode="r:gz") as tar:
+        with (
+            _InPieces(fileobj=archive, mode="rb") as plain,
+            tarfile.open(fileobj=plain, mode="r:") as tar,
+        ):
             for entry in tar:
                 if entry.name not in (_META, _STATE, _SUMS) or not entry.isreg():
-                    raise Corrupt(f'unexpected file "{entry.name}" in snapshot')
+                    raise Corrupt(f"unexpected file {quote(entry.name[:200])} in snapshot")
                 is_state = entry.name == _STATE
                 if entry.size > (STATE_BYTES_MAX if is_state else _TEXT_BYTES_MAX):
                     raise Corrupt(f"{entry.name} is too large")
@@ -170,7 +201,7 @@ def _members(
                 _, sums[entry.name] = _copy(_pieces(content), target, throttle)
                 if isinstance(target, io.BytesIO):
                     texts[entry.name] = target.getvalue()
-    except (tarfile.TarError, OSError, EOFError, zlib.error) as error:
+    except (tarfile.TarError, OSError, EOFError, zlib.error, ValueError, RecursionError) as error:
         raise Corrupt(f"failed to decompress snapshot: {error}") from error
     return texts, sums
 
@@ -188,7 +219,7 @@ def _verified_meta(texts: dict[str, bytes], sums: dict[str, str]) -> dict[str, A
             raise Corrupt(f'hash check failed for "{name}"')
     try:
         meta = json.loads(texts[_META])
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise Corrupt(f"failed to decode meta.json: {error}") from error
     if not isinstance(meta, dict) or meta.get("Version") != 1:
         raise Corrupt("unsupported snapshot version")

@@ -6,5 +6,5 @@ The commands that do not send HTTP requests start here.
     front_ends         the HTTP server, as the agent receives it
     validation         `registry validate`
     plugins            loads the plugins with the built-in features, without an agent
-    snapshot_records   `registry snapshot inspect` and `decode`
+    snapshot_records   `registry snapshot inspect` and `decode`, also for snapshots of Consul
 """

@@ -5,21 +5,31 @@
 
 from __future__ import annotations
 
+import asyncio
+import shutil
 from collections.abc import Iterable, Iterator
 from functools import cache
-from typing import Any, Final, NamedTuple
+from pathlib import Path
+from typing import IO, Any, Final, NamedTuple
 
 import msgspec
 
+from registry.agent.consul_snapshot import convert
+from registry.agent.snapshot_file import spool, unpack_archive
+from registry.app.plugins import load_all
 from registry.builtins import register_state
 from registry.errors import Corrupt
 from registry.http.schemas.catalog_views import show_record
+from registry.runtime.background import Unthrottled
 from registry.state import kv
+from registry.state.backup.consul.importer import Destination
+from registry.state.backup.consul.stream import is_consul_state
 from registry.state.backup.dump import read_dump
 from registry.state.machine import SCHEMA
 from registry.state.tables import Table
 from registry.storage.keys import SEPARATOR
 from registry.values.catalog import Check, Node, Service
+from registry.values.consul_report import ConsulReport
 
 #: The type of all other tables: indexes and bookkeeping. Their content is not shown.
 INTERNAL: Final = "Internal"
@@ -60,6 +70,41 @@ class SnapshotRow(NamedTuple):
             return _record(_tables()[self.table].decode(self.value))
         except msgspec.MsgspecError as error:
             raise Corrupt(f"cannot read a row of the type {self.type}: {error}") from error
+
+
+def read_state(path: Path, state: IO[bytes]) -> ConsulReport | None:
+    """Write the state in a snapshot file to the empty file `state`, as a dump, and rewind it.
+
+    A snapshot of Consul is converted, and the result is its report; otherwise None. Raises
+    `Corrupt`, `StorageError` and `OSError`.
+    """
+    throttle = Unthrottled()
+    with path.open("rb") as archive:
+        meta = unpack_archive(archive, state, throttle)
+    if not is_consul_state(state):
+        return None
+    register_state()
+    destination = Destination("", load_all().login_types(), asyncio.run)
+    dump, report = convert(state, meta, destination, throttle)
+    with dump:
+        state.seek(0)
+        state.truncate()
+        shutil.copyfileobj(dump, state)
+    state.seek(0)
+    return report
+
+
+def consul_report(path: Path) -> ConsulReport:
+    """What a restore would do with the records in a snapshot file of Consul.
+
+    It blocks, and must not run in the thread of an event loop. Auth methods may have the types of
+    the installed plugins. Raises `Corrupt`, `StorageError` and `OSError`.
+    """
+    with spool() as state:
+        report = read_state(path, state)
+    if report is None:
+        raise Corrupt("this is not a snapshot of Consul")
+    return report
 
 
 def read_rows(chunks: Iterable[bytes]) -> Iterator[SnapshotRow]:

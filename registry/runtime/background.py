@@ -76,6 +76,15 @@ class Throttle:
                 self.step()
 
 
+class Unthrottled(Throttle):
+    """For a command-line program, in which no event loop waits for the interpreter."""
+
+    __slots__ = ()
+
+    def step(self) -> None:
+        """Never sleeps."""
+
+
 async def in_background(compute: Callable[[Throttle], T]) -> T:
     """Run `compute(throttle)` in a thread and return its result. It must call `Throttle.step`
     regularly.

@@ -27,6 +27,7 @@ class AgentAuthority(msgspec.Struct, frozen=True, kw_only=True):
 
 
 _TABLE: Table[AgentAuthority] = Table("authority", AgentAuthority)
+AUTHORITY_KEY = _TABLE.key(_KEY)
 
 
 def stored_authority(reader: Reader) -> AgentAuthority | None:

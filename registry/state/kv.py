@@ -275,6 +275,13 @@ def put_entry(
     return entry
 
 
+def add_entry(tx: Transaction, key: bytes, entry: KvEntry) -> None:
+    """Write the entry of a new key with the indexes that it has. It must not hold a secret."""
+    tx.put(ENTRIES + key, _encode(entry))
+    _move_lock(tx, key, "", entry.session)
+    tx.mark_changed(_INDEX, kv_topic(key))
+
+
 def delete_key(tx: Transaction, key: bytes) -> None:
     """Delete the entry if it exists, and leave a tombstone."""
     existing = entry_to_change(tx, key)

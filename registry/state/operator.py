@@ -74,12 +74,8 @@ class SetAutopilot(Command, frozen=True, kw_only=True, tag="operator-autopilot")
         current = (known.modify_index,) if known else (0, UNSET_INDEX)
         if self.cas_index is not None and self.cas_index not in current:
             return False
-        record = AutopilotRecord(
-            settings=self.settings,
-            create_index=known.create_index if known else tx.index,
-            modify_index=tx.index,
-        )
-        _TABLE.put(tx, record, _KEY)
+        record = AutopilotRecord(settings=self.settings, create_index=0, modify_index=0)
+        _TABLE.put(tx, tx.with_indexes(record, known), _KEY)
         tx.touch(table_topic("operator"))
         return True
 

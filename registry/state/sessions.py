@@ -109,6 +109,16 @@ def _sessions_under(reader: Reader, rows: bytes) -> Iterator[Session]:
 # Changing
 
 
+def store_session(tx: Transaction, session: Session) -> None:
+    """Write a new session that has its indexes, without validating it."""
+    key = _normalized_id(session.id)
+    _sessions.put(tx, session, key)
+    for row in _index_rows(key, session):
+        tx.put(row, b"")
+    _note_renewal(tx, session)
+    _mark_changed(tx, key, session)
+
+
 def invalidate_sessions_of_node(tx: Transaction, node: str, *, spares_ttl: bool) -> None:
     """End the sessions of a node that is being removed; with `spares_ttl`, not `outlives_node`."""
     for session in list(sessions_of_node(tx, node)):
@@ -198,12 +208,7 @@ class SessionCreate(Command, tag="session-create", frozen=True, kw_only=True):
         session = tx.with_indexes(msgspec.convert(self, Session, from_attributes=True), None)
         if refused := _session_refusal(tx, session):
             return refused
-        key = _normalized_id(session.id)
-        _sessions.put(tx, session, key)
-        for row in _index_rows(key, session):
-            tx.put(row, b"")
-        _note_renewal(tx, session)
-        _mark_changed(tx, key, session)
+        store_session(tx, session)
         return session
 
 

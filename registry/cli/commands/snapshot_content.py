@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import json
-import tarfile
+import tempfile
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from registry.app.snapshot_records import INTERNAL, SnapshotRow, read_rows
+import msgspec
+
+from registry.app.snapshot_records import INTERNAL, SnapshotRow, read_rows, read_state
 from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
 from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify
 from registry.cli.output import table, warn
-from registry.errors import Corrupt
+from registry.errors import StorageError
+from registry.values.consul_report import ConsulReport
 from registry.values.goflags import Flag, switch, unsigned
 
 _UNREADABLE = "Error reading the state in the snapshot"
+_NOT_RESTORABLE = "Warning! The file is intact, but this program cannot restore it"
 
 
 @command(
@@ -29,7 +34,10 @@ _UNREADABLE = "Error reading the state in the snapshot"
     http="",
 )
 def inspect(call: Invocation) -> None:
-    """Verifies a snapshot file, and shows its metadata and the space that each type takes."""
+    """Verifies a snapshot file, and shows its metadata and the space that each type takes.
+
+    For a snapshot of Consul, it also shows what a restore takes, skips and refuses.
+    """
     path, is_json = call.only_argument("FILE"), call["format"].lower() == "json"
     if not is_json and call["format"] != "pretty":
         raise CommandError(f"Unknown format: {call['format']}")
@@ -40,20 +48,42 @@ def inspect(call: Invocation) -> None:
     if not is_json:
         print(table([[name, str(value)] for name, value in meta.items()], gap=6), flush=True)
     try:
-        types, keys = _measure(call, path, has_keys=has_keys)
-    except Corrupt as error:
+        with _state(path) as (rows, consul):
+            types, keys = _measure(call, rows, has_keys=has_keys)
+    except StorageError as error:
         if is_json or has_keys:
             raise CommandError(f"{_UNREADABLE}: {error}") from error
-        warn(f"Warning! The file is intact, but this program cannot restore it: {error}")
+        warn(f"{_NOT_RESTORABLE}: {error}")
         return
     if is_json:
         totals = {"TotalSize": types.sizes.total(), "TotalSizeKV": keys.sizes.total()}
         report = {"Meta": meta, "Stats": types.rows(), "StatsKV": keys.rows() or None, **totals}
+        if consul is not None:
+            report["Consul"] = msgspec.to_builtins(consul)
         print(json.dumps(report, indent=3))
-        return
-    print(f"\n{types.text('Type')}")
-    if has_keys:
-        print(f"\n{keys.text('Key Name')}")
+    else:
+        print(f"\n{types.text('Type')}")
+        if has_keys:
+            print(f"\n{keys.text('Key Name')}")
+        if consul is not None:
+            print(f"\n{_report_text(consul)}", flush=True)
+    if consul is not None and (refusal := consul.refusal()):
+        warn(f"{_NOT_RESTORABLE}: {refusal}")
+
+
+def _report_text(report: ConsulReport) -> str:
+    sections = {
+        "Taken": list(report.taken.items()),
+        "Taken with a warning": [(str(each), each.count) for each in report.warnings],
+        "Not needed": list(report.not_needed.items()),
+        "Skipped": [(str(each), each.count) for each in report.skipped],
+        "Refused": [(str(each), each.count) for each in report.refused],
+    }
+    lines = ["This is a snapshot of Consul. A restore treats its records as follows."]
+    for title, rows in sections.items():
+        if rows:
+            lines += ["", f"{title}:", *(f"{count:>9}  {text}" for text, count in rows)]
+    return "\n".join(lines)
 
 
 @command("snapshot decode [options] FILE", http="")
@@ -63,8 +93,10 @@ def decode(call: Invocation) -> None:
     """
     path = call.only_argument("FILE")
     _print_record("SnapshotHeader", _verified(path))
-    with fails_as(_UNREADABLE):
-        for row in _rows(path):
+    with fails_as(_UNREADABLE), _state(path) as (rows, consul):
+        if consul is not None and (refusal := consul.refusal()):
+            raise CommandError(f"{_UNREADABLE}: {refusal}")
+        for row in rows:
             if row.type != INTERNAL:
                 _print_record(row.type, row.render())
 
@@ -78,11 +110,13 @@ def _verified(path: str) -> dict[str, Any]:
         return verify(Path(path))
 
 
-def _rows(path: str) -> Iterator[SnapshotRow]:
-    with tarfile.open(path, mode="r|gz") as archive:
-        for entry in archive:
-            if entry.name == "state.bin" and (content := archive.extractfile(entry)):
-                yield from read_rows(iter(partial(content.read, PIECE_BYTES), b""))
+@contextmanager
+def _state(path: str) -> Iterator[tuple[Iterator[SnapshotRow], ConsulReport | None]]:
+    """The rows that a restore would write, and the report if it is a snapshot of Consul."""
+    with tempfile.TemporaryFile() as state:
+        with file_fails_as(_UNREADABLE, path):
+            report = read_state(Path(path), state)
+        yield read_rows(iter(partial(state.read, PIECE_BYTES), b"")), report
 
 
 class _Usage:
@@ -106,10 +140,12 @@ class _Usage:
         return table([[title, "Count", "Size"], rule, *rows, rule, total], gap=6)
 
 
-def _measure(call: Invocation, path: str, *, has_keys: bool) -> tuple[_Usage, _Usage]:
+def _measure(
+    call: Invocation, rows: Iterator[SnapshotRow], *, has_keys: bool
+) -> tuple[_Usage, _Usage]:
     """Return the usage by type, and by prefix of keys."""
     types, keys = _Usage(), _Usage()
-    for row in _rows(path):
+    for row in rows:
         types.add(row.type, row.size_bytes)
         if has_keys and row.type == "KVS" and row.name.startswith(call["kvfilter"]):
             keys.add("/".join(row.name.split("/")[: call["kvdepth"] or None]), row.size_bytes)

@@ -16,9 +16,10 @@ if TYPE_CHECKING:
 
 @hookimpl
 def registry_state(schema: Schema) -> None:
+    from registry.features.acl import consul_records
     from registry.features.acl.state import bootstrap, explaining, legacy, login, policies, tokens
 
-    schema.add(bootstrap, explaining, legacy, login, policies, tokens)
+    schema.add(bootstrap, explaining, legacy, login, policies, tokens, consul_records)
 
 
 @hookimpl

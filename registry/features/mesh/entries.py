@@ -166,9 +166,14 @@ class SetConfigEntry(Command, tag="config-set", frozen=True, kw_only=True):
         if error := _consistency_error(tx, self.kind, self.name, self.settings):
             return Refused(error)
         entry = ConfigEntry(kind=self.kind, name=self.name, settings=self.settings)
-        ENTRIES.put(tx, tx.with_indexes(entry, existing), self.kind, fold(self.name))
-        _mark_changed(tx, self.kind, self.name)
+        store_entry(tx, entry, existing)
         return True
+
+
+def store_entry(tx: Transaction, entry: ConfigEntry, existing: ConfigEntry | None) -> None:
+    """Write an entry, without comparing it with the others."""
+    ENTRIES.put(tx, tx.with_indexes(entry, existing), entry.kind, fold(entry.name))
+    _mark_changed(tx, entry.kind, entry.name)
 
 
 def read_entry(body: Any) -> ConfigEntry:

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 @hookimpl
 def registry_state(schema: Schema) -> None:
-    from registry.features.mesh import entries
+    from registry.features.mesh import consul_records, entries
 
-    schema.add(entries)
+    schema.add(entries, consul_records)
 
 
 @hookimpl

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
 @hookimpl
 def registry_state(schema: Schema) -> None:
-    from registry.features.queries import state
+    from registry.features.queries import consul_records, state
 
-    schema.add(state)
+    schema.add(state, consul_records)
 
 
 @hookimpl

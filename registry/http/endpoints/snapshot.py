@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import IO
 
+from registry.agent.consul_snapshot import SnapshotRefused, converter_of
 from registry.agent.snapshot_file import STATE_BYTES_MAX, read_archive, spool, write_archive
 from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
@@ -55,18 +56,18 @@ async def _read_parts(file: IO[bytes]) -> AsyncIterator[bytes]:
 
 @routes.put("/v1/snapshot", DATACENTER, _STALE, _FILE, _BAD_ROW, _CORRUPT, _OVERTAKEN)
 async def restore(request: ApiRequest) -> None:
-    """Replace the replicated state by a snapshot."""
+    """Replace the replicated state by a snapshot, which may be one of Consul."""
     validate_datacenter(request)
     if _STALE.of(request):
         raise _STALE_RESTORE.error()
     # The leader checks each piece. This only keeps strangers from filling the agent's disk.
     (await request.agent.permissions()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
-    archive = spool()
+    archive, convert = spool(), converter_of(request.agent)
     try:
         await _receive(request, archive)
-        state = await in_background(lambda throttle: read_archive(archive, throttle))
-    except BadRow as error:
+        state = await in_background(lambda throttle: read_archive(archive, throttle, convert))
+    except (BadRow, SnapshotRefused) as error:
         raise _BAD_ROW.error(error) from error
     except Corrupt as error:
         raise _CORRUPT.error(error) from error

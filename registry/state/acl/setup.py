@@ -61,6 +61,8 @@ _READ_ONLY: Final = Policy(
     description="Builtin Policy that grants unlimited read-only access to all components",
     rules="\n".join(AclRule(each, "", True, "read").text for each in (*UNNAMED, *NAMED)),
 )
+#: The rules of the built-in policies, by id.
+BUILTIN_RULES: Final = {policy.id: policy.rules for policy in (_MANAGEMENT, _READ_ONLY)}
 _ANONYMOUS: Final = Token(
     accessor_id=ANONYMOUS_ACCESSOR, secret_id=ANONYMOUS_SECRET, description="Anonymous Token"
 )

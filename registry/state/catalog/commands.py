@@ -382,11 +382,12 @@ def set_service(tx: Transaction, service: Service, *, has_node: bool = False) ->
     weights = None if weights_error(service.weights) else service.weights
     service = msgspec.structs.replace(service, weights=weights or Weights())
     if not _is_same(service, existing):
-        _store_service(tx, tx.with_indexes(service, existing), existing)
+        store_service(tx, tx.with_indexes(service, existing), existing)
     return None
 
 
-def _store_service(tx: Transaction, service: Service, existing: Service | None) -> None:
+def store_service(tx: Transaction, service: Service, existing: Service | None) -> None:
+    """Write an instance that has its indexes, without validating it."""
     if existing is not None:
         _unlink_destination(tx, existing)
         if fold(existing.name) != fold(service.name):

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 import uuid
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from itertools import islice
 from typing import Final, Self
 
@@ -70,9 +70,20 @@ def find_method(reader: Reader, name: str) -> AclAuthMethod | None:
     return _METHODS.get(reader, name.lower())
 
 
-def _find_rule(reader: Reader, rule_id: str) -> BindingRule | None:
+def find_rule(reader: Reader, rule_id: str) -> BindingRule | None:
     owner = _RULE_IDS.get(reader, rule_id.lower())
     return None if owner is None else _RULES.get(reader, owner.method, rule_id.lower())
+
+
+def all_rules(reader: Reader) -> Iterator[BindingRule]:
+    """The binding rules, by auth method."""
+    return _RULES.scan(reader)
+
+
+def store_rule(tx: Transaction, rule: BindingRule) -> None:
+    _RULES.put(tx, rule, rule.auth_method.lower(), rule.id)
+    _RULE_IDS.put(tx, _Owner(rule.auth_method.lower()), rule.id)
+    _mark_rule_changed(tx, rule)
 
 
 def _remove_rule(tx: Transaction, rule: BindingRule) -> None:
@@ -190,7 +201,7 @@ class SetBindingRule(AclCommand, tag="acl-binding-set", frozen=True, kw_only=Tru
         """The auth method of the rule."""
         name = self.rule.auth_method
         if self.rule.id:
-            known = _find_rule(reader, self.rule.id)
+            known = find_rule(reader, self.rule.id)
             if known is None:
                 return Refused(f"cannot find binding rule {self.rule.id}")
             if name.lower() not in ("", known.auth_method.lower()):
@@ -206,10 +217,8 @@ class SetBindingRule(AclCommand, tag="acl-binding-set", frozen=True, kw_only=Tru
         if isinstance(method, Refused):
             return method
         rule = replace(self.rule, id=self.rule.id.lower() or self.new_id, auth_method=method.name)
-        rule = tx.with_indexes(rule, _find_rule(tx, rule.id))
-        _RULES.put(tx, rule, method.name.lower(), rule.id)
-        _RULE_IDS.put(tx, _Owner(method.name.lower()), rule.id)
-        _mark_rule_changed(tx, rule)
+        rule = tx.with_indexes(rule, find_rule(tx, rule.id))
+        store_rule(tx, rule)
         return rule
 
 
@@ -221,7 +230,7 @@ class DeleteBindingRule(AclCommand, tag="acl-binding-delete", frozen=True, kw_on
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("binding rule", self.id):
             return Refused(error)
-        if rule := _find_rule(tx, self.id):
+        if rule := find_rule(tx, self.id):
             _remove_rule(tx, rule)
         return None
 
@@ -241,7 +250,7 @@ class CompleteLogin(InternalAclCommand, TokenMaker, tag="acl-login", frozen=True
         if (
             method is None
             or method.modify_index != self.method_index
-            or any(_find_rule(tx, rule.id) != rule for rule in self.rules)
+            or any(find_rule(tx, rule.id) != rule for rule in self.rules)
         ):
             return Refused("the auth method has changed during the login; try again")
         token = with_current_links(tx, with_merged_identities(self.completed(self.token)))
@@ -308,7 +317,7 @@ class GetBindingRule(AclQuery, tag="acl-binding", frozen=True, kw_only=True):
 
     def run(self, reader: Reader) -> tuple[int, BindingRule | Refused | None]:
         error = lookup_error("binding rule", self.id)
-        return max_index(reader, _INDEX), Refused(error) if error else _find_rule(reader, self.id)
+        return max_index(reader, _INDEX), Refused(error) if error else find_rule(reader, self.id)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (_topic("rule", self.id),)

@@ -1,0 +1,106 @@
+"""Makes a dump of the state in a Consul snapshot (`registry.state.backup.consul`)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Coroutine, Iterable
+from itertools import takewhile
+from typing import IO, Any
+
+from registry.agent.facade import AgentFacade
+from registry.agent.snapshot_file import STATE_BYTES_MAX, ConvertState, spool
+from registry.errors import Corrupt, Rejected
+from registry.runtime.background import Throttle
+from registry.server.peers.calls import DumpCall
+from registry.state.authority import AUTHORITY_KEY
+from registry.state.backup.consul.importer import Destination
+from registry.state.backup.dump import Pair, StateDump, read_dump, write_dump
+from registry.state.machine import SCHEMA
+from registry.storage.store import Batch
+from registry.values.consul_report import ConsulReport
+
+logger = logging.getLogger("registry.agent")
+
+
+class SnapshotRefused(Rejected):
+    """A snapshot of Consul has a record that can be neither taken nor skipped."""
+
+
+def convert(
+    state: IO[bytes],
+    meta: dict[str, Any],
+    destination: Destination,
+    throttle: Throttle,
+    kept: Iterable[Pair] = (),
+) -> tuple[IO[bytes], ConsulReport]:
+    """Return the rewound dump, which also has the rows `kept`, and the report.
+
+    Restore it only if the report refuses nothing. Raises `Corrupt` and `StorageError`.
+    """
+    # Few agents ever need SQLite.
+    from registry.state.backup.consul.conversion import convert_state
+    from registry.state.backup.consul.scratch import scratch_store
+
+    if type(index := meta.get("Index")) is not int:
+        raise Corrupt("meta.json has no index")
+    dump, batch, now_ms = spool(), Batch(), time.time_ns() // 1_000_000
+    try:
+        with scratch_store(2 * STATE_BYTES_MAX) as store:
+            report = convert_state(
+                state,
+                store,
+                SCHEMA.modules,
+                destination,
+                index=index,
+                now_ms=now_ms,
+                throttle=throttle,
+            )
+            for key, value in kept:
+                batch.put(key, value)
+            store.write(batch)
+            for chunk in throttle.through(write_dump(store), items_per_look=1):
+                dump.write(chunk)
+    except BaseException:
+        dump.close()
+        raise
+    dump.seek(0)
+    return dump, report
+
+
+def converter_of(agent: AgentFacade) -> ConvertState:
+    """Return the conversion for the agent's cluster. It runs in a thread beside this event loop.
+
+    The cluster keeps the authority of `auto_encrypt`, so that the certificates of its agents stay
+    valid. The function raises `SnapshotRefused`, and the errors of `convert` and of calls.
+    """
+    loop = asyncio.get_running_loop()
+
+    def wait(work: Coroutine[Any, Any, Any]) -> Any:
+        # With a limit, because a loop that is stopping may never start the work.
+        return asyncio.run_coroutine_threadsafe(work, loop).result(DumpCall.takes_s)
+
+    destination = Destination(agent.datacenter, agent.plugins.login_types(), wait)
+
+    def convert_for_agent(state: IO[bytes], meta: dict[str, Any], throttle: Throttle) -> IO[bytes]:
+        kept = _authority_rows(wait(agent.backend.ask(DumpCall())), throttle)
+        dump, report = convert(state, meta, destination, throttle, kept)
+        if refusal := report.refusal():
+            dump.close()
+            raise SnapshotRefused(refusal)
+        for verdict, findings in ("skips", report.skipped), ("warns of", report.warnings):
+            for each in findings:
+                logger.warning(
+                    "the restore of a Consul snapshot %s %d %s", verdict, each.count, each
+                )
+        return dump
+
+    return convert_for_agent
+
+
+def _authority_rows(dump: StateDump, throttle: Throttle) -> list[Pair]:
+    """Only a dump has the key of the authority. Few tables come before it."""
+    with dump:
+        rows = takewhile(lambda row: row[0] <= AUTHORITY_KEY, read_dump(dump.chunks))
+        return [row for row in throttle.through(rows) if row[0] == AUTHORITY_KEY]

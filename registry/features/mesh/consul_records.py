@@ -1,0 +1,39 @@
+"""Converts the configuration entries of a Consul snapshot. Those of other kinds are skipped."""
+
+from __future__ import annotations
+
+import io
+from typing import Any, Final
+
+from registry.features.mesh.entries import ENTRY_KINDS, read_entry, store_entry
+from registry.features.mesh.settings import SETTINGS
+from registry.state.backup.consul.fields import Fields, plain
+from registry.state.backup.consul.importer import Converters, Importer, RecordSkipped
+from registry.state.backup.consul.stream import BadRecord, RecordStream
+from registry.values.consul_report import add_finding
+from registry.values.quote import quote
+
+
+def _entry(importer: Importer, record: Any) -> None:
+    """The record is bytes with two values: the kind, and the request that writes the entry."""
+    if not isinstance(record, bytes):
+        raise BadRecord("a configuration entry is not bytes")
+    stream = RecordStream(io.BytesIO(record))
+    if (kind := plain(stream.value())) not in ENTRY_KINDS:
+        reason = f"no service mesh for the kind {quote(str(kind)[:64])}"
+        add_finding(importer.report.skipped, "configuration entries", reason)
+        return
+    given = Fields(stream.value()).pop("Entry")
+    if isinstance(given, bytes):  # proxy defaults are encoded once more
+        given = RecordStream(io.BytesIO(given)).value()
+    fields = Fields(given)
+    with importer.record("configuration entries", f"{kind}/{plain(fields.peek('Name'))}", fields):
+        fields.ignore("Hash")
+        try:
+            entry = read_entry({**fields.settings(SETTINGS[kind]), "Kind": kind})
+        except ValueError as error:
+            raise RecordSkipped(str(error)) from None
+        store_entry(importer.tx, entry, None)
+
+
+CONSUL_RECORDS: Final[Converters] = {22: _entry}

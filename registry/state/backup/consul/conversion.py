@@ -1,0 +1,104 @@
+"""Converts Consul's `state.bin`, record by record."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from types import ModuleType
+from typing import IO, Any, Final
+
+from registry.errors import Corrupt
+from registry.runtime.background import Throttle
+from registry.state.backup.consul import core
+from registry.state.backup.consul.fields import Fields
+from registry.state.backup.consul.importer import Destination, Importer, ImportTransaction
+from registry.state.backup.consul.scratch import ScratchStore
+from registry.state.backup.consul.stream import BadRecord, RecordStream
+from registry.state.backup.rows import INDEX_MAX
+from registry.values.bounds import Unsigned
+from registry.values.consul_report import ConsulReport, add_finding
+
+#: The changes of records with this size are written together. They take many times the memory.
+_BATCH_BYTES: Final = 128 << 10
+
+#: After a restore no answer has a lower index than the restore, so tombstones have no effect.
+_NOT_NEEDED: Final = {
+    5: "tombstones",
+    29: "lists of unfinished writes",
+    31: "system metadata",
+    34: "system metadata",
+    69: "partitions",  # their records are refused, unless it is the default one
+}
+
+_NO_MESH, _NO_PEERING = "no service mesh", "no peering"
+#: These are not even decoded: some have private keys.
+_SKIPPED: Final = {
+    10: ("network areas", "a feature of Consul Enterprise"),
+    12: ("intentions", _NO_MESH),
+    **dict.fromkeys((13, 14, 15, 21), ("records of the mesh's CA", _NO_MESH)),
+    30: ("federation states", _NO_MESH),
+    **dict.fromkeys((32, 33, 43), ("virtual IPs", _NO_MESH)),
+    **dict.fromkeys((35, 38, 40), ("records of peerings", _NO_PEERING)),
+    42: ("resources", "no v2 resource API"),
+}
+
+
+def convert_state(
+    state: IO[bytes],
+    store: ScratchStore,
+    modules: Iterable[ModuleType],
+    destination: Destination,
+    *,
+    index: int,
+    now_ms: int,
+    throttle: Throttle,
+) -> ConsulReport:
+    """Write the records of `state` into the empty `store`. Use it only if nothing was refused.
+
+    `modules` are those of the schema, and `index` is that of the snapshot. Raises `Corrupt` if the
+    data is damaged.
+    """
+    modules = (core, *modules)
+    converters: dict[int, Callable[[Importer, Any], None]] = {}
+    for module in modules:
+        converters |= getattr(module, "CONSUL_RECORDS", {})
+    stream = RecordStream(state)
+    index = max(index, _last_index(stream))
+    if index >= INDEX_MAX:
+        raise Corrupt(f"the index {index} is too high")
+    importer = Importer(ImportTransaction(store, index, now_ms), destination, ConsulReport())
+    # The index of a restore rises above that of each row.
+    importer.tx.mark_changed("consul-snapshot")
+    written = 0
+    for number, kind in enumerate(iter(stream.next_type, None), 1):
+        try:
+            if convert := converters.get(kind):
+                convert(importer, stream.value())
+            else:
+                stream.skip()
+                _note_skipped(importer.report, kind)
+        except BadRecord as error:
+            raise Corrupt(f"record {number} of state.bin (type {kind}): {error}") from None
+        if stream.position - written >= _BATCH_BYTES:
+            store.write(importer.tx.batch())
+            importer.tx, written = ImportTransaction(store, index, now_ms), stream.position
+        throttle.step()
+    for module in modules:
+        if hasattr(module, "after_consul_records"):
+            module.after_consul_records(importer, throttle)
+    store.write(importer.tx.batch())
+    return importer.report
+
+
+def _last_index(stream: RecordStream) -> int:
+    try:
+        return int(Fields(stream.value()).take("LastIndex", Unsigned))
+    except BadRecord as error:
+        raise Corrupt(f"the header of state.bin: {error}") from None
+
+
+def _note_skipped(report: ConsulReport, kind: int) -> None:
+    if noun := _NOT_NEEDED.get(kind):
+        report.not_needed[noun] = report.not_needed.get(noun, 0) + 1
+    else:
+        unknown = f"records of type {kind}", "this version does not know the type"
+        add_finding(report.skipped, *_SKIPPED.get(kind, unknown))

@@ -1,0 +1,222 @@
+"""Reads the fields of Consul's records into our types.
+
+Consul's fields mostly have the names of ours, in another spelling, so the annotations of our
+records say how to read them. An empty value may be nil or missing.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from functools import cache
+from math import isfinite
+from types import UnionType
+from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from registry.state.backup.consul.stream import BadRecord
+from registry.state.bounds import NESTING_MAX
+from registry.values.absent_features import DEFAULT_SCOPE
+from registry.values.bounds import Unsigned
+from registry.values.proxy_settings import Setting
+
+_Struct = TypeVar("_Struct", bound=msgspec.Struct)
+
+#: Go's binary form of a time: version, seconds since the year 1, nanoseconds, zone in minutes.
+_TIME: Final = struct.Struct(">BqIh")
+_UTC: Final = -1
+_YEAR_1970_S: Final = 62_135_596_800
+_YEAR_9999_S: Final = 315_506_361_600
+
+_SCOPES: Final = ("Namespace", "Partition")
+
+
+class Fields:
+    """The fields of one object that were not read yet. All methods raise `BadRecord`.
+
+    Names are those of our records, or Consul's. Objects within this one share its sets.
+    """
+
+    __slots__ = ("_left", "_names", "scopes", "unknown")
+
+    def __init__(self, value: Any, outer: Fields | None = None) -> None:
+        given: dict[bytes, Any] = _typed({} if value is None else value, dict, "an object")
+        self._names = {name.lower(): name for name in given}
+        self._left = given
+        #: The fields that have a value, although our records lack them.
+        self.unknown: set[str] = outer.unknown if outer else set()
+        #: The namespaces and partitions that the record names. Only Consul Enterprise has any.
+        self.scopes: set[str] = outer.scopes if outer else set()
+
+    def peek(self, name: str) -> Any:
+        """The value as it was decoded, or None."""
+        return self._left.get(self._names.get(_spelling(name), b""))
+
+    def pop(self, name: str) -> Any:
+        """Like `peek`, and the field counts as read."""
+        return self._left.pop(self._names.get(_spelling(name), b""), None)
+
+    def ignore(self, *names: str) -> None:
+        for name in names:
+            self.pop(name)
+
+    def take(self, name: str, hint: Any) -> Any:
+        """The value of a field as this type."""
+        return _reader(hint)(self.pop(name), name, self)
+
+    def inner(self, name: str) -> Fields:
+        return Fields(self.pop(name), self)
+
+    def objects(self, name: str) -> list[Any]:
+        """The items of a list, as they were decoded."""
+        return list(_scalar(list)(self.pop(name), name, self))
+
+    def time(self, name: str) -> tuple[int, int]:
+        """Milliseconds since 1970, and the zone in seconds. 0 only if the time is not set."""
+        if not (raw := self.take(name, bytes)):
+            return 0, 0
+        if len(raw) not in (_TIME.size, _TIME.size + 1):  # version 2 adds the seconds of the zone
+            raise BadRecord(f"{name} is not a time")
+        _, seconds, nanoseconds, zone = _TIME.unpack_from(raw)
+        if not (0 <= seconds < _YEAR_9999_S and nanoseconds < 10**9 and abs(zone) < 24 * 60):
+            raise BadRecord(f"{name} is out of range")
+        if not seconds and not nanoseconds:
+            return 0, 0
+        time_ms = (seconds - _YEAR_1970_S) * 1000 + nanoseconds // 10**6
+        return max(1, time_ms), 0 if zone == _UTC else zone * 60
+
+    def build(self, kind: type[_Struct], /, **stated: Any) -> _Struct:
+        """Read all remaining fields into a record. `stated` are values that it gets as they are."""
+        for name, read in _readers(kind):
+            if name not in stated:
+                stated[name] = read(self.pop(name), name, self)
+        self.finish()
+        return kind(**stated)
+
+    def settings(self, table: tuple[Setting, ...]) -> dict[str, Any]:
+        """Read all remaining fields as mesh settings, without those that are not set."""
+        found = {}
+        for field in table:
+            if (value := self.pop(field.name)) is None:
+                continue
+            value = self._setting(field, value)
+            if value or (field.fields and not field.many) or field.kind == "limit":
+                found[field.name] = value
+        self.finish()
+        return found
+
+    def _setting(self, field: Setting, value: Any) -> Any:
+        def one(item: Any) -> Any:
+            return Fields(item, self).settings(field.fields) if field.fields else plain(item)
+
+        if field.many == "[":
+            return list(map(one, _typed(value, list, field.name)))
+        if field.many:
+            return {_text(key): one(item) for key, item in _typed(value, dict, field.name).items()}
+        return one(value)
+
+    def finish(self) -> None:
+        """Note the fields that were not read."""
+        for raw, value in self._left.items():
+            if _is_empty(value):
+                continue
+            name = _text(raw)
+            if name == "EnterpriseMeta":
+                Fields(value, self).finish()
+            elif name in _SCOPES:
+                self.scopes.add(_text(_typed(value, bytes, name)))
+            elif not (name.endswith(_SCOPES) and value == DEFAULT_SCOPE.encode()):
+                self.unknown.add(name)
+        self._left = {}
+
+
+@cache
+def _spelling(name: str) -> bytes:
+    return name.removesuffix("_ns").replace("_", "").lower().encode()
+
+
+def _typed(value: Any, kind: type, name: str) -> Any:
+    if type(value) is not kind:
+        raise BadRecord(f"{name} has the wrong type")
+    return value
+
+
+def _text(raw: bytes) -> str:
+    """Go's strings may have any bytes. Consul's API shows them with the same replacement."""
+    return raw.decode("utf-8", "replace")
+
+
+def _is_empty(value: Any, levels: int = NESTING_MAX) -> bool:
+    if levels and isinstance(value, dict):
+        return all(_is_empty(each, levels - 1) for each in value.values())
+    return not value
+
+
+def plain(value: Any, levels: int = NESTING_MAX) -> Any:
+    """Convert an untyped value to JSON data."""
+    if not levels:
+        raise BadRecord("a value is nested too deeply")
+    if isinstance(value, bytes):
+        return _text(value)
+    if isinstance(value, list):
+        return [plain(each, levels - 1) for each in value]
+    if isinstance(value, dict):
+        return {_text(key): plain(each, levels - 1) for key, each in value.items()}
+    if isinstance(value, float) and isfinite(value):  # Go reads each number of JSON as a float
+        return int(value) if value.is_integer() and abs(value) < 1 << 63 else value
+    if value is None or isinstance(value, int):
+        return value
+    raise BadRecord("a value is not JSON data")
+
+
+#: Takes a value, the name of its field, and the object that has it.
+_Read = Callable[[Any, str, Fields], Any]
+
+
+def _read_unsigned(value: Any, name: str, _: Fields) -> int:
+    number: int = 0 if value is None else _typed(value, int, name)
+    if number < 0:
+        raise BadRecord(f"{name} is negative")
+    return number
+
+
+def _scalar(kind: type) -> _Read:
+    return lambda value, name, _: kind() if value is None else _typed(value, kind, name)
+
+
+_LEAVES: Final[dict[Any, _Read]] = {
+    str: lambda value, name, _: "" if value is None else _text(_typed(value, bytes, name)),
+    Unsigned: _read_unsigned,
+    **{kind: _scalar(kind) for kind in (bytes, int, float, bool)},
+}
+
+
+@cache
+def _readers(kind: type[msgspec.Struct]) -> tuple[tuple[str, _Read], ...]:
+    hints = get_type_hints(kind, include_extras=True)
+    return tuple((name, _reader(hints[name])) for name in kind.__struct_fields__)
+
+
+@cache
+def _reader(hint: Any) -> _Read:
+    if hint in _LEAVES:
+        return _LEAVES[hint]
+    if hint is Any:
+        return lambda value, name, outer: plain(value)
+    origin, arguments = get_origin(hint), get_args(hint)
+    if origin is None:
+        return lambda value, name, outer: Fields(value, outer).build(hint)
+    read = _reader(arguments[1] if origin is dict else arguments[0])
+    if origin in (Union, UnionType):  # `X | None`
+        return lambda value, name, outer: None if value is None else read(value, name, outer)
+    if origin is dict:
+        return lambda value, name, outer: {
+            _text(key): read(item, name, outer)
+            for key, item in _scalar(dict)(value, name, outer).items()
+        }
+    if origin in (list, tuple):
+        return lambda value, name, outer: origin(
+            read(item, name, outer) for item in _scalar(list)(value, name, outer)
+        )
+    return read  # `Annotated`

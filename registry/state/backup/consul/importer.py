@@ -1,0 +1,127 @@
+"""What the function that converts a record of Consul works with."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+import msgspec
+
+from registry.errors import Rejected
+from registry.hooks import LoginType
+from registry.state.backup.consul.fields import Fields
+from registry.state.backup.consul.stream import BadRecord
+from registry.state.backup.rows import INDEX_MAX
+from registry.state.base import Refused, Transaction
+from registry.storage.store import Reader
+from registry.values.absent_features import DEFAULT_SCOPE
+from registry.values.bounds import Unsigned
+from registry.values.consul_report import ConsulReport, add_finding
+from registry.values.quote import quote
+
+_Record = TypeVar("_Record", bound=msgspec.Struct)
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """The cluster for which a snapshot is converted."""
+
+    #: For nodes without one: old versions of Consul do not save it.
+    datacenter: str
+    login_types: Sequence[LoginType]
+    #: Runs a coroutine from the converting thread, and returns its result.
+    wait: Callable[[Coroutine[Any, Any, Any]], Any]
+
+
+class RecordSkipped(Rejected):
+    """Raised within `Importer.record`, with the reason: the snapshot is restored without it."""
+
+
+class RecordRefused(Rejected):
+    """Raised within `Importer.record`, with the reason: the snapshot cannot be restored."""
+
+
+def refuse_on(error: object) -> None:
+    """Raise `RecordRefused` if `error` is a `Refused` or a text. Other results pass."""
+    if isinstance(error, Refused):
+        raise RecordRefused(error.reason)
+    if error and isinstance(error, str):
+        raise RecordRefused(error)
+
+
+class ImportTransaction(Transaction):
+    """A transaction in which commands give their records the indexes that they had in Consul."""
+
+    __slots__ = ("record_indexes",)
+
+    def __init__(self, below: Reader, index: int, now_ms: int) -> None:
+        super().__init__(below, index, now_ms)
+        self.record_indexes = index, index
+
+    def with_indexes(self, new: _Record, old: Any) -> _Record:
+        created, modified = self.record_indexes
+        return msgspec.structs.replace(new, create_index=created, modify_index=modified)
+
+
+@dataclass(slots=True)
+class Importer:
+    """One conversion. `tx` is replaced between records."""
+
+    tx: ImportTransaction
+    destination: Destination
+    report: ConsulReport
+
+    @contextmanager
+    def record(
+        self, kind: str, name: str, fields: Fields, *, exact: bool = False
+    ) -> Iterator[None]:
+        """Convert one record in the block, which reads all `fields`, and add it to the report.
+
+        `kind` is a plural, and `name` must not be a secret. A record with a field that our records
+        lack is refused if it must be `exact`, and otherwise taken with a warning.
+        """
+        report = self.report
+        self.tx.record_indexes = self.indexes(
+            fields.take("CreateIndex", Unsigned), fields.take("ModifyIndex", Unsigned)
+        )
+        try:
+            try:
+                yield
+            finally:  # this is the better reason: a name may be a duplicate in another namespace
+                _validate_scopes(fields)
+            if exact and fields.unknown:
+                raise RecordRefused(f"the field {min(fields.unknown)} is not supported")
+        except RecordSkipped as reason:
+            add_finding(report.skipped, kind, str(reason), name)
+        except RecordRefused as reason:
+            add_finding(report.refused, kind, str(reason), name)
+        else:
+            self.count(kind)
+            for field in sorted(fields.unknown):
+                self.warn(kind, name, f"taken without the field {field}")
+
+    def indexes(self, created: int, modified: int) -> tuple[int, int]:
+        """The indexes for a record with these. Old versions of Consul save nodes without any."""
+        if created > INDEX_MAX or modified > INDEX_MAX:
+            raise BadRecord("its index is too high")
+        return created or self.tx.index, modified or self.tx.index
+
+    def count(self, kind: str) -> None:
+        self.report.taken[kind] = self.report.taken.get(kind, 0) + 1
+
+    def warn(self, kind: str, name: str, reason: str) -> None:
+        add_finding(self.report.warnings, kind, reason, name)
+
+
+def _validate_scopes(fields: Fields) -> None:
+    if others := fields.scopes - {DEFAULT_SCOPE}:
+        raise RecordRefused(
+            f"the namespace or partition is {quote(min(others))}, "
+            f"and only {quote(DEFAULT_SCOPE)} is supported"
+        )
+
+
+#: Type of a record -> the function that converts its decoded value. It may raise `BadRecord`.
+Converters = Mapping[int, Callable[[Importer, Any], None]]

@@ -1,0 +1,70 @@
+"""What a restore does with the records of a Consul snapshot. The JSON form has Pascal case."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from registry.values.limits import printable
+from registry.values.quote import quote
+
+#: A finding names this many of its records, each with this many characters.
+NAMES_MAX: Final = 5
+_NAME_LENGTH_MAX: Final = 128
+
+#: Different findings in one list. Further ones are counted together.
+FINDINGS_MAX: Final = 100
+
+
+class Finding(msgspec.Struct, rename="pascal"):
+    """The records of one kind to which one reason applies. No field has a secret."""
+
+    kind: str  # a plural, such as "tokens"
+    reason: str
+    count: int = 0
+    names: list[str] = []  # of the first records
+
+    def __str__(self) -> str:
+        more = ", …" if self.count > len(self.names) else ""
+        names = f" ({', '.join(map(quote, self.names))}{more})" if self.names else ""
+        return f"{self.kind}{names}: {self.reason}"
+
+
+class ConsulReport(msgspec.Struct, rename="pascal"):
+    """The snapshot can be restored unless `refused` has a finding."""
+
+    #: The number of records by kind.
+    taken: dict[str, int] = {}
+    #: Consul's own bookkeeping, without which nothing is lost.
+    not_needed: dict[str, int] = {}
+    #: Records that are taken, but with a loss or a limitation.
+    warnings: list[Finding] = []
+    skipped: list[Finding] = []
+    refused: list[Finding] = []
+
+    def refusal(self) -> str | None:
+        """One line that says why the snapshot cannot be restored, or None."""
+        if not self.refused:
+            return None
+        others = sum(each.count for each in self.refused[1:])
+        more = f" `registry snapshot inspect` lists {others} more." if others else ""
+        return (
+            f"{self.refused[0]}.{more} "
+            "Change or delete these records in Consul, and save a new snapshot"
+        )
+
+
+def add_finding(findings: list[Finding], kind: str, reason: str, name: str = "") -> None:
+    """Count one record in a list of a report."""
+    reason = printable(reason)
+    found = next((each for each in findings if each.reason == reason and each.kind == kind), None)
+    if found is None:
+        if len(findings) == FINDINGS_MAX:
+            findings.append(Finding("further records", "other reasons"))
+        elif len(findings) < FINDINGS_MAX:
+            findings.append(Finding(kind, reason))
+        found = findings[-1]
+    found.count += 1
+    if name and len(found.names) < NAMES_MAX:
+        found.names.append(name[:_NAME_LENGTH_MAX])
