@@ -50,6 +50,12 @@ def decode(data: bytes) -> Any:
     )
 
 
+def decode_with_kind(data: bytes) -> Any:
+    """Like `decode`, for a text and then a struct. The text becomes the struct's `Kind`."""
+    values = decode(b"\x92" + data)  # as an array of two
+    return {**values[1], "Kind": values[0]} if isinstance(values[1], dict) else values
+
+
 def packer() -> msgpack.Packer:
     """Return an encoder that writes text and bytes as raw."""
     return msgpack.Packer(use_bin_type=False, unicode_errors="surrogateescape")
@@ -99,12 +105,16 @@ _FORMS: Final[Mapping[str, _Form]] = {
     **dict.fromkeys(("CreateTime", "ExpirationTime"), _GO_TIME),
     **dict.fromkeys(("Interval", "Timeout", "DeregisterCriticalServiceAfter"), _DURATION),
     **dict.fromkeys(("ExpirationTTL", "MaxTokenTTL"), _DURATION),
+    **dict.fromkeys(("ConnectTimeout", "RequestTimeout", "IdleTimeout"), _DURATION),
+    **dict.fromkeys(("LastContact", "LastContactThreshold", "ServerStabilizationTime"), _DURATION),
+    **dict.fromkeys(("StableSince", "LastSuccess", "LastError"), _GO_TIME),
 }
 
 #: Fields that are maps and no structs. Their keys are the user's, and their values stay unchanged.
 _MAPS: Final = frozenset(
     {"Meta", "NodeMeta", "ServiceMeta", "TaggedAddresses", "ServiceTaggedAddresses"}
     | {"Config", "Header", "SidecarService"}
+    | {"Subsets", "Add", "Set", "Arguments", "Messages"}
 )
 
 #: Fields that only the client agent itself uses, by the name of the field that holds their struct.

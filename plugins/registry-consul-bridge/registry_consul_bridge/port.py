@@ -21,6 +21,7 @@ from .messages import Request
 from .methods import METHODS, CallError, answer
 from .settings import read_authorities
 from .single_stream import SingleStream
+from .snapshots import serve_snapshot
 from .streams import Streams
 from .yamux import Yamux
 
@@ -64,12 +65,15 @@ async def serve(kind: int, context: PluginContext, connection: ServerConnection)
         kind, received = received[0], received[1:]
         if kind in (Kind.TLS, Kind.APPLICANT):
             raise Rejected("it starts TLS within TLS")
-    if kind not in (Kind.PLAIN, Kind.YAMUX, Kind.APPLICANT):
+    if kind not in (Kind.PLAIN, Kind.YAMUX, Kind.APPLICANT, Kind.SNAPSHOT):
         raise Rejected(_REFUSALS.get(kind, "it speaks a protocol that Consul's clients do not use"))
     await connection.establish()
     caller = Caller(connection.address, connection.is_encrypted, connection.is_verified)
     is_applicant = kind == Kind.APPLICANT
     with _counted(context, Kind(kind)):
+        if kind == Kind.SNAPSHOT:
+            await serve_snapshot(context, caller, connection, received)
+            return
         await Streams(
             connection,
             Yamux() if kind == Kind.YAMUX else SingleStream(),

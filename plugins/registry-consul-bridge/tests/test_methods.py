@@ -95,7 +95,7 @@ async def test_calls_of_later_versions() -> None:
         assert [each["Node"] for each in reply["ServiceNodes"]] == ["c"]
 
         refused: dict[str, tuple[str, dict[str, Any]]] = {
-            "rpc: can't find method Intention.List": ("Intention.List", {}),
+            "rpc: can't find method Status.RaftStats": ("Status.RaftStats", {}),
             "cluster peering is not part": ("Catalog.ListNodes", {"PeerName": "other"}),
             "Namespaces are a": (
                 "KVS.Apply",

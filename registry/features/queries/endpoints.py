@@ -127,6 +127,7 @@ _CONNECT = Parsed(
     invalid=ErrorResponse(500, f"Error parsing 'connect' value: {NO_BOOL}"),
 )
 _AGENT = Parameter("agent", "The node that `_agent` in the query stands for; by default this one.")
+_IP = Parameter("ip", "The address that `_ip` stands for; by default that of the client.")
 
 _NOT_FOUND = ErrorResponse(404, "Query not found")
 _HAS_ID = ErrorResponse(500, "ID must be empty when creating a new prepared query")
@@ -264,7 +265,16 @@ async def list_queries(request: ApiRequest) -> ReadResponse[list[QueryView]]:
 
 
 _BY_NAME: Parts = (_NAME, *READ, _LIMIT, _NOT_FOUND, *_UNRUNNABLE)
-_EXECUTION: Parts = (*_BY_NAME, _EXECUTE, CACHED, NEAR, _AGENT, _CONNECT, indexed(ExecutionView))
+_EXECUTION: Parts = (
+    *_BY_NAME,
+    _EXECUTE,
+    CACHED,
+    NEAR,
+    _AGENT,
+    _IP,
+    _CONNECT,
+    indexed(ExecutionView),
+)
 _EXPLANATION: Parts = (*_BY_NAME, _EXPLAIN, indexed(ExplanationView))
 
 
@@ -358,7 +368,7 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     # Executing a query has no index to wait for.
     options = msgspec.structs.replace(request.options, min_index=0, wait_ms=0)
     forwarded = request.headers.get("x-forwarded-for", "").partition(",")[0].strip()
-    client = forwarded or request.client[0]
+    client = _IP.of(request) or forwarded or request.client[0]
 
     async def run() -> QueryResult:
         ran = await execute(request.agent, query, options, client)

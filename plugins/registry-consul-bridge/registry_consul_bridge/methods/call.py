@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
@@ -60,6 +60,27 @@ class Rows:
 
     count: int
     parts: list[bytes]
+
+
+def encoded(value: Any) -> Iterator[bytes]:
+    """Yield the parts of an encoded value that may have `Rows`."""
+    if isinstance(value, Rows):
+        yield codec.packer().pack_array_header(value.count)
+        yield from value.parts
+    elif isinstance(value, dict) and _has_rows(value):
+        yield codec.packer().pack_map_header(len(value))
+        for name, item in value.items():
+            yield codec.encode(name)
+            yield from encoded(item)
+    else:
+        yield codec.encode(value)
+
+
+def _has_rows(struct: dict[str, Any], levels: int = 2) -> bool:
+    return any(
+        isinstance(each, Rows) or (levels > 1 and isinstance(each, dict) and _has_rows(each, 1))
+        for each in struct.values()
+    )
 
 
 def _unchanged(row: Any) -> Any:
@@ -136,6 +157,23 @@ class Call:
     context: PluginContext
     caller: Caller
     arguments: Mapping[str, Any]
+
+    @classmethod
+    def decoded(cls, context: PluginContext, caller: Caller, arguments: bytes) -> Call:
+        """Raises `CallError` if the arguments are not a struct."""
+        try:
+            given = codec.decode(arguments)
+            if isinstance(given, str):  # a write of a configuration entry
+                given = codec.decode_with_kind(codec.as_bytes(given))
+            if not isinstance(given, dict | None):
+                raise ValueError("not a struct")
+        except ValueError as error:
+            raise CallError(f"invalid arguments: {error}") from None
+        return cls(context, caller, given or {})
+
+    def having(self, **arguments: Any) -> Call:
+        """Return the call with these arguments replaced."""
+        return replace(self, arguments={**self.arguments, **arguments})
 
     def text(self, path: str) -> str:
         return self.argument(path, str)

@@ -180,6 +180,8 @@ async def test_near_the_address_of_the_client(api: Handlers, stored: str, asked:
     headers = {"x-forwarded-for": "10.9.9.9, 10.0.0.1"}
     response = await api.request("GET", f"/v1/query/q/execute?near={asked}", headers=headers)
     assert json.loads(response.body)["Nodes"][0]["Node"]["Node"] == "z"
+    result = await api.json("GET", f"/v1/query/q/execute?near={asked}&ip=10.9.9.9")
+    assert result["Nodes"][0]["Node"]["Node"] == "z"
 
 
 @pytest.mark.parametrize(

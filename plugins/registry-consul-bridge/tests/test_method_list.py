@@ -1,0 +1,52 @@
+"""Each method that a client agent of Consul 1.7 to 1.16 calls is served, or refused by name."""
+
+from __future__ import annotations
+
+import pytest
+from registry_consul_bridge.methods import METHODS, CallError, absent
+
+from support.bridge_calls import bridged
+
+_CLIENT_METHODS = {
+    "ACL": """Apply AuthMethodDelete AuthMethodList AuthMethodRead AuthMethodSet Authorize
+        BindingRuleDelete BindingRuleList BindingRuleRead BindingRuleSet Bootstrap BootstrapTokens
+        Get GetPolicy List Login Logout PolicyDelete PolicyList PolicyRead PolicyResolve PolicySet
+        ReplicationStatus RoleDelete RoleList RoleRead RoleResolve RoleSet TokenClone TokenDelete
+        TokenList TokenRead TokenSet""",
+    "AutoConfig": "InitialConfiguration",
+    "AutoEncrypt": "Sign",
+    "Catalog": """Deregister GatewayServices ListDatacenters ListNodes ListServices NodeServiceList
+        NodeServices Register ServiceList ServiceNodes VirtualIPForService""",
+    "ConfigEntry": "Apply Delete Get List ResolveServiceConfig",
+    "ConnectCA": "ConfigurationGet ConfigurationSet Roots Sign",
+    "Coordinate": "ListDatacenters ListNodes Node Update",
+    "DiscoveryChain": "Get",
+    "FederationState": "Get List ListMeshGateways",
+    "Health": "ChecksInState NodeChecks ServiceChecks ServiceNodes",
+    "Intention": "Apply Check Get List Match",
+    "Internal": """AssignManualServiceVIPs CatalogOverview EventFire ExportedPeeredServices
+        ExportedServicesForPeer GatewayIntentions GatewayServiceDump IntentionUpstreams
+        IntentionUpstreamsDestination KeyringOperation NodeDump NodeInfo PeeredUpstreams ServiceDump
+        ServiceGateways ServiceTopology""",
+    "KVS": "Apply Get List ListKeys",
+    "Operator": """AutopilotGetConfiguration AutopilotSetConfiguration AutopilotState
+        RaftGetConfiguration RaftRemovePeerByAddress RaftRemovePeerByID ServerHealth Usage""",
+    "PreparedQuery": "Apply Execute Explain Get List",
+    "Session": "Apply Get List NodeSessions Renew",
+    "Status": "Leader Peers Ping",
+    "Txn": "Apply Read",
+}
+
+
+def test_the_table_has_the_methods_of_client_agents_and_none_of_servers() -> None:
+    called = {f"{family}.{name}" for family, all in _CLIENT_METHODS.items() for name in all.split()}
+    assert set(METHODS) == called
+
+
+async def test_a_refusal_names_the_method_and_the_missing_feature() -> None:
+    async with bridged() as bridge:
+        for name in absent.methods:
+            with pytest.raises(CallError, match=f"^{name} is not served: .* not part of this reg"):
+                await bridge.call(name)
+        with pytest.raises(CallError, match="service mesh"):
+            await bridge.call("Intention.Match")
