@@ -28,6 +28,7 @@ class _Kind:
     plural: str
     path: str
     list_path: str
+    deleted: str | bool  # the reply to a deletion; Go cannot decode nil as one of these
     key: str = "ID"  # the field that identifies an object
 
     async def read(self, call: Call) -> Any:
@@ -45,17 +46,18 @@ class _Kind:
         key = call.text(f"{self.name}.{self.key}")
         return await _put(call, self.path, key, call.body(self.name))
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: Call) -> Any:
         await call.send("DELETE", f"{self.path}/", call.text(self.name + self.key))
+        return self.deleted
 
 
-_TOKEN: Final = _Kind("Token", "Tokens", "/v1/acl/token", "/v1/acl/tokens")
+_TOKEN: Final = _Kind("Token", "Tokens", "/v1/acl/token", "/v1/acl/tokens", "")
 
 for _kind in (
-    _Kind("Policy", "Policies", "/v1/acl/policy", "/v1/acl/policies"),
-    _Kind("Role", "Roles", "/v1/acl/role", "/v1/acl/roles"),
-    _Kind("BindingRule", "BindingRules", "/v1/acl/binding-rule", "/v1/acl/binding-rules"),
-    _Kind("AuthMethod", "AuthMethods", "/v1/acl/auth-method", "/v1/acl/auth-methods", "Name"),
+    _Kind("Policy", "Policies", "/v1/acl/policy", "/v1/acl/policies", ""),
+    _Kind("Role", "Roles", "/v1/acl/role", "/v1/acl/roles", ""),
+    _Kind("BindingRule", "BindingRules", "/v1/acl/binding-rule", "/v1/acl/binding-rules", True),
+    _Kind("AuthMethod", "AuthMethods", "/v1/acl/auth-method", "/v1/acl/auth-methods", True, "Name"),
 ):
     methods.add(f"ACL.{_kind.name}Read")(_kind.read)
     methods.add(f"ACL.{_kind.name}List")(_kind.list)
@@ -125,8 +127,8 @@ async def login(call: Call) -> Any:
 
 
 @methods.add("ACL.Logout")
-async def logout(call: Call) -> None:
-    await call.send("POST", "/v1/acl/logout")
+async def logout(call: Call) -> Any:
+    return (await call.send("POST", "/v1/acl/logout")).value()
 
 
 @methods.add("ACL.BootstrapTokens", "ACL.Bootstrap")

@@ -42,7 +42,9 @@ async def fire_event(call: Call) -> Any:
     """The client agent has encoded the event already, and has told its id to the sender."""
     event = Call.decoded(call.context, call.caller, codec.as_bytes(call.text("Payload")))
     parameters = [(name, event.text(field)) for field, name in _EVENT_PARAMETERS.items()]
-    payload = codec.as_bytes(event.text("p"))
+    payload = event.arguments.get("p")
+    if not isinstance(payload, bytes):  # only some versions use MessagePack's newer type for it
+        payload = codec.as_bytes(event.text("p"))
     reply = await call.send("PUT", "/v1/event/fire/", call.text("Name"), parameters, body=payload)
     return reply.meta
 

@@ -24,14 +24,11 @@ async def raft_configuration(call: Call) -> Any:
     return (await call.get("/v1/operator/raft/configuration")).value()
 
 
-@methods.add("Operator.RaftRemovePeerByID")
-async def remove_peer_by_id(call: Call) -> None:
-    await call.send("DELETE", "/v1/operator/raft/peer", "", [("id", call.text("ID"))])
-
-
-@methods.add("Operator.RaftRemovePeerByAddress")
-async def remove_peer_by_address(call: Call) -> None:
-    await call.send("DELETE", "/v1/operator/raft/peer", "", [("address", call.text("Address"))])
+@methods.add("Operator.RaftRemovePeerByID", "Operator.RaftRemovePeerByAddress")
+async def remove_peer(call: Call) -> Any:
+    field = "ID" if call.text("ID") else "Address"
+    await call.send("DELETE", "/v1/operator/raft/peer", "", [(field.lower(), call.text(field))])
+    return {}
 
 
 @methods.add("Operator.AutopilotGetConfiguration")

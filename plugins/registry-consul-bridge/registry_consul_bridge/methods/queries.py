@@ -41,7 +41,7 @@ async def get(call: Call) -> Any:
 @methods.add("PreparedQuery.Explain")
 async def explain(call: Call) -> Any:
     reply = await call.send("GET", "/v1/query/", call.text("QueryIDOrName") + "/explain")
-    return reply.value() | reply.meta
+    return reply.meta | reply.value()
 
 
 @methods.add("PreparedQuery.Execute")
@@ -54,4 +54,4 @@ async def execute(call: Call) -> Any:
     }
     name = call.text("QueryIDOrName") + "/execute"
     reply = await call.send("GET", "/v1/query/", name, parameters.items())
-    return await reply.struct("Nodes") | reply.meta
+    return reply.meta | await reply.struct("Nodes")
