@@ -23,10 +23,10 @@ class IsolatedServerProtocol(ServerProtocol, frozen=True, kw_only=True):
     record: PluginRecord
     hook: str
 
-    def for_connection(self) -> ProtocolInUse | None:
-        """Return the protocol with the plugin's current settings; None unless it is started."""
+    def for_connection(self) -> ProtocolInUse:
+        """Return the protocol with the plugin's current context and settings."""
         context = self.record.context
-        return None if context is None else ProtocolInUse(self, context, context.settings)
+        return ProtocolInUse(self, context, context.settings if context else None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,14 +34,16 @@ class ProtocolInUse:
     """Implements `registry.rpc.foreign.ForeignProtocol`."""
 
     _protocol: IsolatedServerProtocol
-    _context: PluginContext
+    _context: PluginContext | None  # None unless the plugin is started
     _settings: object
 
     @property
     def owner(self) -> str:
-        return self._context.plugin
+        return self._protocol.record.name
 
     async def serve(self, connection: _Connection) -> str:
+        if self._context is None:
+            return f"the plugin {self.owner} has not started yet, or has stopped"
         protocol = self._protocol
         serve = partial(protocol.serve, self._context, connection)
         refusal: str = await protocol.record.call_for_client(
@@ -50,7 +52,7 @@ class ProtocolInUse:
         return refusal
 
     def outdated_error(self) -> str | None:
-        is_same = self._context.settings == self._settings
+        is_same = self._context is None or self._context.settings == self._settings
         return None if is_same else "the settings of the plugin have changed"
 
 

@@ -51,8 +51,8 @@ class ServerPlugins:
     validators: Sequence[KvValidator] = ()
     login_types: Sequence[LoginType] = ()
     leader_tasks: Sequence[LeaderTask] = ()
-    #: By the first byte of a connection. A function returns None while its plugin is not started.
-    protocols: Mapping[int, Callable[[], ForeignProtocol | None]] = field(default_factory=dict)
+    #: By the first byte. Each returns the protocol for a new connection.
+    protocols: Mapping[int, Callable[[], ForeignProtocol]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-import msgpack
+import msgpack  # type: ignore[import-untyped]
 import msgspec
 
 from registry.errors import RemoteProtocolError

@@ -36,7 +36,7 @@ class Kind(enum.IntEnum):
     GRPC = 8
 
 
-_REFUSALS: Final = {
+_REFUSALS: Final[dict[int, str]] = {
     Kind.RAFT: "it is a Consul server, which cannot be in this cluster; stop it",
     Kind.GRPC: (
         "it is a Consul client that opens a connection for streaming, which is not served; it needs"

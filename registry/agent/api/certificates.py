@@ -25,6 +25,7 @@ class AgentCertificates:
 
     def authority(self) -> Read[str]:
         async def run(index: int, wait_s: float) -> Result[str]:
+            self._actor.reaches("path", "/v1/connect/ca/roots")
             result = await self._actor.fetch(GetAuthorityCertificate(), index, wait_s)
             if result.value is not None:
                 return result

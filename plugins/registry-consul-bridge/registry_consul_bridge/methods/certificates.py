@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.hashes import SHA1
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from registry.errors import RegistryError
-from registry.plugin_api import WAIT_S, AgentCertificate
+from registry.plugin_api import WAIT_S, AgentCertificate, Consistency
 
 from .. import codec
 from .call import Call, CallError, Methods
@@ -62,7 +62,7 @@ async def next_certificate(call: Call) -> dict[str, Any]:
 
 @methods.add("ConnectCA.Roots")
 async def roots(call: Call) -> dict[str, Any]:
-    mode = "stale" if call.argument("AllowStale", bool) else "default"
+    mode: Consistency = "stale" if call.argument("AllowStale", bool) else "default"
     with _as_call_errors():
         api = call.context.api.using(datacenter=call.text("Datacenter"), consistency=mode)
         authority = api.certificates.authority()
