@@ -156,6 +156,11 @@ def is_server(tags: Mapping[str, str]) -> bool:
     return tags.get("role") == SERVER_ROLE
 
 
+def is_consul(tags: Mapping[str, str]) -> bool:
+    """Whether the member is an agent of Consul."""
+    return not _is_ours(tags)
+
+
 def is_consul_server(tags: Mapping[str, str]) -> bool:
     """Whether the member is a server of Consul, which speaks neither our RPC nor our Raft."""
     return is_server(tags) and not _is_ours(tags)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import IO
+from functools import partial
+from typing import IO, Any
 
 from registry.agent.consul_snapshot import SnapshotRefused, converter_of
 from registry.agent.snapshot_file import STATE_BYTES_MAX, read_archive, spool, write_archive
@@ -12,14 +13,16 @@ from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
 from registry.http.bodies import BODY_TOO_LARGE
 from registry.http.errors import accepted
-from registry.http.operations import BYTES, Body, ErrorResponse, QueryFlag, indexed
-from registry.http.params import DATACENTER, STALE
+from registry.http.operations import BYTES, Body, ErrorResponse, Parameter, QueryFlag, indexed
+from registry.http.params import DATACENTER, STALE, uint_parameter
 from registry.http.targets import validate_datacenter
 from registry.runtime.background import in_background
 from registry.server.peers.calls import DumpCall, FactsCall
 from registry.server.restores import replace_state
+from registry.state.backup.restore import SwitchState
 from registry.state.backup.rows import BadRow
-from registry.state.base import ReadResult
+from registry.state.base import Command, ReadOptions, ReadResult
+from registry.state.kv import KvGet
 
 routes = Routes()
 
@@ -30,6 +33,10 @@ _BAD_ROW = ErrorResponse(400, "the snapshot cannot be restored: …")
 _CORRUPT = ErrorResponse(500, "failed to restore snapshot: …")
 _OVERTAKEN = ErrorResponse(409, "another restore came in between; nothing was restored")
 _STALE = QueryFlag("stale", "Not allowed: only the leader can restore.", errors=(_STALE_RESTORE,))
+_CHANGED = ErrorResponse(409, "the key has changed; nothing was restored")
+_NO_PAIR = ErrorResponse(400, "Bad request: give both key and cas, or neither")
+_KEY = Parameter("key", "The key whose modify index `cas` names.", errors=(_NO_PAIR,))
+_CAS = uint_parameter("cas", "Restore only if `key` has this modify index; 0: if it is missing.")
 _FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, errors=(BODY_TOO_LARGE,))
 
 #: How much of a response is read from disk at a time, and how much of a request is written.
@@ -54,12 +61,16 @@ async def _read_parts(file: IO[bytes]) -> AsyncIterator[bytes]:
         await asyncio.to_thread(file.close)  # deleting a large file takes time
 
 
-@routes.put("/v1/snapshot", DATACENTER, _STALE, _FILE, _BAD_ROW, _CORRUPT, _OVERTAKEN)
+@routes.put(
+    "/v1/snapshot", DATACENTER, _STALE, _KEY, _CAS, _FILE, _BAD_ROW, _CORRUPT, _OVERTAKEN, _CHANGED
+)
 async def restore(request: ApiRequest) -> None:
     """Replace the replicated state by a snapshot, which may be one of Consul."""
     validate_datacenter(request)
     if _STALE.of(request):
         raise _STALE_RESTORE.error()
+    if bool(_KEY.of(request)) != (_CAS.of(request) is not None):
+        raise _NO_PAIR.error()
     # The leader checks each piece. This only keeps strangers from filling the agent's disk.
     (await request.agent.permissions()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
@@ -74,9 +85,22 @@ async def restore(request: ApiRequest) -> None:
     finally:
         await asyncio.to_thread(archive.close)  # deleting a large file takes time
     try:
-        accepted(await replace_state(request.agent.write, state))
+        accepted(await replace_state(partial(_write_step, request), state))
     finally:
         await asyncio.to_thread(state.close)
+
+
+async def _write_step(request: ApiRequest, command: Command) -> Any:
+    """Write one command of a restore, and check `cas` before the last.
+
+    The pieces are staged by then, so another restore that ends after the check overtakes this one.
+    """
+    if isinstance(command, SwitchState) and (key := _KEY.of(request)):
+        query = KvGet(key=key.encode("utf-8", "surrogateescape"))
+        entry = (await request.agent.read(query, ReadOptions(mode="consistent"))).value
+        if (entry.modify_index if entry else 0) != _CAS.of(request):
+            raise _CHANGED.error()
+    return await request.agent.write(command)
 
 
 async def _receive(request: ApiRequest, file: IO[bytes]) -> None:

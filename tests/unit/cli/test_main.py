@@ -42,6 +42,10 @@ HEAVY_MODULES = (
     "uvloop",
 )
 
+SOURCE_FLAGS = (
+    "source-ca-file source-ca-path source-client-cert source-client-key source-tls-server-name "
+    "source-token source-token-file"
+)
 CLIENT_FLAGS = {
     "http-addr", "token", "token-file", "ca-file", "ca-path", "client-cert", "client-key",
     "tls-server-name",
@@ -140,6 +144,12 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "event": ("name node service tag", CLIENT_FLAGS),
     "exec": ("node prefix service shell tag verbose wait wait-repl", SERVER_FLAGS),
     "force-leave": ("partition prune wan", CLIENT_FLAGS),
+    "from-consul check": (f"format {SOURCE_FLAGS}", CLIENT_FLAGS),
+    "from-consul run": (
+        f"accept-warnings ignore-differences stop-command {SOURCE_FLAGS}",
+        CLIENT_FLAGS,
+    ),
+    "from-consul status": ("format", CLIENT_FLAGS),
     "info": ("", CLIENT_FLAGS),
     "join": ("partition wan", CLIENT_FLAGS),
     "keygen": ("", set()),

@@ -1,0 +1,249 @@
+"""Requests to the two clusters: Consul's, the source, and ours, the target."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import msgspec
+
+from registry.cli.command import CommandError
+from registry.cli.from_consul.steps import PLAN_KEY, Leader, OldServer, Plan
+from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
+from registry.errors import RemoteProtocolError
+from registry.membership.addresses import format_address, parse_address
+from registry.membership.agent_tags import is_consul
+from registry.runtime.private_files import open_private
+from registry.values.members import Member
+
+#: Consul holds a request for 7 s while it has no leader.
+TIMEOUT_S = 15.0
+
+#: For an agent that may have been stopped with its machine.
+PROBE_TIMEOUT_S = 3.0
+
+#: A server compresses its whole state before it sends the first byte.
+SNAPSHOT_TIMEOUT_S = 600.0
+
+PLAN_PATH = f"/v1/kv/{PLAN_KEY}"
+
+ANOTHER_RUN = f"Another `from-consul run` has changed the key {PLAN_KEY}. Let only one run."
+
+START_EMPTY = (
+    "Keep clients away from the new servers, and start them again with empty data directories, "
+    "joined only to each other."
+)
+
+
+def read(client: Client, path: str, **parameters: Any) -> Any:
+    """Return the parsed answer to a GET, or None for 404."""
+    answer = client.get(path, parameters, accept=(200, 404), timeout=TIMEOUT_S)
+    return answer.json() if answer.status == 200 else None
+
+
+def members_of(client: Client, **parameters: Any) -> list[Member]:
+    return msgspec.convert(read(client, "/v1/agent/members", **parameters) or [], list[Member])
+
+
+def peers_of(client: Client) -> tuple[OldServer, ...]:
+    """Return the Raft configuration as one of Consul's servers knows it."""
+    peers = []
+    for entry in read(client, "/v1/operator/raft/configuration", stale=True)["Servers"]:
+        host, port = parse_address(entry["Address"])
+        name = entry["Address"] if entry["Node"] == "(unknown)" else entry["Node"]
+        peers.append(OldServer(name, host, port, entry["Voter"]))
+    return tuple(sorted(peers, key=lambda peer: peer.name))
+
+
+def runs_consul(facts: Mapping[str, Any]) -> bool:
+    """Whether this answer to `/v1/agent/self` is Consul's."""
+    return is_consul(facts["Member"]["Tags"])
+
+
+def neighbours(client: Client, host: str, datacenter: str) -> Iterator[Client]:
+    """Yield clients for the server at `host`, assuming that it has the HTTP port of this agent.
+
+    Certificates seldom name an address, so each name that the server may have gets a client.
+    """
+    url = urlsplit(client.url)
+    if url.port is None:  # a unix socket
+        return
+    address = f"{url.scheme}://{format_address((host, url.port))}"
+    names = [client.settings.tls_server_name]
+    if url.scheme == "https":
+        names += [f"server.{datacenter}.consul", url.hostname or ""]
+    for name in dict.fromkeys(names):
+        yield Client(client.settings._replace(address=address, tls_server_name=name))
+
+
+def facts_of(client: Client, timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
+    """Return the answer to `/v1/agent/self`."""
+    facts = client.get("/v1/agent/self", timeout=timeout_s).json()
+    if not isinstance(facts, dict) or not {"Config", "Member", "Stats"} <= facts.keys():
+        raise RemoteProtocolError(f"{client.url} is not the HTTP API of an agent")
+    return facts
+
+
+def describe(client: Client, timeout_s: float = PROBE_TIMEOUT_S) -> dict[str, Any] | None:
+    """Like `facts_of`, but None if the agent cannot be reached."""
+    try:
+        return facts_of(client, timeout_s)
+    except AgentUnreachable:
+        return None
+
+
+def _read_plan(answer: Response) -> tuple[Plan | None, int]:
+    if answer.status == 404:
+        return None, 0
+    entry = answer.json()[0]
+    try:
+        plan = msgspec.json.decode(base64.b64decode(entry["Value"] or ""), type=Plan)
+    except msgspec.MsgspecError as error:
+        raise CommandError(f"The switch needs the key {PLAN_KEY}. Move its value away.") from error
+    return plan, entry["ModifyIndex"]
+
+
+class Source:
+    """Consul's cluster, through any of its agents or a load balancer."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.client = Client(settings)
+        #: The server that answered last as the `Leader`.
+        self.direct = self.client
+
+    def leader(self, plan: Plan | None) -> Leader | None:
+        """Return the server that leads, or else the one that a plan names, if it answers."""
+        clients = [self.direct, *(self._planned(plan) if plan else ()), self.client]
+        for client in {
+            (each.url, each.settings.tls_server_name): each for each in clients
+        }.values():
+            # A server that has restarted without a quorum knows no token, and reads no key.
+            with suppress(AgentUnreachable, ApiError):
+                if leader := self._leader_through(client, plan):
+                    return leader
+        return None
+
+    def _planned(self, plan: Plan) -> Iterator[Client]:
+        settings = self.client.settings
+        name = plan.leader_tls_name or settings.tls_server_name
+        yield Client(settings._replace(address=plan.leader_url, tls_server_name=name))
+
+    def _leader_through(self, client: Client, plan: Plan | None) -> Leader | None:
+        timeout_s = PROBE_TIMEOUT_S if plan else TIMEOUT_S  # nothing is stopped without a plan
+        if (facts := describe(client, timeout_s)) is None or not runs_consul(facts):
+            return None
+        stats, name = facts["Stats"], facts["Config"]["NodeName"]
+        if "raft" in stats and (
+            stats["raft"]["state"] == "Leader" or not stats["consul"]["leader_addr"]
+        ):
+            leader = self._as_leader(client, facts)
+            named = plan or leader.plan
+            return leader if leader.is_leading or (named and named.leader == name) else None
+        address = client.get("/v1/status/leader", timeout=timeout_s).json()
+        return (
+            self._leader_at(address, facts["Config"]["Datacenter"], timeout_s) if address else None
+        )
+
+    def _leader_at(self, address: str, datacenter: str, timeout_s: float) -> Leader | None:
+        for client in neighbours(self.client, parse_address(address)[0], datacenter):
+            facts = describe(client, timeout_s)
+            if facts and runs_consul(facts) and facts["Stats"]["consul"].get("leader") == "true":
+                return self._as_leader(client, facts)
+        return None
+
+    def _as_leader(self, client: Client, facts: Mapping[str, Any]) -> Leader:
+        raft = facts["Stats"]["raft"]
+        is_idle = raft["fsm_pending"] == "0" and raft["applied_index"] == raft["commit_index"]
+        answer = client.get(PLAN_PATH, {"stale": True}, accept=(200, 404), timeout=TIMEOUT_S)
+        self.direct = client
+        return Leader(
+            name=facts["Config"]["NodeName"],
+            is_leading=raft["state"] == "Leader",
+            last_log_term=int(raft["last_log_term"]),
+            commit_index=int(raft["commit_index"]),
+            applied_index=int(raft["applied_index"]) if is_idle else None,
+            peers=peers_of(client),
+            plan=_read_plan(answer)[0],
+        )
+
+    def write_plan(self, plan: Plan) -> None:
+        self.direct.put(PLAN_PATH, body=msgspec.json.encode(plan), timeout=TIMEOUT_S)
+
+    def save(self, path: Path) -> None:
+        """Write a snapshot of the server's own state, which needs no leader."""
+        pieces = self.direct.stream("/v1/snapshot", {"stale": True}, timeout=SNAPSHOT_TIMEOUT_S)
+        with open(path, "wb", opener=open_private) as file:
+            file.writelines(pieces)
+
+
+class Target(Client):
+    """Our cluster. The restore replaces its tokens, so a denied request tries the source's."""
+
+    def __init__(self, settings: Settings, source: Settings) -> None:
+        super().__init__(settings)
+        restored = settings._replace(token=source.token, token_file=source.token_file)
+        self._clients: Sequence[Client] = (Client(settings), Client(restored))
+
+    @property
+    def accepted(self) -> Client:
+        """The client with the token that was accepted last."""
+        return self._clients[0]
+
+    def request(self, *arguments: Any, **more: Any) -> Response:
+        first, second = self._clients
+        try:
+            return first.request(*arguments, **more)
+        except ApiError as error:
+            if error.status != 403:
+                raise
+        answer = second.request(*arguments, **more)
+        self._clients = (second, first)
+        return answer
+
+    def plan(self) -> tuple[Plan | None, int]:
+        """Return the plan and its modify index."""
+        consistent = {"consistent": True}
+        return _read_plan(self.get(PLAN_PATH, consistent, accept=(200, 404), timeout=TIMEOUT_S))
+
+    def written_key(self) -> str:
+        """Return a key that a client has written since the plan or the restore, or ""."""
+        plan = self.get(PLAN_PATH, accept=(200, 404), timeout=TIMEOUT_S)
+        since = plan.index if plan.status == 200 else 0  # no answer is older than the last restore
+        top = self.get(
+            "/v1/kv/", {"keys": True, "separator": "/"}, accept=(200, 404), timeout=TIMEOUT_S
+        )
+        if top.index <= since:
+            return ""
+        for entry in self.kv_list(""):
+            is_released = since and entry["LockIndex"] and not entry.get("Session")  # by a TTL
+            if entry["ModifyIndex"] > since and not is_released and entry["Key"] != PLAN_KEY:
+                return str(entry["Key"])
+        return ""
+
+    def replace_plan(self, plan: Plan, index: int) -> int:
+        """Write the plan if the key has this modify index, and return the new one.
+
+        Raises `CommandError` if a client has written a key since the last change of the plan.
+        """
+        if key := self.written_key():
+            raise CommandError(
+                f"A client has written to the new servers, such as the key {key}. {START_EMPTY}"
+            )
+        # A write that changes nothing would keep the index, so the flags count the writes.
+        value = base64.b64encode(msgspec.json.encode(plan)).decode()
+        write = {"Verb": "cas", "Key": PLAN_KEY, "Value": value, "Index": index, "Flags": index + 1}
+        answer = self.put(
+            "/v1/txn", json_body=[{"KV": write}], accept=(200, 409), timeout=TIMEOUT_S
+        )
+        if answer.status == 409:
+            raise CommandError(ANOTHER_RUN)
+        return int(answer.json()["Results"][0]["KV"]["ModifyIndex"])
+
+    def restore(self, path: Path, plan_index: int) -> None:
+        """Restore a snapshot, unless the plan has changed."""
+        with path.open("rb") as file:
+            self.accepted.put("/v1/snapshot", {"key": PLAN_KEY, "cas": plan_index}, body=file)

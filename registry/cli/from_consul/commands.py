@@ -1,0 +1,231 @@
+"""`from-consul check`, `run` and `status`: their flags, output and exit statuses."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import textwrap
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from registry.cli.acl.printing import FORMAT
+from registry.cli.command import CLIENT_FLAGS, CommandError, Invocation, command, fails_as
+from registry.cli.from_consul.clusters import Source, Target, facts_of, members_of, runs_consul
+from registry.cli.from_consul.findings import Finding, Level, findings_of
+from registry.cli.from_consul.fleet import ADVICE, Stage, agents_of, stage_of
+from registry.cli.from_consul.stopping import OldServers
+from registry.cli.from_consul.survey import survey_source, survey_target
+from registry.cli.from_consul.switch import WAY_BACK, Switch
+from registry.cli.output import say_now, say_outline, say_styled, table
+from registry.cli.processes import ended_by_signals
+from registry.client import Settings
+from registry.errors import RegistryError
+from registry.values.goflags import Flag, switch
+
+#: The flags of the client that exist for the source too, and Consul's variable for each.
+_VARIABLES = {
+    "token": "CONSUL_HTTP_TOKEN",
+    "token-file": "CONSUL_HTTP_TOKEN_FILE",
+    "ca-file": "CONSUL_CACERT",
+    "ca-path": "CONSUL_CAPATH",
+    "client-cert": "CONSUL_CLIENT_CERT",
+    "client-key": "CONSUL_CLIENT_KEY",
+    "tls-server-name": "CONSUL_TLS_SERVER_NAME",
+}
+SOURCE_FLAGS = tuple(
+    flag._replace(
+        name=f"source-{flag.name}",
+        help=f"Like -{flag.name}, for Consul. Also from {_VARIABLES[flag.name]}.",
+    )
+    for flag in CLIENT_FLAGS
+    if flag.name in _VARIABLES
+)
+
+_SECTIONS = {
+    Level.NOTE: ("Notes", "1;36"),
+    Level.WARNING: ("Warnings", "1;33"),
+    Level.BLOCKER: ("Blockers", "1;31"),
+}
+_WIDTH = 100
+
+
+@command(
+    "from-consul check [options] URL", FORMAT, *SOURCE_FLAGS, http="client", flags_anywhere=True
+)
+def check(call: Invocation) -> int:
+    """Reads the Consul at URL, and reports what would not come along and what to do about it.
+    It takes a snapshot and converts it, but changes nothing. If -http-addr names one of the
+    new servers, it also checks that they are ready.
+
+    The exit status is 0 if `from-consul run` can begin, 2 for warnings, 3 for blockers, and
+    1 if the check itself failed.
+
+    $ registry from-consul check -http-addr=new1:8500 http://consul1:8500
+    """
+    source, target = _clusters(call)
+    # The default address and CONSUL_HTTP_ADDR may well lead to Consul.
+    if has_target := bool(call["http-addr"] or os.environ.get("REGISTRY_HTTP_ADDR")):
+        _validate_target(target)
+    with _scratch_file() as snapshot:
+        findings = _findings(source, target if has_target else None, snapshot)
+    if call["format"] == "json":
+        _print_json({"Findings": findings})
+    else:
+        _print_findings(findings)
+    levels = {finding.level for finding in findings}
+    return 3 if Level.BLOCKER in levels else 2 if Level.WARNING in levels else 0
+
+
+@command(
+    "from-consul run [options] URL",
+    Flag(
+        "stop-command",
+        "Shell command that stops one of Consul's servers, without `consul leave`. {name} is its "
+        "node name, {address} its IP address. Default: ask you to stop each server.",
+        default="",
+        metavar="command",
+    ),
+    switch("accept-warnings", "Begin although `from-consul check` has warnings."),
+    switch("ignore-differences", "Switch although the new servers answer differently."),
+    *SOURCE_FLAGS,
+    http="client",
+    flags_anywhere=True,
+)
+def run(call: Invocation) -> None:
+    """Switches from the Consul servers at URL to the new servers at -http-addr. It stops the old
+    servers, restores their snapshot, compares the answers, and joins the new servers to the
+    pool of Consul's client agents. Writes pause for some seconds.
+
+    After an error or an interruption, run the same command again. Read `registry docs
+    from-consul` first.
+
+    $ registry from-consul run -http-addr=new1:8500 \\
+    $     -stop-command='ssh {address} sudo systemctl stop consul' http://consul1:8500
+    """
+    source, target = _clusters(call)
+    _validate_target(target)
+    with ended_by_signals(), _scratch_file() as snapshot:
+
+        @cache
+        def validate() -> None:
+            say_outline("Checking both clusters")
+            findings = _findings(source, target, snapshot)
+            _validate_findings(findings, accepts_warnings=call["accept-warnings"])
+
+        switching = Switch(
+            source,
+            target,
+            OldServers(call["stop-command"]),
+            validate=validate,
+            ignores_differences=call["ignore-differences"],
+            snapshot=snapshot,
+        )
+        try:
+            switching.run()
+        except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:
+            if not switching.has_way_back:
+                raise
+            raise CommandError(f"{str(error) or 'Interrupted.'}\n{WAY_BACK}") from error
+    say_now(
+        "The switch is complete. Disable Consul's service on the old servers: they must not start\n"
+        "again. Next: registry from-consul status"
+    )
+
+
+@command("from-consul status [options]", FORMAT, http="client")
+def status(call: Invocation) -> int:
+    """Shows which agents of the pool still run Consul, and what to do next. The token needs to
+    read all nodes.
+
+    The exit status is 0 if no agent runs Consul, 2 if some do, 3 if a Consul server is alive
+    beside the new servers, and 1 if the command itself failed.
+    """
+    call.validate_argument_count(0)
+    with fails_as("Error retrieving members"):
+        members = members_of(call.client)
+    if not members:
+        raise CommandError("The token may read no node.")
+    agents, stage = agents_of(members), stage_of(members)
+    if call["format"] == "json":
+        _print_json({"Stage": stage, "Next": ADVICE[stage], "Agents": agents})
+    else:
+        old = [agent for agent in agents if agent.program == "consul"]
+        rows = [(each.name, each.address, each.role, each.version, each.status) for each in old]
+        if rows:
+            print(table([("Node", "Address", "Type", "Consul", "Status"), *rows]), end="\n\n")
+        print(f"{len(old)} of {len(agents)} agents run Consul.")
+        print(textwrap.fill(ADVICE[stage], _WIDTH))
+    return {Stage.DONE: 0, Stage.NOT_JOINED: 0, Stage.SPLIT: 3}.get(stage, 2)
+
+
+def _clusters(call: Invocation) -> tuple[Source, Target]:
+    given: dict[str, Any] = {
+        name.replace("-", "_"): call[f"source-{name}"] or os.environ.get(variable, "")
+        for name, variable in _VARIABLES.items()
+    }
+    if given["token"] and (call["source-token"] or not given["token_file"]):
+        # A client prefers a file to a token, even the file that the environment names.
+        given["token_file"] = call["source-token-file"] or os.devnull
+    settings = Settings(call.only_argument("URL"), **given)
+    with fails_as("Error connecting to Consul"):
+        source = Source(settings)
+    return source, Target(call.client.settings, settings)
+
+
+def _validate_target(target: Target) -> None:
+    with fails_as("Error querying the new servers (-http-addr)"):
+        facts = facts_of(target)
+    if runs_consul(facts):
+        raise CommandError(f"{target.url} is not one of the new servers. Name one with -http-addr.")
+
+
+@contextmanager
+def _scratch_file() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="registry-from-consul-") as directory:
+        yield Path(directory, "consul.snap")
+
+
+def _findings(source: Source, target: Target | None, snapshot: Path) -> list[Finding]:
+    with fails_as("Error reading Consul"):
+        old = survey_source(source, snapshot)
+    with fails_as("Error reading the new servers"):
+        return findings_of(old, survey_target(target) if target else None)
+
+
+def _validate_findings(findings: Sequence[Finding], *, accepts_warnings: bool) -> None:
+    _print_findings(findings)
+    levels = {finding.level for finding in findings}
+    if Level.BLOCKER in levels:
+        raise CommandError("The switch cannot begin until the blockers are removed.")
+    if Level.WARNING in levels and not accepts_warnings:
+        raise CommandError("The switch has not begun. To begin anyway, add -accept-warnings.")
+
+
+def _print_findings(findings: Sequence[Finding]) -> None:
+    for level, (title, style) in _SECTIONS.items():
+        if section := [finding for finding in findings if finding.level is level]:
+            say_styled(f"{title}:", style)
+            for finding in section:
+                text = f"{finding.text} {finding.remedy}"
+                print(
+                    textwrap.fill(
+                        text,
+                        _WIDTH,
+                        initial_indent="  * ",
+                        subsequent_indent="    ",
+                        break_on_hyphens=False,
+                    )
+                )
+    warnings, blockers = (
+        sum(each.level is level for each in findings) for level in (Level.WARNING, Level.BLOCKER)
+    )
+    say_now(f"Summary: warnings {warnings}, blockers {blockers}")
+
+
+def _print_json(value: object) -> None:
+    print(msgspec.json.format(msgspec.json.encode(value), indent=4).decode())

@@ -1,0 +1,395 @@
+"""The rules of `from-consul check`: what would not come along, and what to do about it."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from registry.cli.from_consul.clusters import START_EMPTY
+from registry.cli.from_consul.steps import ONE_VOTER, SECOND_VOTER, OldServer
+from registry.membership.agent_tags import build_of, is_client, is_consul, is_server
+from registry.values.consul_report import ConsulReport
+from registry.values.members import Member, MemberStatus
+
+#: The oldest clients whose calls the bridge was tried with, the first that use streaming, and the
+#: first that may be Consul Dataplane instead of an agent.
+OLDEST, STREAMING_SINCE, DATAPLANES_SINCE = (1, 7), (1, 10), (1, 14)
+
+MANAGEMENT_POLICY = "00000000-0000-0000-0000-000000000001"
+
+#: Consul's leader steps down after 2.5 s. Stopping it and joining take about one more.
+STEP_DOWN_S, HANDOVER_S = 2.5, 1.0
+
+#: The speed of a copy on two cores. The bytes are those of the compressed snapshot.
+RECORDS_PER_S, BYTES_PER_S = 15_000, 5_000_000
+
+#: `consul lock` renews a session of 15 s after half of that time.
+LOCK_SAFE_S = 7.5
+
+NAMES_SHOWN = 5
+
+
+class Level(enum.Enum):
+    """In the order of the report: the most urgent is last, where a terminal leaves it in view."""
+
+    NOTE = "note"
+    #: Something is lost or needs your attention. `run` begins only with -accept-warnings.
+    WARNING = "warning"
+    BLOCKER = "blocker"
+
+
+class Finding(msgspec.Struct, frozen=True, rename="pascal"):
+    level: Level
+    #: A name for scripts.
+    topic: str
+    text: str
+    remedy: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class AgentSettings:
+    """The settings of one agent, Consul's or ours."""
+
+    name: str
+    datacenter: str = "dc1"
+    primary_datacenter: str = "dc1"
+    has_acls: bool = False
+    default_policy: str = "allow"
+    is_encrypted: bool = False
+    has_tls: bool = False
+    verifies_incoming: bool = False
+    signs_certificates: bool = False  # auto_encrypt.allow_tls
+    has_auto_config: bool = False
+    leaves_on_term: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class Trial:
+    """The result of taking and converting a snapshot."""
+
+    size_bytes: int
+    report: ConsulReport
+
+
+@dataclass(frozen=True, kw_only=True)
+class SourceSurvey:
+    #: Of the leader, if it can be read.
+    settings: AgentSettings
+    members: Sequence[Member]
+    peers: Sequence[OldServer]
+    #: The peers whose RPC port this machine can connect to.
+    reachable: Collection[str]
+    leader_address: str
+    trial: Trial
+    is_leader_readable: bool = True
+    #: The answers of `/v1/acl/token/self` and `/v1/acl/replication`.
+    token: Mapping[str, Any] | None = None
+    replication: Mapping[str, Any] = field(default_factory=dict)
+    datacenters: Sequence[str] = ()
+    peerings: Sequence[str] = ()
+    namespaces: Sequence[str] = ()
+    partitions: Sequence[str] = ()
+    intentions: int = 0
+    proxies: Sequence[str] = ()
+    #: Server -> its services and sessions.
+    on_servers: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    #: None if they cannot be listed.
+    gossip_keys: frozenset[str] | None = field(default=frozenset(), repr=False)
+
+
+@dataclass(frozen=True, kw_only=True)
+class TargetSurvey:
+    settings: AgentSettings
+    members: Sequence[Member]
+    #: Server -> whether its bridge is on; None if it cannot be asked.
+    bridges: Mapping[str, bool | None]
+    has_leader: bool = True
+    gossip_keys: frozenset[str] | None = field(default=frozenset(), repr=False)
+    #: Something that the restore would destroy, or "".
+    content: str = ""
+
+
+def findings_of(source: SourceSurvey, target: TargetSurvey | None) -> list[Finding]:
+    found = [*_servers(source), *_clients(source), *_features(source), *_snapshot(source.trial)]
+    if target is None:
+        remedy = "Start them, and check again with their -http-addr and -token."
+        found.append(
+            Finding(Level.NOTE, "new-servers", "The new servers were not checked.", remedy)
+        )
+    else:
+        found += [*_new_servers(source, target), *_settings(source, target)]
+    return sorted(found, key=lambda finding: list(Level).index(finding.level))
+
+
+def _servers(source: SourceSurvey) -> Iterator[Finding]:
+    if sum(peer.is_voter for peer in source.peers) == 1:
+        yield Finding(Level.BLOCKER, "single-server", f"{ONE_VOTER}.", SECOND_VOTER)
+    if not source.is_leader_readable:
+        yield Finding(
+            Level.BLOCKER,
+            "leader",
+            f"The HTTP API of Consul's leader ({source.leader_address}) cannot be reached.",
+            "Give the leader's own URL. If it listens only on loopback, run this on its machine.",
+        )
+    peers = {peer.name for peer in source.peers}
+    alive = {each.name for each in _alive(source.members) if is_server(each.tags)}
+    if hidden := (alive & peers) - {*source.reachable}:
+        yield Finding(
+            Level.BLOCKER,
+            "reach",
+            f"This machine cannot connect to the RPC port of {_some(hidden)}, so it could not "
+            "verify a stop.",
+            "Run this on a machine that has an agent, such as one of the servers.",
+        )
+    if outside := alive - peers:
+        yield Finding(
+            Level.BLOCKER,
+            "peers",
+            f"These servers are in the pool, but not in Raft: {_some(outside)}.",
+            "Wait until they have joined, or stop them.",
+        )
+    token = source.token
+    if token is not None and token.get("ExpirationTime"):
+        yield Finding(Level.BLOCKER, "token", "The token expires.", "Use one that does not.")
+    is_management = (
+        token is None
+        or token.get("Legacy")
+        or any(link["ID"] == MANAGEMENT_POLICY for link in token.get("Policies") or ())
+    )
+    if not is_management:
+        yield Finding(
+            Level.BLOCKER,
+            "token",
+            "The token does not have the policy global-management, so ACLs may hide some data.",
+            "Give -source-token one that has it.",
+        )
+    if source.settings.leaves_on_term:
+        yield Finding(
+            Level.WARNING,
+            "leave-on-terminate",
+            "Consul's servers leave on SIGTERM, and then their leader goes on alone.",
+            "Stop them with SIGKILL during the switch.",
+        )
+    for name, residents in source.on_servers.items():
+        if residents:
+            yield Finding(
+                Level.WARNING,
+                "on-server",
+                f"These end with the server {name}: {_some(residents)}.",
+                "Move them to a client agent first.",
+            )
+
+
+def _clients(source: SourceSurvey) -> Iterator[Finding]:
+    versions = {each.name: _version(each) for each in source.members if not each.status.is_gone}
+    clients = [each.name for each in _alive(source.members) if is_client(each.tags)]
+    if old := [name for name in clients if versions[name] < OLDEST]:
+        yield Finding(
+            Level.WARNING,
+            "old-clients",
+            f"The bridge is not tested with clients before 1.7: {_some(old)}.",
+            "Upgrade them first.",
+        )
+    if streaming := [name for name in clients if versions[name] >= STREAMING_SINCE]:
+        yield Finding(
+            Level.WARNING,
+            "streaming",
+            "Clients since 1.10 watch the health of services by gRPC streams, which the bridge "
+            f"does not serve: {_some(streaming)}.",
+            "Set use_streaming_backend = false on each and restart it. Gossip does not show that "
+            "setting, so this warning stays.",
+        )
+    if any(version >= DATAPLANES_SINCE for version in versions.values()):
+        yield Finding(
+            Level.NOTE,
+            "dataplanes",
+            "Consul Dataplane uses the gRPC port of the servers, and would stop working.",
+            "If you run it, it is not in the pool and cannot be counted here. Give those services "
+            "a client agent.",
+        )
+    if segments := {each.tags["segment"] for each in source.members if each.tags.get("segment")}:
+        yield Finding(
+            Level.BLOCKER,
+            "segments",
+            f"Network segments are not supported: {_some(segments)}.",
+            "Move their agents to the default segment.",
+        )
+    if source.settings.has_auto_config:
+        yield Finding(
+            Level.WARNING,
+            "auto-config",
+            "The new servers do not serve auto_config, so a client that uses it cannot renew its "
+            "certificate.",
+            "Put the gossip key, the agent token and the TLS settings into the clients' files.",
+        )
+
+
+def _features(source: SourceSurvey) -> Iterator[Finding]:
+    own = source.settings.datacenter
+    if source.proxies or source.intentions:
+        yield Finding(
+            Level.WARNING,
+            "mesh",
+            f"The service mesh is in use (intentions: {source.intentions}; proxies and gateways: "
+            f"{_some(source.proxies) or 'none'}). The new servers keep the registrations, but give "
+            "proxies no certificates and no intentions.",
+            "Move that traffic off Consul's mesh first.",
+        )
+    if source.peerings:
+        yield Finding(
+            Level.WARNING,
+            "peering",
+            f"Cluster peerings end, with all imported services: {_some(source.peerings)}.",
+            "Register those services here, or let their users ask the other cluster.",
+        )
+    if others := set(source.datacenters) - {own}:
+        yield Finding(
+            Level.WARNING,
+            "federation",
+            f"Requests between {own} and {_some(others)} fail until both sides have moved: the new "
+            "servers do not talk to Consul's.",
+            "Move the datacenters in close succession, the primary first.",
+        )
+    if source.replication.get("Enabled"):
+        yield Finding(
+            Level.WARNING,
+            "acl-replication",
+            f"ACLs are replicated from {source.replication.get('SourceDatacenter')}. Until that "
+            "datacenter has moved too, its changes do not arrive, and tokens that were not "
+            "replicated are unknown.",
+            "Set acl.enable_token_replication, and move the primary datacenter first.",
+        )
+    for kind, names in (("namespaces", source.namespaces), ("partitions", source.partitions)):
+        if used := set(names) - {"default"}:
+            text = f"There are no {kind} here: {_some(used)}."
+            yield Finding(
+                Level.BLOCKER, kind, text, 'Move their data to "default", and delete them.'
+            )
+
+
+def _snapshot(trial: Trial) -> Iterator[Finding]:
+    report = trial.report
+    taken = ", ".join(f"{kind} {count:,}" for kind, count in report.taken.items())
+    yield Finding(Level.NOTE, "snapshot", f"The snapshot has {trial.size_bytes:,} bytes: {taken}.")
+    for level, topic, records, remedy in (
+        (Level.NOTE, "skipped", report.skipped, ""),
+        (Level.WARNING, "changed", report.warnings, ""),
+        (Level.BLOCKER, "refused", report.refused, "Change or delete them in Consul."),
+    ):
+        for each in records:
+            yield Finding(level, topic, f"{topic.capitalize()}: {each.count:,} {each}.", remedy)
+    pause_s = expected_pause_s(trial)
+    text = f"Writes will pause for about {pause_s:.0f} s, and for as long as two stops take."
+    if pause_s < LOCK_SAFE_S:
+        yield Finding(Level.NOTE, "pause", text)
+    else:
+        remedy = "Holders of locks may give up. Delete unused keys, or choose a quiet hour."
+        yield Finding(Level.WARNING, "pause", text, remedy)
+
+
+def expected_pause_s(trial: Trial) -> float:
+    """The copy runs while the leader steps down."""
+    copy_s = sum(trial.report.taken.values()) / RECORDS_PER_S + trial.size_bytes / BYTES_PER_S
+    return max(STEP_DOWN_S, copy_s) + HANDOVER_S
+
+
+def _new_servers(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
+    strangers = [
+        each.name for each in target.members if is_consul(each.tags) or not is_server(each.tags)
+    ]
+    if strangers:
+        text = f"The new servers are in a pool with other agents: {_some(strangers)}."
+        yield Finding(Level.BLOCKER, "pool", text, START_EMPTY)
+        return
+    if target.content:
+        text = f"The new servers are not empty: the restore would destroy {target.content}."
+        yield Finding(Level.BLOCKER, "not-empty", text, START_EMPTY)
+    failed = [each.name for each in target.members if each.status is MemberStatus.FAILED]
+    if failed or not target.has_leader:
+        text = (
+            f"These new servers have failed: {_some(failed)}."
+            if failed
+            else "The new servers have no leader."
+        )
+        yield Finding(Level.BLOCKER, "health", text, "Start all of them, joined to each other.")
+    names = {each.name.lower() for each in source.members}
+    ids = {each.tags.get("id") for each in source.members} - {None}
+    if twins := [
+        each.name
+        for each in target.members
+        if each.name.lower() in names or each.tags.get("id") in ids
+    ]:
+        yield Finding(
+            Level.BLOCKER,
+            "names",
+            f"Consul's pool already has the name or the node id of {_some(twins)}.",
+            "Start those servers with another node_name and an empty data directory.",
+        )
+    turn_on = "Install registry-consul-bridge, and set plugins.settings.consul-bridge.enabled."
+    if off := [name for name, is_on in target.bridges.items() if is_on is False]:
+        has_clients = any(
+            is_client(each.tags) and not each.status.is_gone for each in source.members
+        )
+        level = Level.BLOCKER if has_clients else Level.NOTE
+        yield Finding(level, "bridge", f"The bridge is off at {_some(off)}.", turn_on)
+    if unknown := [name for name, is_on in target.bridges.items() if is_on is None]:
+        text = (
+            f"The HTTP API of {_some(unknown)} cannot be reached, to see whether the bridge is on."
+        )
+        remedy = "Run `registry plugins info consul-bridge` on each of them."
+        yield Finding(Level.NOTE, "bridge", text, remedy)
+
+
+#: The fields of `AgentSettings` that must be equal, and what the configuration calls them.
+_EQUAL = {
+    "datacenter": "datacenter",
+    "primary_datacenter": "primary_datacenter",
+    "has_acls": "acl.enabled",
+    "is_encrypted": "gossip encryption (encrypt)",
+    "has_tls": "TLS on the server port (ca_file, cert_file, key_file)",
+    "verifies_incoming": "verify_incoming",
+    "signs_certificates": "auto_encrypt.allow_tls",
+}
+
+
+def _settings(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
+    keys = _EQUAL | ({"default_policy": "acl.default_policy"} if source.settings.has_acls else {})
+    for name, key in keys.items():
+        old, new = (str(getattr(each.settings, name)).lower() for each in (source, target))
+        if old != new:
+            text = f"{key} is {old} in Consul, but {new} at {target.settings.name}."
+            yield Finding(Level.BLOCKER, "settings", text, "Give all new servers Consul's setting.")
+    if source.gossip_keys is None or target.gossip_keys is None:
+        yield Finding(
+            Level.NOTE,
+            "gossip-key",
+            "The gossip keys cannot be compared, because not every member has answered.",
+            "Compare `consul keyring -list` with `registry keyring -list`.",
+        )
+    elif source.gossip_keys and target.gossip_keys and source.gossip_keys != target.gossip_keys:
+        yield Finding(
+            Level.BLOCKER,
+            "gossip-key",
+            "The new servers do not have the same gossip keys as Consul.",
+            "Use `registry keyring` until it lists the keys of `consul keyring -list`.",
+        )
+
+
+def _alive(members: Sequence[Member]) -> list[Member]:
+    return [member for member in members if member.status is MemberStatus.ALIVE]
+
+
+def _version(member: Member) -> tuple[int, ...]:
+    try:
+        return build_of(member.tags)
+    except ValueError:
+        return (0,)
+
+
+def _some(names: Collection[str]) -> str:
+    more = len(names) - NAMES_SHOWN
+    return ", ".join(sorted(names)[:NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")

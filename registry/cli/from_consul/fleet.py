@@ -1,0 +1,81 @@
+"""Tells from the gossip tags which agents still run Consul, and what to do next."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Sequence
+
+import msgspec
+
+from registry.membership.agent_tags import is_consul, is_server
+from registry.values.members import Member, MemberStatus
+
+
+class Agent(msgspec.Struct, frozen=True, rename="pascal"):
+    name: str
+    address: str
+    program: str  # "consul" or "registry"
+    #: Only Consul's. Ours announce the version of Consul that they are compatible with.
+    version: str
+    role: str  # "server" or "client"
+    status: str
+
+
+class Stage(enum.Enum):
+    BEFORE = "before-switch"
+    NOT_JOINED = "not-joined"
+    SPLIT = "both-servers"
+    CLIENTS = "clients"
+    DONE = "done"
+
+
+ADVICE = {
+    Stage.BEFORE: "The servers run Consul. Next: registry from-consul check URL",
+    Stage.NOT_JOINED: (
+        "This pool has had no Consul agent lately. If these servers are waiting for the switch, "
+        "next: registry from-consul run URL"
+    ),
+    Stage.SPLIT: (
+        "A Consul server is alive in this pool, and Consul's clients may read old data from it. "
+        "Stop it, disable its service, and run: registry force-leave NAME"
+    ),
+    Stage.CLIENTS: (
+        "Next: replace Consul's clients, one at a time (registry docs from-consul). Leave the "
+        "bridge on. For a failed client that will not return: registry force-leave NAME"
+    ),
+    Stage.DONE: "No agent runs Consul. You can turn off the plugin consul-bridge at the servers.",
+}
+
+
+def agents_of(members: Sequence[Member]) -> list[Agent]:
+    """Return the members that have not left: Consul's first, and servers before clients."""
+    agents = [
+        Agent(
+            name=member.name,
+            address=member.address,
+            program="consul" if is_consul(member.tags) else "registry",
+            version=member.tags.get("build", "").partition(":")[0]
+            if is_consul(member.tags)
+            else "",
+            role="server" if is_server(member.tags) else "client",
+            status=member.status.name.lower(),
+        )
+        for member in members
+        if not member.status.is_gone
+    ]
+    return sorted(agents, key=lambda agent: (agent.program, agent.role != "server", agent.name))
+
+
+def stage_of(members: Sequence[Member]) -> Stage:
+    old = [member for member in members if is_consul(member.tags)]
+    new = [member for member in members if not is_consul(member.tags)]
+    if not any(is_server(member.tags) for member in new):
+        return Stage.BEFORE
+    if any(is_server(member.tags) and member.status is MemberStatus.ALIVE for member in old):
+        return Stage.SPLIT
+    # A failed client may return, and then needs the bridge.
+    if any(not is_server(member.tags) and not member.status.is_gone for member in old):
+        return Stage.CLIENTS
+    if not old and all(is_server(member.tags) for member in new):
+        return Stage.NOT_JOINED
+    return Stage.DONE

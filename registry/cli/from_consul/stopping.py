@@ -1,0 +1,126 @@
+"""Stops old servers, by the operator's command or by hand, and verifies that they have stopped."""
+
+from __future__ import annotations
+
+import shlex
+import socket
+import subprocess
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import compress
+
+from registry.cli.command import CommandError
+from registry.cli.from_consul.steps import OldServer
+from registry.cli.output import say_now
+from registry.cli.processes import exit_text
+
+#: Consul has no blocking read for the state of a process or of Raft.
+POLL_S = 0.05
+
+#: Longer than the first retransmission of a lost SYN, which comes after 1 s.
+CONNECT_TIMEOUT_S = 1.5
+
+#: For a server that has timed out before. A machine that is off must not prolong the pause.
+SILENT_TIMEOUT_S = 0.2
+
+STOP_TIMEOUT_S = 60.0
+
+HOW_TO_STOP = (
+    "Send SIGKILL, or SIGTERM unless leave_on_terminate is set, and see that nothing starts it\n"
+    "again. Do not use `consul leave`, or a service unit that calls it."
+)
+
+
+class OldServers:
+    """Consul's servers as processes: which of them run, and stopping them."""
+
+    def __init__(self, stop_command: str = "") -> None:
+        """Without a command, the operator stops them."""
+        self.stop_command = stop_command
+        self._stopped: set[OldServer] = set()
+        self._silent: set[OldServer] = set()
+
+    def running(self, servers: Iterable[OldServer]) -> frozenset[str]:
+        """Return the names of the servers whose RPC port accepts a connection."""
+        distinct = list(set(servers))
+        with ThreadPoolExecutor(len(distinct) or 1) as pool:
+            listening = compress(distinct, pool.map(self._listens, distinct))
+            return frozenset(server.name for server in listening)
+
+    def _listens(self, server: OldServer) -> bool:
+        timeout_s = SILENT_TIMEOUT_S if server in self._silent else CONNECT_TIMEOUT_S
+        try:
+            socket.create_connection((server.host, server.port), timeout_s).close()
+        except TimeoutError:
+            self._silent.add(server)
+            return False
+        except OSError:
+            return False
+        self._silent.discard(server)
+        return True
+
+    def stop(self, servers: Sequence[OldServer]) -> None:
+        """Raises `CommandError` if one does not stop, or was stopped before and is back."""
+        if again := sorted(server.name for server in servers if server in self._stopped):
+            raise CommandError(
+                f"Consul was started again on {', '.join(again)}. Stop it so that its "
+                "supervisor does not restart it, such as with `systemctl stop`."
+            )
+        if self.stop_command:
+            self._stop_by_command(servers)
+        else:
+            self._stop_by_hand(servers)
+        self._stopped.update(servers)
+
+    def _stop_by_hand(self, servers: Sequence[OldServer]) -> None:
+        for server in servers:
+            say_now(f"    Now stop Consul on {server.name} ({server.host}).")
+        while self.running(servers):
+            if self.running(self._stopped):
+                raise CommandError("A Consul server that was stopped has started again.")
+            time.sleep(POLL_S)
+
+    def _stop_by_command(self, servers: Sequence[OldServer]) -> None:
+        """A command's status counts only while its server runs: `ssh HOST poweroff` fails."""
+        commands = {
+            server.name: subprocess.Popen(
+                command_line(self.stop_command, server), shell=True, stdin=subprocess.DEVNULL
+            )
+            for server in servers
+        }
+        try:
+            for _ in polls(STOP_TIMEOUT_S):
+                statuses = {name: command.poll() for name, command in commands.items()}
+                left = sorted(self.running(servers))
+                if not left and None not in statuses.values():
+                    return
+                if failed := next((name for name in left if statuses[name]), None):
+                    reason = exit_text(commands[failed].returncode)
+                    raise CommandError(f"The stop command for {failed} failed: {reason}.")
+            raise CommandError(
+                f"Consul still runs on {', '.join(left)}. Does the stop command name the right "
+                "process, and does nothing start it again?"
+                if left
+                else f"The stop command has not ended within {STOP_TIMEOUT_S:.0f} s."
+            )
+        finally:
+            for command in commands.values():
+                command.kill()
+                command.wait()
+
+
+def command_line(template: str, server: OldServer) -> str:
+    """Fill in `{name}` and `{address}`. A member chooses its own name, so both are quoted."""
+    host = shlex.quote(server.host)
+    parts = [part.replace("{address}", host) for part in template.split("{name}")]
+    return shlex.quote(server.name).join(parts)
+
+
+def polls(seconds: float, interval_s: float = POLL_S) -> Iterator[None]:
+    """Yield now, and after each interval for so many seconds."""
+    deadline = time.monotonic() + seconds
+    yield
+    while time.monotonic() < deadline:
+        time.sleep(interval_s)
+        yield

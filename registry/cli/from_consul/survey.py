@@ -1,0 +1,185 @@
+"""Reads what `from-consul check` needs to know about both clusters. It changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from registry.cli.command import CommandError
+from registry.cli.from_consul.clusters import (
+    Source,
+    Target,
+    describe,
+    facts_of,
+    members_of,
+    neighbours,
+    peers_of,
+    read,
+    runs_consul,
+)
+from registry.cli.from_consul.findings import AgentSettings, SourceSurvey, TargetSurvey, Trial
+from registry.cli.from_consul.stopping import OldServers
+from registry.client import AgentUnreachable, ApiError, Client
+from registry.errors import RegistryError
+from registry.membership.agent_tags import is_consul, is_server
+
+BRIDGE = "consul-bridge"
+
+
+def survey_source(source: Source, snapshot: Path) -> SourceSurvey:
+    """`snapshot` is a scratch file. Raises `CommandError` if the source cannot be read at all."""
+    entry = source.client
+    try:
+        if not runs_consul(facts_of(entry)):
+            raise CommandError(f"The agent at {entry.url} does not run Consul.")
+        leader_address = read(entry, "/v1/status/leader")
+        if not leader_address:
+            raise CommandError(f"The Consul at {entry.url} has no leader.")
+        peers = peers_of(entry)
+        leader = source.leader(None)
+        client = source.direct
+        settings = settings_of(facts_of(client))
+        return SourceSurvey(
+            settings=settings,
+            members=members_of(client, segment="_all"),
+            peers=peers,
+            reachable=OldServers().running(peers),
+            leader_address=leader_address,
+            is_leader_readable=leader is not None,
+            token=read(client, "/v1/acl/token/self") if settings.has_acls else None,
+            datacenters=read(client, "/v1/catalog/datacenters"),
+            replication=_optional(client, "/v1/acl/replication") or {},
+            peerings=[each["Name"] for each in _optional(client, "/v1/peerings") or ()],
+            namespaces=[each["Name"] for each in _optional(client, "/v1/namespaces") or ()],
+            partitions=[each["Name"] for each in _optional(client, "/v1/partitions") or ()],
+            intentions=len(_optional(client, "/v1/connect/intentions") or ()),
+            proxies=[
+                each["Name"]
+                for each in _optional(client, "/v1/internal/ui/services") or ()
+                if each.get("Kind") or each.get("ConnectNative")
+            ],
+            on_servers={peer.name: _residents(client, peer.name) for peer in peers},
+            gossip_keys=_gossip_keys(client) if settings.is_encrypted else frozenset(),
+            trial=_try_snapshot(source, snapshot),
+        )
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        raise CommandError(
+            f"Consul denies the token ({error.text.strip()}). Give -source-token one with the "
+            "policy global-management."
+        ) from error
+    except AgentUnreachable as error:
+        raise CommandError(f"Consul cannot be reached: {error}") from error
+
+
+def _optional(client: Client, path: str) -> Any:
+    """Read a list that some versions and configurations answer with an error."""
+    try:
+        return read(client, path)
+    except ApiError as error:
+        if error.status == 403:
+            raise
+        return None
+
+
+def _residents(client: Client, node: str) -> list[str]:
+    """Return the services and sessions that end with a server's node."""
+    services = (read(client, f"/v1/catalog/node/{node}") or {}).get("Services") or {}
+    sessions = read(client, f"/v1/session/node/{node}") or ()
+    return [
+        *(f"service {name}" for name in services if name != "consul"),
+        *(f"session {each['Name'] or each['ID']}" for each in sessions),
+    ]
+
+
+def _gossip_keys(client: Client) -> frozenset[str] | None:
+    """Return the keys of the LAN pool, or None if a member has not answered."""
+    with suppress(RegistryError):
+        pools = read(client, "/v1/operator/keyring", **{"local-only": "true"})
+        return frozenset(key for pool in pools if not pool["WAN"] for key in pool["Keys"])
+    return None
+
+
+def _try_snapshot(source: Source, path: Path) -> Trial:
+    # Late: it loads most of the agent, which a resumed run cannot wait for.
+    from registry.app.snapshot_records import consul_report
+
+    source.save(path)
+    report = consul_report(path)
+    return Trial(size_bytes=path.stat().st_size, report=report)
+
+
+def settings_of(facts: Mapping[str, Any]) -> AgentSettings:
+    """Read an answer to `/v1/agent/self`. Consul 1.11 and 1.12 have moved some settings."""
+    config = facts["DebugConfig"]
+    acl = config.get("ACLResolverSettings") or config
+    rpc = (config.get("TLS") or {}).get("InternalRPC") or {}
+    return AgentSettings(
+        name=facts["Config"]["NodeName"],
+        datacenter=facts["Config"]["Datacenter"],
+        primary_datacenter=config.get("PrimaryDatacenter") or facts["Config"]["Datacenter"],
+        has_acls=config["ACLsEnabled"],
+        default_policy=acl.get("ACLDefaultPolicy", ""),
+        is_encrypted=facts["Stats"]["serf_lan"]["encrypted"] == "true",
+        has_tls="use_tls" in facts["Member"]["Tags"],
+        verifies_incoming=any(
+            (
+                config.get("VerifyIncomingRPC"),
+                rpc.get("VerifyIncoming"),
+                not rpc and config.get("VerifyIncoming"),
+            )
+        ),
+        signs_certificates=config.get("AutoEncryptAllowTLS", False),
+        has_auto_config=((config.get("AutoConfig") or {}).get("Authorizer") or {}).get(
+            "Enabled", False
+        ),
+        leaves_on_term=config.get("LeaveOnTerm", False),
+    )
+
+
+def survey_target(target: Target) -> TargetSurvey:
+    settings, members = settings_of(facts_of(target)), members_of(target)
+    bridges = {settings.name: _has_bridge(target)}
+    for member in members:
+        if is_server(member.tags) and not is_consul(member.tags) and member.name not in bridges:
+            bridges[member.name] = _neighbour_has_bridge(
+                target, member.name, member.address, settings
+            )
+    has_leader = bool(read(target, "/v1/status/leader"))
+    return TargetSurvey(
+        settings=settings,
+        members=members,
+        has_leader=has_leader,
+        bridges=bridges,
+        gossip_keys=_gossip_keys(target) if settings.is_encrypted else frozenset(),
+        content=_content(target) if has_leader else "",
+    )
+
+
+def _has_bridge(client: Client) -> bool | None:
+    plugins = read(client, "/v1/agent/plugins")
+    return any(
+        each["Name"] == BRIDGE and (each["Settings"] or {}).get("enabled") for each in plugins
+    )
+
+
+def _neighbour_has_bridge(target: Target, name: str, host: str, own: AgentSettings) -> bool | None:
+    for client in neighbours(target.accepted, host, own.datacenter):
+        with suppress(RegistryError):
+            if (facts := describe(client)) and facts["Config"]["NodeName"] == name:
+                return _has_bridge(client)
+    return None
+
+
+def _content(target: Target) -> str:
+    """Name something that the restore would destroy, and that no earlier restore has brought."""
+    if key := target.written_key():
+        return f"the key {key}"
+    if target.plan()[0] is None:
+        for name in read(target, "/v1/catalog/services"):
+            if name != "consul":
+                return f"the service {name}"
+    return ""

@@ -1,0 +1,313 @@
+"""Performs the steps of `from-consul run`. `steps.py` decides which, and says why that is safe."""
+
+from __future__ import annotations
+
+import queue
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+
+from registry.cli.command import CommandError
+from registry.cli.from_consul import comparison
+from registry.cli.from_consul.clusters import (
+    ANOTHER_RUN,
+    PLAN_PATH,
+    TIMEOUT_S,
+    Source,
+    Target,
+    facts_of,
+    members_of,
+)
+from registry.cli.from_consul.steps import (
+    Action,
+    Leader,
+    Observation,
+    OldServer,
+    Plan,
+    Step,
+    next_step,
+)
+from registry.cli.from_consul.stopping import HOW_TO_STOP, OldServers, polls
+from registry.cli.output import say_now, say_outline, warn
+from registry.client import ApiError, key_path
+from registry.errors import RegistryError
+from registry.membership.addresses import format_address
+from registry.membership.agent_tags import is_client, is_consul, is_consul_server, is_server
+from registry.values.members import MemberStatus
+
+#: How long a state may last that should pass by itself. Consul's elections take up to 10 s, and
+#: gossip needs as long to find a stopped member.
+PATIENCE_S = 45.0
+
+#: How many client agents the plan lists.
+SEEDS_MAX = 8
+
+DIFFERENCES_SHOWN = 10
+
+T = TypeVar("T")
+
+WAY_BACK = (
+    "The new servers have not joined, and nothing is lost.\n"
+    "To go back, start Consul on each old server that was stopped. To go on, run this again."
+)
+
+
+class Switch:
+    """One run of the switch."""
+
+    def __init__(
+        self,
+        source: Source,
+        target: Target,
+        old: OldServers,
+        *,
+        validate: Callable[[], None],
+        ignores_differences: bool,
+        snapshot: Path,
+    ) -> None:
+        """`validate` raises `CommandError` if the switch must not begin. `snapshot` is scratch."""
+        self._source, self._target, self._validate = source, target, validate
+        self._old, self._ignores_differences = old, ignores_differences
+        self._snapshot = snapshot
+        self._paused_at: float | None = None
+        #: Whether an error leaves stopped Consul servers, and a target that no client has used.
+        self.has_way_back = False
+
+    def run(self) -> None:
+        """Take steps until the switch is complete. Raises `CommandError` and `RegistryError`."""
+        if self._target.plan()[0] is None and not any(
+            is_consul(member.tags) for member in members_of(self._target)
+        ):
+            self._validate()  # it explains better than the steps why a first run cannot begin
+        while True:
+            seen, step = self._await_step()
+            match step.action:
+                case Action.ANNOUNCE:
+                    self._announce(seen)
+                case Action.STOP_SPARE:
+                    self._stop(
+                        "Stopping the servers that Consul's quorum does not need:", step.servers
+                    )
+                case Action.PAUSE if self._await_gossip(seen):
+                    pass  # the observation is old by now
+                case Action.PAUSE | Action.STOP_FOLLOWERS:
+                    self._paused_at = self._paused_at or time.monotonic()
+                    self._stop("Pausing writes: stopping", step.servers)
+                case Action.COPY:
+                    self._copy(seen)
+                case Action.DISCARD:
+                    self._discard(seen)
+                case Action.STOP_LEADER:
+                    self._stop("Stopping the last Consul server,", step.servers)
+                case Action.JOIN:
+                    self._join(seen)
+                    return self._finish()
+                case Action.FINISH:
+                    return self._finish()
+                case _:
+                    raise CommandError(step.reason)
+
+    def _await_step(self) -> tuple[Observation, Step]:
+        reason = ""
+        for _ in polls(PATIENCE_S):
+            seen = _patiently(self._observe)
+            step = next_step(seen)
+            if step.action is not Action.WAIT:
+                return seen, step
+            reason = step.reason
+        raise CommandError(reason)
+
+    def _observe(self) -> Observation:
+        known = self._target.plan()[0]
+        is_over = known is not None and known.copied_index and not self._old.running(known.servers)
+        leader = None if is_over else self._source.leader(known)  # a request could only time out
+        plans = (known, leader.plan if leader else None)
+        servers = [server for plan in plans if plan for server in plan.servers]
+        running = self._old.running([*servers, *(leader.peers if leader else ())])
+        plan, plan_index = self._target.plan()  # after the source: see "Two runs" in steps.py
+        has_joined = not all(
+            is_server(member.tags) and not is_consul(member.tags)
+            for member in members_of(self._target)
+        )
+        self.has_way_back = not has_joined and not running >= {server.name for server in servers}
+        return Observation(
+            leader=leader,
+            running=running,
+            plan=plan,
+            plan_index=plan_index,
+            has_joined=has_joined,
+            now=time.time(),
+        )
+
+    def _announce(self, seen: Observation) -> None:
+        leader, direct = _leader(seen), self._source.direct
+        self._validate()
+        say_outline(f"Beginning the switch; Consul's leader is {leader.name}")
+        clients = [
+            format_address((member.address, member.port))
+            for member in members_of(direct)
+            if is_client(member.tags) and member.status is MemberStatus.ALIVE
+        ]
+        earlier = seen.plan.servers if seen.plan else ()
+        plan = Plan(
+            leader=leader.name,
+            leader_url=direct.settings.address,
+            leader_tls_name=direct.settings.tls_server_name,
+            term=leader.last_log_term,
+            servers=tuple({each.name: each for each in (*earlier, *leader.peers)}.values()),
+            seeds=tuple(comparison.sample(clients, SEEDS_MAX)),
+        )
+        self._target.replace_plan(plan, seen.plan_index)
+        self._source.write_plan(plan)
+        if not self._old.stop_command:
+            say_now(
+                f"You will be asked to stop Consul's servers, {leader.name} last.\n"
+                f"{HOW_TO_STOP}\nWrites pause between the last two, so have a terminal "
+                "ready on each server."
+            )
+
+    def _stop(self, title: str, servers: Sequence[OldServer]) -> None:
+        say_outline(f"{title} {', '.join(server.name for server in servers)}")
+        self.has_way_back = True
+        self._old.stop(servers)
+
+    def _await_gossip(self, seen: Observation) -> bool:
+        """Let the clients drop the stopped servers before the pause. Returns whether it waited.
+
+        Each stopped server in a client's list costs that client one failed request.
+        """
+        has_waited = False
+        for _ in polls(PATIENCE_S, interval_s=0.5):
+            members = members_of(self._source.direct)
+            alive = {
+                m.name for m in members if is_server(m.tags) and m.status is MemberStatus.ALIVE
+            }
+            assert seen.plan is not None
+            stopped = [each for each in seen.plan.servers if each.name in alive - seen.running]
+            if not stopped:
+                return has_waited
+            has_waited = True
+            if self._old.running(stopped):
+                return True
+        raise CommandError(f"{stopped[0].name} is alive in gossip, but its RPC port is closed.")
+
+    def _copy(self, seen: Observation) -> None:
+        """Restore and compare while the leader steps down. Mark the copy if nothing has moved."""
+        leader = _leader(seen)
+        assert leader.plan is not None
+        assert leader.applied_index is not None
+        say_outline(f"Restoring the snapshot of {leader.name}, index {leader.applied_index}")
+        claim = self._target.replace_plan(leader.plan, seen.plan_index)
+        self._source.save(self._snapshot)
+        has_acls = facts_of(self._source.direct)["DebugConfig"]["ACLsEnabled"]
+        with ThreadPoolExecutor(1) as pool:
+            answers = pool.submit(comparison.source_answers, self._source.direct, has_acls=has_acls)
+            self._target.restore(self._snapshot, claim)
+        restored, index = _patiently(self._target.plan)
+        if restored != leader.plan or index > leader.applied_index:
+            raise CommandError(ANOTHER_RUN)
+
+        say_outline("Comparing the answers")
+        found = [
+            line
+            for question, old in answers.result().items()
+            for line in comparison.differences(
+                question.noun, old, comparison.ask(self._target, question)
+            )
+        ]
+        if not self._stays_frozen(leader):
+            return
+        self._report(found)
+        verified = {"copied_index": leader.applied_index, "copied_at": time.time()}
+        self._target.replace_plan(msgspec.structs.replace(leader.plan, **verified), index)
+
+    def _discard(self, seen: Observation) -> None:
+        assert seen.plan is not None
+        say_outline("Discarding the copy, because a Consul server was started again")
+        plan = msgspec.structs.replace(seen.plan, copied_index=0, copied_at=0.0)
+        self._target.replace_plan(plan, seen.plan_index)
+
+    def _stays_frozen(self, before: Leader) -> bool:
+        """Wait until the leader has stepped down. Returns whether it has applied nothing more."""
+        for _ in polls(PATIENCE_S):
+            now = self._source.leader(before.plan)
+            if now is None or not now.is_last_leader or now.applied_index != before.applied_index:
+                return False
+            if self._old.running(now.peers) - {now.name}:
+                return False
+            if not now.is_leading:
+                return True
+        raise CommandError(f"{before.name} still leads, so one of its followers must be running.")
+
+    def _report(self, differences: Sequence[str]) -> None:
+        for line in differences[:DIFFERENCES_SHOWN]:
+            warn(f"    {line}")
+        if differences and not self._ignores_differences:
+            raise CommandError(
+                f"The new servers answer differently in {len(differences)} places. "
+                "-ignore-differences accepts that."
+            )
+
+    def _join(self, seen: Observation) -> None:
+        assert seen.plan is not None
+        if not seen.plan.seeds:
+            return  # Consul had no client agents
+        say_outline("Joining the pool of the client agents")
+        self.has_way_back = False
+        for _ in polls(PATIENCE_S, interval_s=0.2):
+            if not (error := self._join_error(seen.plan.seeds)):
+                return
+        raise CommandError(
+            f"The new servers cannot join: {error.strip()}\nRemove the cause and run this command "
+            "again. If `registry members` lists no client agent, you can also start Consul again."
+        )
+
+    def _join_error(self, seeds: Sequence[str]) -> str:
+        """Join through all seeds at once. Returns "" as soon as one has answered."""
+        errors: queue.SimpleQueue[str] = queue.SimpleQueue()
+
+        def join(seed: str) -> None:
+            try:
+                self._target.put(key_path("/v1/agent/join", seed), timeout=PATIENCE_S)
+            except RegistryError as error:
+                errors.put(str(error))
+            else:
+                errors.put("")
+
+        for seed in seeds:
+            threading.Thread(target=join, args=(seed,), daemon=True).start()
+        for _ in seeds:
+            if not (error := errors.get()):
+                break
+        return error
+
+    def _finish(self) -> None:
+        self.has_way_back = False
+        if self._paused_at is not None:
+            say_now(f"    Writes were paused for {time.monotonic() - self._paused_at:.1f} s.")
+        say_outline("Removing the old servers from the pool")
+        for member in members_of(self._target):
+            if is_consul_server(member.tags) and not member.status.is_gone:
+                self._target.put(key_path("/v1/agent/force-leave", member.name), timeout=TIMEOUT_S)
+        self._target.delete(PLAN_PATH, timeout=TIMEOUT_S)
+
+
+def _patiently(request: Callable[[], T]) -> T:
+    """Repeat a read while the target elects a leader, or a follower lacks the restored tokens."""
+    for _ in polls(PATIENCE_S):
+        try:
+            return request()
+        except ApiError as error:
+            if not error.is_transient and error.status != 403:
+                raise
+    return request()
+
+
+def _leader(seen: Observation) -> Leader:
+    assert seen.leader is not None
+    return seen.leader

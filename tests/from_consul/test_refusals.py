@@ -1,0 +1,125 @@
+"""`from-consul check`, and a `from-consul run` that must not switch, with a real Consul.
+
+The tests share two Consul servers with one client, and one of our servers. Each leaves Consul
+running. `test_migration.py` has the switch that succeeds.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import pytest
+
+from registry.cli.from_consul.steps import PLAN_KEY
+from registry.cli.main import main
+from registry.testing.agent_cluster import AgentCluster
+from registry.testing.command_line import Outcome
+from registry.testing.process import AgentProcess
+from support.consul import MASTER_TOKEN, ConsulCluster, FleetSecurity, use_token
+
+pytestmark = pytest.mark.slow
+
+NEW_TOKEN = "99999999-2222-3333-4444-555555555555"
+
+
+@dataclass
+class Fleet:
+    old: ConsulCluster
+    new: AgentProcess
+    capfd: pytest.CaptureFixture[str]
+
+    def command(self, name: str, *flags: str) -> Outcome:
+        """Run a command for the URL of the leader. Later flags replace earlier ones."""
+        target = (f"-http-addr={self.new.http_address}", f"-token={NEW_TOKEN}")
+        words = (*target, f"-source-token={MASTER_TOKEN}", *flags, self.old.leader().http_address)
+        self.capfd.readouterr()
+        return Outcome(main(["from-consul", name, *words]), *self.capfd.readouterr())
+
+    def check(self, *flags: str) -> tuple[int, dict[str, str]]:
+        """Return the exit status, and the text of each warning and blocker by its topic."""
+        outcome = self.command("check", "-format=json", *flags)
+        assert outcome.out, outcome.err
+        findings = json.loads(outcome.out)["Findings"]
+        return outcome.status, {f["Topic"]: f["Text"] for f in findings if f["Level"] != "note"}
+
+
+@pytest.fixture(scope="module")
+def clusters(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> Iterator[tuple[ConsulCluster, AgentProcess]]:
+    root = tmp_path_factory.mktemp("refusals")
+    security = FleetSecurity(root)
+    old = ConsulCluster(
+        root,
+        servers=2,
+        clients=1,
+        server_config=security.server() | {"performance": {"raft_multiplier": 2}},
+        client_config=security.client(),
+        token=MASTER_TOKEN,
+    )
+    config = security.server() | {"plugins": {"settings": {"consul-bridge": {"enabled": True}}}}
+    config["acl"]["tokens"]["master"] = NEW_TOKEN
+    new = AgentCluster(root, servers=1, config=config)
+    use_token(new.servers[0], NEW_TOKEN)
+    with old, new:
+        yield old, new.servers[0]
+
+
+@pytest.fixture
+def fleet(clusters: tuple[ConsulCluster, AgentProcess], capfd: pytest.CaptureFixture[str]) -> Fleet:
+    return Fleet(*clusters, capfd)
+
+
+def test_a_plain_fleet_is_ready_and_check_writes_no_key(fleet: Fleet) -> None:
+    assert fleet.check() == (0, {})
+    assert fleet.old.leader().client.kv_get(PLAN_KEY) is None
+    assert fleet.new.client.kv_get(PLAN_KEY) is None
+
+
+def test_a_proxy_is_a_warning_that_keeps_run_from_beginning(fleet: Fleet) -> None:
+    consul = fleet.old.leader().client
+    proxy = {
+        "Kind": "connect-proxy",
+        "Service": "web-proxy",
+        "Port": 1,
+        "Proxy": {"DestinationServiceName": "web"},
+    }
+    consul.put(
+        "/v1/catalog/register", json_body={"Node": "far", "Address": "10.0.0.1", "Service": proxy}
+    )
+    try:
+        status, found = fleet.check()
+        outcome = fleet.command("run", "-stop-command=false")
+    finally:
+        consul.put("/v1/catalog/deregister", json_body={"Node": "far"})
+    assert status == 2
+    assert "web-proxy" in found["mesh"]
+    assert (outcome.status, "-accept-warnings" in outcome.err) == (1, True)
+
+
+def test_new_servers_with_a_key_are_not_overwritten(fleet: Fleet) -> None:
+    fleet.new.client.kv_put("precious", b"1")
+    try:
+        status, found = fleet.check()
+        outcome = fleet.command("run", "-stop-command=false", "-accept-warnings")
+    finally:
+        fleet.new.client.kv_delete("precious")
+    assert status == 3
+    assert "precious" in found["not-empty"]
+    assert (outcome.status, "blockers" in outcome.err) == (1, True)
+
+
+def test_a_wrong_token_and_consul_as_the_target_get_one_line(fleet: Fleet) -> None:
+    denied = fleet.command("check", f"-source-token={NEW_TOKEN}")
+    assert (denied.status, "global-management" in denied.err) == (1, True)
+    itself = fleet.command("run", f"-http-addr={fleet.old.leader().http_address}")
+    assert (itself.status, "is not one of the new servers" in itself.err) == (1, True)
+
+
+def test_a_stop_command_that_fails_leaves_consul_at_work(fleet: Fleet) -> None:
+    outcome = fleet.command("run", "-stop-command=exit 7")
+    assert outcome.status == 1
+    assert f"{fleet.old.followers()[0].name} failed: exit status 7" in outcome.err
+    assert fleet.old.leader().client.kv_put("still", b"works")

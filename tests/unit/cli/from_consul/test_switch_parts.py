@@ -1,0 +1,105 @@
+"""The parts of `from-consul run`: stopping servers, guarding the target, comparing answers."""
+
+from __future__ import annotations
+
+import shlex
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from registry.cli.command import CommandError
+from registry.cli.from_consul.clusters import PLAN_PATH, Target
+from registry.cli.from_consul.comparison import Question, differences, rows_of, sample
+from registry.cli.from_consul.steps import OldServer, Plan
+from registry.cli.from_consul.stopping import OldServers, command_line
+from registry.client import ApiError
+from registry.testing.process import AgentProcess
+
+PLAN = Plan(leader="a", leader_url="a:8500", term=4, servers=())
+
+
+def test_a_node_name_cannot_inject_a_command() -> None:
+    server = OldServer("a; reboot {address}", "10.0.0.1", 8300)
+    line = command_line("stop {name} {address} '{print}'", server)
+    assert shlex.split(line) == ["stop", server.name, "10.0.0.1", "{print}"]
+
+
+def test_the_port_decides_whether_a_server_has_stopped() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        up, down = (
+            OldServer("up", *listener.getsockname()),
+            OldServer("down", *closed.getsockname()),
+        )
+        assert OldServers().running([up, down]) == {"up"}
+        old = OldServers("exit 255")
+        old.stop([down])
+        with pytest.raises(CommandError, match="was started again on down"):
+            old.stop([down])
+        with pytest.raises(CommandError, match="for up failed: exit status 3"):
+            OldServers("exit 3").stop([up])
+
+
+@pytest.fixture
+def target(agent: AgentProcess) -> Iterator[Target]:
+    """The shared agent with a plan, which is newer than the keys of other tests."""
+    target = Target(agent.client.settings, agent.client.settings)
+    target.put(PLAN_PATH, body=b'{"leader":"a","leader_url":"","term":1,"servers":[]}')
+    yield target
+    target.delete(PLAN_PATH)
+
+
+def test_a_claim_keeps_another_run_from_writing_and_restoring(
+    target: Target, tmp_path: Path
+) -> None:
+    snapshot = tmp_path / "a.snap"
+    snapshot.write_bytes(b"".join(target.stream("/v1/snapshot")))
+    first = target.replace_plan(PLAN, target.plan()[1])
+    second = target.replace_plan(PLAN, first)
+    with pytest.raises(CommandError, match="Another `from-consul run`"):
+        target.replace_plan(PLAN, first)
+    with pytest.raises(ApiError, match=r"409.*the key has changed"):
+        target.restore(snapshot, first)
+    assert target.plan() == (PLAN, second)
+    target.restore(snapshot, second)
+    assert target.plan()[0] != PLAN
+    assert target.written_key() == ""
+
+
+def test_a_restore_with_half_a_condition_is_refused(target: Target) -> None:
+    with pytest.raises(ApiError, match=r"400.*both key and cas"):
+        target.put("/v1/snapshot", {"cas": 1}, body=b"")
+
+
+def test_the_write_of_a_client_ends_the_switch(target: Target) -> None:
+    target.kv_put("early/bird", b"1")
+    with pytest.raises(CommandError, match="such as the key early/bird"):
+        target.replace_plan(PLAN, target.plan()[1])
+
+
+def test_differences_name_rows_and_fields_but_no_values() -> None:
+    question = Question("token", "", ("ID",), ("Secret", "Policies", "Meta"))
+    links = [{"ID": "1", "Name": "old name"}, {"ID": "2"}]
+    old = [
+        {"ID": "equal", "Policies": links, "Meta": None},
+        {"ID": "legacy", "Legacy": True},
+        {"ID": "changed", "Secret": "x", "Policies": links},
+        {"ID": "lost"},
+    ]
+    new = [
+        {"ID": "equal", "Policies": [{"ID": "2"}, {"ID": "1"}], "Meta": {}},
+        {"ID": "legacy", "Policies": links},
+        {"ID": "changed", "Secret": "y", "Policies": links[:1]},
+        {"ID": "added"},
+    ]
+    assert list(differences("token", rows_of(question, old), rows_of(question, new))) == [
+        "token changed differs in Secret, Policies",
+        "token lost is missing",
+    ]
+
+
+@pytest.mark.parametrize(("count", "expected"), [(0, 0), (3, 3), (50, 50), (51, 26), (10_000, 50)])
+def test_a_sample_is_bounded(count: int, expected: int) -> None:
+    assert len(sample(["name"] * count, 50)) == expected
