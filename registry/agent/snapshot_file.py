@@ -14,7 +14,6 @@ import json
 import tarfile
 import tempfile
 import time
-import zlib
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import IO, Any
@@ -24,6 +23,7 @@ import msgspec
 from registry.errors import Corrupt
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle
+from registry.runtime.tar_files import TAR_ERRORS, open_tar
 from registry.state.backup.consul.stream import is_consul_state
 from registry.state.backup.dump import StateDump, read_dump
 from registry.state.backup.rows import RowReader
@@ -167,15 +167,6 @@ def _pieces(file: IO[bytes]) -> Iterator[bytes]:
         yield piece
 
 
-class _InPieces(gzip.GzipFile):
-    """Refuses large reads. `tarfile` reads an extended header at once, whatever size it claims."""
-
-    def read(self, size: int | None = -1) -> bytes:
-        if size is None or not 0 <= size <= _TEXT_BYTES_MAX:
-            raise Corrupt("a header in the snapshot is too large")
-        return super().read(size)
-
-
 def _members(
     archive: IO[bytes], state: IO[bytes], throttle: Throttle
 ) -> tuple[dict[str, bytes], dict[str, str]]:
@@ -183,10 +174,7 @@ def _members(
     texts: dict[str, bytes] = {}
     sums: dict[str, str] = {}
     try:
-        with (
-            _InPieces(fileobj=archive, mode="rb") as plain,
-            tarfile.open(fileobj=plain, mode="r:") as tar,
-        ):
+        with open_tar(archive) as tar:
             for entry in tar:
                 if entry.name not in (_META, _STATE, _SUMS) or not entry.isreg():
                     raise Corrupt(f"unexpected file {quote(entry.name[:200])} in snapshot")
@@ -201,7 +189,7 @@ def _members(
                 _, sums[entry.name] = _copy(_pieces(content), target, throttle)
                 if isinstance(target, io.BytesIO):
                     texts[entry.name] = target.getvalue()
-    except (tarfile.TarError, OSError, EOFError, zlib.error, ValueError, RecursionError) as error:
+    except TAR_ERRORS as error:
         raise Corrupt(f"failed to decompress snapshot: {error}") from error
     return texts, sums
 

@@ -83,6 +83,10 @@ CAMPAIGNS = {
         "every recorded conversation three times, on one server and in a cluster",
         _tests("tests/conformance -s"),
     ),
+    "consul-snapshot": Campaign(
+        "a snapshot of Consul with 1,000,000 keys and 100,000 services, in bounded memory",
+        _tests("tests/cluster/test_consul_snapshot.py -s --timeout=3600"),
+    ),
     "crash": Campaign(
         "kill -9 at 200 random moments under a write load",
         _tests("tests/cluster/test_crash.py -s"),

@@ -13,7 +13,6 @@ import sys
 import tarfile
 import threading
 import time
-import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -22,9 +21,11 @@ from typing import Any, BinaryIO
 from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
 from registry.errors import Corrupt
 from registry.runtime.private_files import open_private
+from registry.runtime.tar_files import READ_BYTES_MAX, TAR_ERRORS, open_tar
 from registry.values.goflags import Flag
+from registry.values.quote import quote
 
-PIECE_BYTES = 1 << 20
+PIECE_BYTES = READ_BYTES_MAX
 
 #: How often a restore reports its progress. Most restores finish before the first report.
 PROGRESS_INTERVAL_S = 5.0
@@ -96,6 +97,8 @@ def _download(call: Invocation, partial: Path) -> None:
 def restore(call: Invocation) -> None:
     """Replaces the replicated state with that of a snapshot file. All changes since the file
     was saved are lost.
+
+    The file may be a snapshot of Consul. `snapshot inspect` shows what is taken of it.
     """
     path = call.only_argument("FILE")
     with (
@@ -146,9 +149,9 @@ def verify(path: Path) -> dict[str, Any]:
             raise Corrupt("failed to decompress snapshot: gzip: invalid header")
         file.seek(0)
         try:
-            with tarfile.open(fileobj=file, mode="r|gz") as archive:
+            with open_tar(file) as archive:
                 texts, sums = _read(archive)
-        except (tarfile.TarError, OSError, EOFError, zlib.error) as error:
+        except TAR_ERRORS as error:
             raise Corrupt(f"failed to decompress snapshot: gzip: {error}") from error
     for name in _HASHED:
         listed = f"{sums.get(name)}  {name}"
@@ -160,7 +163,7 @@ def verify(path: Path) -> dict[str, Any]:
 def _meta(text: str) -> dict[str, Any]:
     try:
         meta = json.loads(text)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise Corrupt(f"failed to decode meta.json: {error}") from error
     if not isinstance(meta, dict) or meta.get("Version") != 1:
         raise Corrupt("unsupported snapshot version")
@@ -173,9 +176,9 @@ def _read(archive: tarfile.TarFile) -> tuple[dict[str, str], dict[str, str]]:
     """The text of the small files in the archive, and the hash of each file."""
     texts, sums = {}, {}
     for entry in archive:
-        content = archive.extractfile(entry)
-        if content is None:
-            raise Corrupt(f'unexpected file "{entry.name}" in snapshot')
+        content = archive.extractfile(entry) if entry.isreg() else None
+        if content is None or (entry.name != "state.bin" and entry.size > PIECE_BYTES):
+            raise Corrupt(f"unexpected file {quote(entry.name[:200])} in snapshot")
         whole, text = hashlib.sha256(), b""
         while piece := content.read(PIECE_BYTES):
             whole.update(piece)

@@ -33,6 +33,9 @@ def _table(kind: str, **unset: Any) -> dict[str, Any]:
     return {field.name: unset.get(field.name) for field in PROXY_SETTINGS[kind]}
 
 
+#: For a field that is shown as null if it is not set.
+_NULL: Final = object()
+
 _PROXY, _EXPOSE, _PATH = _table("Proxy"), _table("Expose"), _table("ExposedPath")
 _PATH_OF_AGENT: Final = _table("ExposedPath", ParsedFromCheck=False)
 _UPSTREAM: Final = _table(
@@ -41,6 +44,7 @@ _UPSTREAM: Final = _table(
     DestinationName="",
     Datacenter="",
     LocalBindPort=0,
+    Config=_NULL,
     MeshGateway={},
 )
 _UPSTREAM_OF_AGENT: Final = _table("Upstream", DestinationName="", MeshGateway={})
@@ -68,7 +72,7 @@ def proxy_view(proxy: Mapping[str, Any] | None, *, local: bool = False) -> dict[
 def _filled(given: Mapping[str, Any], table: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of `table` that are set or have a value to show if unset."""
     return {
-        name: value
+        name: None if value is _NULL else value
         for name, unset in table.items()
         if (value := given.get(name) or unset) is not None
     }

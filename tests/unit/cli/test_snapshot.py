@@ -18,7 +18,9 @@ from registry.cli.commands.snapshot import progress_text, verify
 from registry.errors import Corrupt
 from registry.testing.command_line import RunCommand, Stub, StubRequest
 from registry.testing.process import AgentProcess
+from support.consul_archives import key, write_records
 
+OF_CONSUL = Path(__file__).parents[1] / "state/backup/testdata/consul-1.8.4.snap"
 META = {"Version": 1, "ID": "2-7-1", "Index": 7, "Term": 2, "Size": 5}
 
 
@@ -198,3 +200,19 @@ def test_a_long_restore_reports_its_progress(
 )
 def test_progress(sent: int, text: str) -> None:
     assert progress_text(sent, 1000, 5.1) == text
+
+
+def test_inspect_a_snapshot_of_consul(cli: RunCommand, tmp_path: Path) -> None:
+    status, out, err = cli("snapshot", "inspect", str(OF_CONSUL))
+    assert (status, err) == (0, "")
+    assert "\n        8  keys\n" in out
+    assert "Skipped:\n        1  intentions: no service mesh\n" in out
+    assert '"Key":"app/port"' in cli("snapshot", "decode", str(OF_CONSUL)).out
+
+    write_records(tmp_path / "a", [key("a"), (27, {"Name": "m", "Type": "oidc"})])
+    status, out, err = cli("snapshot", "inspect", "-format=json", "a")
+    report = json.loads(out)["Consul"]
+    assert (status, report["Taken"]) == (0, {"keys": 1})
+    assert [(each["Count"], each["Names"]) for each in report["Refused"]] == [(1, ["m"])]
+    assert 'cannot restore it: auth methods ("m")' in err
+    assert cli("snapshot", "decode", "a").status == 1

@@ -88,9 +88,13 @@ class Fields:
 
     def build(self, kind: type[_Struct], /, **stated: Any) -> _Struct:
         """Read all remaining fields into a record. `stated` are values that it gets as they are."""
-        for name, read in _readers(kind):
-            if name not in stated:
-                stated[name] = read(self.pop(name), name, self)
+        for name, read, default in _readers(kind):
+            if name in stated:
+                continue
+            if (raw := self.pop(name)) is None and default is not msgspec.NODEFAULT:
+                continue
+            if (value := read(raw, name, self)) != default:  # only the default itself is not stored
+                stated[name] = value
         self.finish()
         return kind(**stated)
 
@@ -193,9 +197,11 @@ _LEAVES: Final[dict[Any, _Read]] = {
 
 
 @cache
-def _readers(kind: type[msgspec.Struct]) -> tuple[tuple[str, _Read], ...]:
+def _readers(kind: type[msgspec.Struct]) -> tuple[tuple[str, _Read, Any], ...]:
+    """The name, reader and default of each field."""
     hints = get_type_hints(kind, include_extras=True)
-    return tuple((name, _reader(hints[name])) for name in kind.__struct_fields__)
+    fields = msgspec.structs.fields(kind)
+    return tuple((each.name, _reader(hints[each.name]), each.default) for each in fields)
 
 
 @cache

@@ -222,6 +222,7 @@ async def test_mesh_settings_are_stored_and_shown_in_order(api: Handlers) -> Non
                 "DestinationName": "db",
                 "Datacenter": "",
                 "LocalBindPort": 1,
+                "Config": None,
                 "MeshGateway": {},
             }
         ],
