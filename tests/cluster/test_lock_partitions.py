@@ -38,16 +38,15 @@ TAKEOVER_S = 90
 
 @contextmanager
 def lock(
-    agent: AgentProcess, *words: str, start: Sequence[str] = ("-m", "registry")
-) -> Iterator[subprocess.Popen[str]]:
-    command = [
-        sys.executable,
-        *start,
-        "lock",
-        f"-http-addr={agent.client.settings.address}",
-        *words,
-    ]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+    agent: AgentProcess, log: Path, *words: str, start: Sequence[str] = ("-m", "registry")
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run the command, with its steps and errors in `log`."""
+    address = f"-http-addr={agent.client.settings.address}"
+    command = [sys.executable, *start, "lock", "-verbose", address, *words]
+    with (
+        log.open("wb") as output,
+        subprocess.Popen(command, stdout=output, stderr=output) as process,
+    ):
         try:
             yield process
         finally:
@@ -61,18 +60,34 @@ class History:
         self._stack, self._journal, self._flags = stack, journal, flags
         journal.touch()
 
-    def contend(self, agent: AgentProcess, who: str) -> subprocess.Popen[str]:
+    def contend(self, agent: AgentProcess, who: str) -> subprocess.Popen[bytes]:
         write = f'echo "$REGISTRY_LOCK_FENCE {who}" >> {self._journal}'
         loop = f"for n in $(seq 1200); do {write}; sleep 0.1; done"
         program = f"exec 2>&-; trap '' TERM; ({loop}) & wait"
-        return self._stack.enter_context(lock(agent, *self._flags, self._journal.name, program))
+        words = *self._flags, self._journal.name, program
+        return self._stack.enter_context(lock(agent, self._log(who), *words))
+
+    def _log(self, who: str) -> Path:
+        return self._journal.with_suffix(f".{who}.log")
+
+    def _report(self, who: str) -> str:
+        return f"{who} of {self._journal.name}, after {self.turns()}: {self._log(who).read_text()}"
+
+    def wait_for_session(self, who: str) -> None:
+        """Wait until the contender knows its session. If that answer is lost, it gives up."""
+        log = self._log(who)
+        wait_until(lambda: "Attempting lock" in log.read_text(), lambda: self._report(who))
 
     def turns(self) -> list[tuple[str, str]]:
         lines = self._journal.read_text().split("\n")[:-1]
         return [(line.partition(" ")[0], line.partition(" ")[2]) for line, _ in groupby(lines)]
 
     def wait_for(self, who: str) -> None:
-        wait_until(lambda: who in dict(self.turns()).values(), who, seconds=TAKEOVER_S)
+        wait_until(
+            lambda: who in dict(self.turns()).values(),
+            lambda: self._report(who),
+            seconds=TAKEOVER_S,
+        )
 
     def validate(self, *holders: str) -> None:
         """Each holder had one turn, and a greater number than the holder before it."""
@@ -87,18 +102,19 @@ class History:
 @pytest.mark.slow
 def test_a_paused_holder_ends_its_program_before_the_session(tmp_path: Path) -> None:
     config: dict[str, object] = {"data_dir": "", "session_ttl_min": "1s"}
+    log = tmp_path / "lock.log"
     with (
         AgentProcess(tmp_path, arguments=("-dev",), config=config) as agent,
         family(tmp_path / "program") as started,
-        lock(agent, "app", str(started.script), start=("-c", QUICK)) as process,
+        lock(agent, log, "app", str(started.script), start=("-c", QUICK)) as process,
     ):
         started.wait_for_start()
         process.send_signal(signal.SIGSTOP)
         started.wait_for_end()
         assert agent.client.get("/v1/session/list").json()
         process.send_signal(signal.SIGCONT)
-        assert "the session was not renewed in time" in process.communicate(timeout=30)[1]
-        assert process.returncode == 1
+        assert process.wait(timeout=30) == 1
+        assert "the session was not renewed in time" in log.read_text()
 
 
 @pytest.mark.slow
@@ -136,7 +152,7 @@ def test_no_overlap_under_a_partition(tmp_path: Path) -> None:
         peers = "/v1/status/peers"
         wait_until(lambda: len(cluster.leader().client.get(peers).json()) == 3, "three voters")
         leader, (stays, goes) = cluster.leader(), cluster.clients
-        stack.enter_context(lock(stays, "-n=2", "semaphore", "exec sleep 300"))
+        stack.enter_context(lock(stays, tmp_path / "log", "-n=2", "semaphore", "exec sleep 300"))
         wait_until(lambda: len(stays.client.kv_list("semaphore/")) == 2, "a place is taken")
         cut_off = {
             History(stack, tmp_path / "client"): goes,
@@ -152,8 +168,8 @@ def test_no_overlap_under_a_partition(tmp_path: Path) -> None:
         [destroyed] = [each["ID"] for each in sessions if each["Name"] == "destroyed"]
         for history in (*cut_off, undisturbed):
             history.contend(stays, "second")
-        count = len(sessions) + len(cut_off) + 1
-        wait_until(lambda: len(stays.client.get("/v1/session/list").json()) == count, "contenders")
+        for history in (*cut_off, undisturbed):
+            history.wait_for_session("second")
 
         minority = [leader.address, goes.address]
         network.partition(minority, [each for each in network.addresses if each not in minority])
