@@ -801,13 +801,6 @@ class ServerConnection(Protocol):
         ...
 
     @property
-    def is_encrypted(self) -> bool: ...
-    @property
-    def is_verified(self) -> bool:
-        """Whether the caller showed a trusted certificate; only `verify_incoming` asks for it."""
-        ...
-
-    @property
     def request_bytes_max(self) -> int:
         """The largest request that the server takes from its own agents."""
         ...

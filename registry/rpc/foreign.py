@@ -230,14 +230,6 @@ class ForeignConnection:
         assert self._limit is not None, "claims are made within `run`"
         expire(self._limit)
 
-    @property
-    def is_encrypted(self) -> bool:
-        return self.tls is not None and self.tls.is_open
-
-    @property
-    def is_verified(self) -> bool:
-        return self.tls is not None and self.tls.has_certificate
-
     async def start_tls(self, *, is_applicant: bool = False, authorities: str = "") -> None:
         from registry.rpc.encryption.tls_layer import TlsLayer  # late: it is optional
 
@@ -254,7 +246,8 @@ class ForeignConnection:
         assert self._limit is not None, "`serve` runs within `run`"
         if self._is_established:
             raise LocalProtocolError("the connection is established already")
-        await run_on(self._session.establish(is_encrypted=self.is_encrypted), self._session.loop)
+        is_encrypted = self.tls is not None and self.tls.is_open
+        await run_on(self._session.establish(is_encrypted=is_encrypted), self._session.loop)
         if not self._limit.expired():
             self._limit.reschedule(None)
         self._is_established = True
@@ -304,8 +297,9 @@ class ForeignConnection:
 
     def hold(self, *, unfinished_bytes: int, unsent_bytes: int) -> None:
         self._validate_established()
-        self._unfinished.resize(unfinished_bytes)
-        self._unsent.resize(unsent_bytes)
+        if self._socket.fileno() >= 0:  # after the end, nothing would release it
+            self._unfinished.resize(unfinished_bytes)
+            self._unsent.resize(unsent_bytes)
 
     async def call(self, size: int, work: Callable[[], Awaitable[T]], *, blocks: bool = False) -> T:
         self._validate_established()

@@ -9,11 +9,14 @@ from typing import Any
 
 from registry_consul_bridge import codec, methods
 from registry_consul_bridge.caller import Caller
+from registry_consul_bridge.memory import Memory
 
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.plugin_context import ContextKeeper
 
-CALLER = Caller("192.0.2.7")
+
+def caller() -> Caller:
+    return Caller("192.0.2.7", Memory(lambda **sizes: None))
 
 
 @dataclass(frozen=True)
@@ -24,7 +27,7 @@ class Bridge:
     async def call(self, method: str, /, **arguments: Any) -> Any:
         """Return the decoded reply. Raises `CallError`."""
         given = codec.encode(arguments)
-        return codec.decode(await methods.answer(self.keeper.context, CALLER, method, given))
+        return codec.decode(await methods.answer(self.keeper.context, caller(), method, given))
 
 
 @asynccontextmanager

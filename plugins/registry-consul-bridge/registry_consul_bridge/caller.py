@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
+from .memory import Memory
+
 
 class Caller(msgspec.Struct, frozen=True):
-    """The source of a call, and what TLS has proved about it. It never counts as a server."""
+    """The source of a call. Only the token of a call gives permissions, never a certificate."""
 
     address: str  # its IP address
-    is_encrypted: bool = False
-    #: Whether it has shown a certificate that this server trusts.
-    is_verified: bool = False
+    memory: Memory

@@ -17,6 +17,7 @@ from registry.errors import Rejected
 from registry.hooks import PluginContext, ServerConnection
 
 from .caller import Caller
+from .memory import Memory
 from .messages import Request
 from .methods import METHODS, CallError, answer
 from .settings import read_authorities
@@ -68,7 +69,7 @@ async def serve(kind: int, context: PluginContext, connection: ServerConnection)
     if kind not in (Kind.PLAIN, Kind.YAMUX, Kind.APPLICANT, Kind.SNAPSHOT):
         raise Rejected(_REFUSALS.get(kind, "it speaks a protocol that Consul's clients do not use"))
     await connection.establish()
-    caller = Caller(connection.address, connection.is_encrypted, connection.is_verified)
+    caller = Caller(connection.address, Memory(connection.hold))
     is_applicant = kind == Kind.APPLICANT
     with _counted(context, Kind(kind)):
         if kind == Kind.SNAPSHOT:
@@ -76,6 +77,7 @@ async def serve(kind: int, context: PluginContext, connection: ServerConnection)
             return
         await Streams(
             connection,
+            caller.memory,
             Yamux() if kind == Kind.YAMUX else SingleStream(),
             partial(_answer_applicant if is_applicant else _answer, context, caller),
             request_bytes_max=_APPLICANT_BYTES_MAX

@@ -13,6 +13,7 @@ from typing import Final
 from registry.errors import Overloaded, RemoteProtocolError
 from registry.hooks import ServerConnection
 
+from .memory import Memory
 from .messages import Request, Requests
 from .single_stream import SingleStream
 from .yamux import End, Event, Yamux
@@ -44,12 +45,13 @@ class Streams:
     def __init__(
         self,
         connection: ServerConnection,
+        memory: Memory,
         multiplexer: Yamux | SingleStream,
         answer: Callable[[Request], Awaitable[bytes]],
         *,
         request_bytes_max: int,
     ) -> None:
-        self._connection, self._multiplexer = connection, multiplexer
+        self._connection, self._memory, self._multiplexer = connection, memory, multiplexer
         self._request_bytes_max = request_bytes_max
         self._answer = answer
         self._streams: dict[int, _Stream] = {}
@@ -119,7 +121,7 @@ class Streams:
         self._changed.set()
 
     def _hold(self) -> None:
-        self._connection.hold(
+        self._memory.hold(
             unfinished_bytes=self._held_bytes + self._multiplexer.held_bytes,
             unsent_bytes=self._multiplexer.unsent_bytes,
         )

@@ -13,7 +13,7 @@ import pytest
 from registry_consul_bridge import codec
 from registry_consul_bridge.methods import METHODS, CallError, absent, answer
 
-from support.bridge_calls import CALLER
+from support.bridge_calls import caller
 from support.campaign import size
 from support.leaks import canaries
 from support.leaks.canaries import Site, fill
@@ -117,7 +117,7 @@ class BridgeSearch(LeakSearch):
         sent = fill({**row[1], "Token": "<own>"}, site | {"own": token})
         arguments = codec.encode(json.loads(sent))
         try:
-            reply = await answer(self.keeper.context, CALLER, row[0], arguments)
+            reply = await answer(self.keeper.context, caller(), row[0], arguments)
             is_done, text = True, reply.decode("latin-1")
         except CallError as error:
             is_done, text = False, str(error)

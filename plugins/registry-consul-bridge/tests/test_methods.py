@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 from registry_consul_bridge import codec
-from registry_consul_bridge.caller import Caller
 from registry_consul_bridge.methods import CallError
 from registry_consul_bridge.methods.call import Call, validated
 
@@ -19,7 +18,7 @@ from registry.errors import LeaderRateLimited, NoLeader, Overloaded, RateLimited
 from registry.http.api import HttpError
 from registry.http.errors import to_response
 from registry.plugin_api import RelayedResponse
-from support.bridge_calls import Bridge, bridged
+from support.bridge_calls import Bridge, bridged, caller
 
 ALL_BYTES = bytes(range(256))
 ODD_KEYS = ("a?b=c", "50%", "%2F", "a//b", "a/../b", "/lead", "ü/日本", "a b#c", "a\nb", "\udcff")
@@ -158,7 +157,7 @@ async def test_a_session_has_exactly_the_given_checks() -> None:
 )
 def test_options_of_queries(arguments: dict[str, Any], query: dict[str, str]) -> None:
     context: Any = None
-    request = Call(context, Caller("192.0.2.7"), arguments | {"Token": "t"}).request("GET", "/")
+    request = Call(context, caller(), arguments | {"Token": "t"}).request("GET", "/")
     assert (dict(request.query), request.token, request.client) == (query, "t", "192.0.2.7")
 
 

@@ -10,11 +10,13 @@ from typing import Any
 
 import pytest
 from registry_consul_bridge import codec, streams
+from registry_consul_bridge.memory import CONVERSIONS_MAX, Memory
 from registry_consul_bridge.messages import Request
 from registry_consul_bridge.single_stream import SingleStream
 from registry_consul_bridge.yamux import DATA, FIN, GO_AWAY, HEAD, PING, RST, SYN, Yamux
 
 from registry.errors import Overloaded
+from registry.plugin_api import RelayedResponse
 from support.waiting import until
 
 BYTES_MAX = 600_000
@@ -94,7 +96,9 @@ async def serving(kind: type = Yamux) -> AsyncIterator[tuple[Peer, asyncio.Task[
         return []
 
     peer = Peer()
-    served = streams.Streams(peer, kind(), peer.answer, request_bytes_max=BYTES_MAX)
+    served = streams.Streams(
+        peer, Memory(peer.hold), kind(), peer.answer, request_bytes_max=BYTES_MAX
+    )
     async with asyncio.TaskGroup() as tasks:
         task = tasks.create_task(run())
         yield peer, task
@@ -206,3 +210,27 @@ async def test_a_plain_connection_can_be_half_closed(index: int, expected: bytes
         peer.release.set()
         assert await task == []
         assert peer.written == expected
+
+
+async def test_responses_count_at_once_and_few_large_ones_are_converted_together() -> None:
+    peer = Peer()
+    memory, converting, shared = Memory(peer.hold), [], bytes(500)
+
+    async def call(size: int) -> None:
+        async def respond() -> RelayedResponse:
+            return RelayedResponse(200, {}, [shared, bytes(size)])
+
+        await memory.receive(respond())
+        converting.append(size)
+        await peer.release.wait()
+        await memory.receive(respond())  # a second request does not wait for its own turn
+
+    sizes = [100_000] * 20 + [10]
+    async with asyncio.TaskGroup() as tasks:
+        for size in sizes:
+            tasks.create_task(call(size))
+        await until(lambda: 10 in converting)
+        assert converting == [100_000] * CONVERSIONS_MAX + [10]
+        assert peer.held == (0, len(shared) + sum(sizes))
+        peer.release.set()
+    assert peer.held == (0, 0)

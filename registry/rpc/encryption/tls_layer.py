@@ -28,7 +28,7 @@ class TlsLayer:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         is_acceptor = context.protocol is ssl.PROTOCOL_TLS_SERVER
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_acceptor)
-        self.is_open = self.has_certificate = self.has_ended = False
+        self.is_open = self.has_ended = False
         self._has_failed = False
         self._held = b""
         #: The DNS names in the peer's verified certificate, and its end as a Unix time.
@@ -95,7 +95,6 @@ class TlsLayer:
     def _open(self) -> None:
         certificate: Any = self._tls.getpeercert()
         if certificate:
-            self.has_certificate = True
             names = certificate.get("subjectAltName", ())
             self.peer_names = frozenset(name.lower() for kind, name in names if kind == "DNS")
             self.expires_at = ssl.cert_time_to_seconds(certificate["notAfter"])

@@ -71,7 +71,7 @@ methods.add("ACL.TokenDelete")(_TOKEN.delete)
 async def _find(call: Call, path: str, name: str = "", *flags: str) -> Reply:
     """Read one object. For a missing one the API answers 404, or 403 with an index."""
     request = call.request("GET", path, name, [(flag, "") for flag in flags])
-    response = await call.context.http.send(request)
+    response = await call.fetch(request)
     is_missing = response.status == 403 and "x-consul-index" in response.headers
     if response.status == 404 or (is_missing and response.body.strip() == b"ACL not found"):
         return Reply(response)

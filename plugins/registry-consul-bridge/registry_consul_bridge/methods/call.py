@@ -208,7 +208,7 @@ class Call:
 
     async def get(self, path: str, name: str = "", parameters: Parameters = ()) -> Reply:
         """Read `path` + `name`. A 404 that has an index is an empty result, and no error."""
-        response = await self.context.http.send(self.request("GET", path, name, parameters))
+        response = await self.fetch(self.request("GET", path, name, parameters))
         is_empty = response.status == 404 and "x-consul-index" in response.headers
         return Reply(response if is_empty else validated(response))
 
@@ -223,8 +223,12 @@ class Call:
         accept: int = 200,
     ) -> Reply:
         """Make any request. Raises `CallError` unless the status is 200 or `accept`."""
-        response = await self.context.http.send(self.request(method, path, name, parameters, body))
+        response = await self.fetch(self.request(method, path, name, parameters, body))
         return Reply(response if response.status == accept else validated(response))
+
+    async def fetch(self, request: RelayedRequest) -> RelayedResponse:
+        """Return any response. It counts as memory of the caller."""
+        return await self.caller.memory.receive(self.context.http.send(request))
 
     def request(
         self, method: str, path: str, name: str = "", parameters: Parameters = (), body: Any = b""

@@ -1,0 +1,72 @@
+"""The memory of one connection, which the server limits together with that of all others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+from registry.plugin_api import RelayedResponse
+
+#: Converting a response takes several times its size. So only a few large ones are converted at
+#: once, even if one change wakes thousands of blocking queries.
+_LARGE_BYTES: Final = 16 << 10
+CONVERSIONS_MAX: Final = 4
+
+
+class Memory:
+    """`report` is `ServerConnection.hold`."""
+
+    def __init__(self, report: Callable[..., None]) -> None:
+        self._report = report
+        self._unfinished_bytes = self._unsent_bytes = self._response_bytes = 0
+        #: By the id of a part. Equal queries share a cached response, which counts once.
+        self._users = Counter[int]()
+        self._turns = asyncio.Semaphore(CONVERSIONS_MAX)
+        self._converting: set[asyncio.Task[Any]] = set()
+
+    def hold(self, *, unfinished_bytes: int, unsent_bytes: int) -> None:
+        """Note what the streams hold now."""
+        self._unfinished_bytes, self._unsent_bytes = unfinished_bytes, unsent_bytes
+        self._report_all()
+
+    async def receive(self, sending: Awaitable[RelayedResponse]) -> RelayedResponse:
+        """Return a response of the HTTP API when it is its turn to be converted.
+
+        It counts until the current task ends. The turn also ends with the task's next request.
+        """
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine runs in a task"
+        self._end_turn(task)
+        response = await sending
+        for part in response.parts:
+            self._response_bytes += 0 if self._users[id(part)] else len(part)
+            self._users[id(part)] += 1
+        task.add_done_callback(partial(self._release, response))
+        self._report_all()
+        if sum(map(len, response.parts)) > _LARGE_BYTES:
+            await self._turns.acquire()
+            self._converting.add(task)
+        return response
+
+    def _release(self, response: RelayedResponse, task: asyncio.Task[Any]) -> None:
+        self._end_turn(task)
+        for part in response.parts:
+            self._users[id(part)] -= 1
+            if not self._users[id(part)]:
+                del self._users[id(part)]
+                self._response_bytes -= len(part)
+        self._report_all()
+
+    def _end_turn(self, task: asyncio.Task[Any]) -> None:
+        if task in self._converting:
+            self._converting.remove(task)
+            self._turns.release()
+
+    def _report_all(self) -> None:
+        self._report(
+            unfinished_bytes=self._unfinished_bytes,
+            unsent_bytes=self._unsent_bytes + self._response_bytes,
+        )
