@@ -12,11 +12,12 @@ from dataclasses import dataclass
 
 import pytest
 
+from registry.cli.from_consul.server_port import greet
 from registry.cli.from_consul.steps import PLAN_KEY
 from registry.cli.main import main
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.command_line import Outcome
-from registry.testing.process import AgentProcess
+from registry.testing.process import AgentProcess, wait_until
 from support.consul import MASTER_TOKEN, ConsulCluster, FleetSecurity, use_token
 
 pytestmark = pytest.mark.slow
@@ -45,6 +46,10 @@ class Fleet:
         return outcome.status, {f["Topic"]: f["Text"] for f in findings if f["Level"] != "note"}
 
 
+def has_acls(server: AgentProcess) -> bool:
+    return server.client.get("/v1/acl/token/self", accept=(200, 401, 403, 500)).status == 200
+
+
 @pytest.fixture(scope="module")
 def clusters(
     tmp_path_factory: pytest.TempPathFactory,
@@ -64,6 +69,7 @@ def clusters(
     new = AgentCluster(root, servers=1, config=config)
     use_token(new.servers[0], NEW_TOKEN)
     with old, new:
+        wait_until(lambda: all(map(has_acls, old.servers)), "the end of the legacy mode of ACLs")
         yield old, new.servers[0]
 
 
@@ -76,6 +82,15 @@ def test_a_plain_fleet_is_ready_and_check_writes_no_key(fleet: Fleet) -> None:
     assert fleet.check() == (0, {})
     assert fleet.old.leader().client.kv_get(PLAN_KEY) is None
     assert fleet.new.client.kv_get(PLAN_KEY) is None
+
+
+def test_both_kinds_of_servers_show_their_certificates(fleet: Fleet) -> None:
+    old, new = (
+        greet(server.address, server.ports["server"], has_tls=True)
+        for server in (fleet.old.servers[0], fleet.new)
+    )
+    assert old == new
+    assert (new.is_served, bool(new.issuer), "server.dc1.consul" in new.names) == (True,) * 3
 
 
 def test_a_proxy_is_a_warning_that_keeps_run_from_beginning(fleet: Fleet) -> None:

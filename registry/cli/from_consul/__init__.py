@@ -9,6 +9,7 @@ functions of what was read. Start with `steps.py`, which explains why the switch
     switch       performs the steps of `run`   steps      which step is next
     stopping     stops old servers             comparison compares the answers after the restore
     fleet        which agents still run Consul
+    server_port  tries a server's port as Consul's clients do
 
 The manual is `registry/docs/from-consul.md`.
 """

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator, Mapping, Sequence
+import io
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -46,7 +47,9 @@ def read(client: Client, path: str, **parameters: Any) -> Any:
 
 
 def members_of(client: Client, **parameters: Any) -> list[Member]:
-    return msgspec.convert(read(client, "/v1/agent/members", **parameters) or [], list[Member])
+    if not (members := read(client, "/v1/agent/members", **parameters)):
+        raise CommandError(f"The token may read no node at {client.url}.")
+    return msgspec.convert(members, list[Member])
 
 
 def peers_of(client: Client) -> tuple[OldServer, ...]:
@@ -64,22 +67,6 @@ def runs_consul(facts: Mapping[str, Any]) -> bool:
     return is_consul(facts["Member"]["Tags"])
 
 
-def neighbours(client: Client, host: str, datacenter: str) -> Iterator[Client]:
-    """Yield clients for the server at `host`, assuming that it has the HTTP port of this agent.
-
-    Certificates seldom name an address, so each name that the server may have gets a client.
-    """
-    url = urlsplit(client.url)
-    if url.port is None:  # a unix socket
-        return
-    address = f"{url.scheme}://{format_address((host, url.port))}"
-    names = [client.settings.tls_server_name]
-    if url.scheme == "https":
-        names += [f"server.{datacenter}.consul", url.hostname or ""]
-    for name in dict.fromkeys(names):
-        yield Client(client.settings._replace(address=address, tls_server_name=name))
-
-
 def facts_of(client: Client, timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
     """Return the answer to `/v1/agent/self`."""
     facts = client.get("/v1/agent/self", timeout=timeout_s).json()
@@ -88,12 +75,8 @@ def facts_of(client: Client, timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
     return facts
 
 
-def describe(client: Client, timeout_s: float = PROBE_TIMEOUT_S) -> dict[str, Any] | None:
-    """Like `facts_of`, but None if the agent cannot be reached."""
-    try:
-        return facts_of(client, timeout_s)
-    except AgentUnreachable:
-        return None
+def _leads(facts: Mapping[str, Any]) -> bool:
+    return bool(facts["Stats"].get("raft", {}).get("state") == "Leader")
 
 
 def _read_plan(answer: Response) -> tuple[Plan | None, int]:
@@ -116,44 +99,49 @@ class Source:
         self.direct = self.client
 
     def leader(self, plan: Plan | None) -> Leader | None:
-        """Return the server that leads, or else the one that a plan names, if it answers."""
-        clients = [self.direct, *(self._planned(plan) if plan else ()), self.client]
-        for client in {
-            (each.url, each.settings.tls_server_name): each for each in clients
-        }.values():
+        """Return the server that leads, or else the one that the plan names, if it answers."""
+        clients = [self.direct, self.client]
+        if plan is not None:
+            clients.insert(1, self._client_for(plan.leader_url, plan.leader_tls_name))
+        for client in {each.settings: each for each in clients}.values():
             # A server that has restarted without a quorum knows no token, and reads no key.
             with suppress(AgentUnreachable, ApiError):
                 if leader := self._leader_through(client, plan):
                     return leader
         return None
 
-    def _planned(self, plan: Plan) -> Iterator[Client]:
-        settings = self.client.settings
-        name = plan.leader_tls_name or settings.tls_server_name
-        yield Client(settings._replace(address=plan.leader_url, tls_server_name=name))
+    def _client_for(self, address: str, tls_name: str) -> Client:
+        return Client(self.client.settings._replace(address=address, tls_server_name=tls_name))
 
     def _leader_through(self, client: Client, plan: Plan | None) -> Leader | None:
         timeout_s = PROBE_TIMEOUT_S if plan else TIMEOUT_S  # nothing is stopped without a plan
-        if (facts := describe(client, timeout_s)) is None or not runs_consul(facts):
+        facts = facts_of(client, timeout_s)
+        if not runs_consul(facts):
             return None
-        stats, name = facts["Stats"], facts["Config"]["NodeName"]
-        if "raft" in stats and (
-            stats["raft"]["state"] == "Leader" or not stats["consul"]["leader_addr"]
-        ):
+        if _leads(facts) or facts["Stats"]["consul"].get("leader_addr") == "":
             leader = self._as_leader(client, facts)
             named = plan or leader.plan
-            return leader if leader.is_leading or (named and named.leader == name) else None
-        address = client.get("/v1/status/leader", timeout=timeout_s).json()
-        return (
-            self._leader_at(address, facts["Config"]["Datacenter"], timeout_s) if address else None
-        )
-
-    def _leader_at(self, address: str, datacenter: str, timeout_s: float) -> Leader | None:
-        for client in neighbours(self.client, parse_address(address)[0], datacenter):
-            facts = describe(client, timeout_s)
-            if facts and runs_consul(facts) and facts["Stats"]["consul"].get("leader") == "true":
-                return self._as_leader(client, facts)
+            return leader if leader.is_leading or (named and named.leader == leader.name) else None
+        if address := client.get("/v1/status/leader", timeout=timeout_s).json():
+            for guess in self._guesses(parse_address(address)[0], facts["Config"]["Datacenter"]):
+                with suppress(AgentUnreachable):
+                    if _leads(other := facts_of(guess, timeout_s)) and runs_consul(other):
+                        return self._as_leader(guess, other)
         return None
+
+    def _guesses(self, host: str, datacenter: str) -> list[Client]:
+        """Return clients for the server at `host`, if it has the HTTP port of the given URL.
+
+        Certificates seldom name an address, so each name that the server may have gets a client.
+        """
+        url = urlsplit(self.client.url)
+        if url.port is None:  # a unix socket
+            return []
+        names = [self.client.settings.tls_server_name]
+        if url.scheme == "https":
+            names += [f"server.{datacenter}.consul", url.hostname or ""]
+        address = f"{url.scheme}://{format_address((host, url.port))}"
+        return [self._client_for(address, name) for name in dict.fromkeys(names)]
 
     def _as_leader(self, client: Client, facts: Mapping[str, Any]) -> Leader:
         raft = facts["Stats"]["raft"]
@@ -162,7 +150,7 @@ class Source:
         self.direct = client
         return Leader(
             name=facts["Config"]["NodeName"],
-            is_leading=raft["state"] == "Leader",
+            is_leading=_leads(facts),
             last_log_term=int(raft["last_log_term"]),
             commit_index=int(raft["commit_index"]),
             applied_index=int(raft["applied_index"]) if is_idle else None,
@@ -188,11 +176,6 @@ class Target(Client):
         restored = settings._replace(token=source.token, token_file=source.token_file)
         self._clients: Sequence[Client] = (Client(settings), Client(restored))
 
-    @property
-    def accepted(self) -> Client:
-        """The client with the token that was accepted last."""
-        return self._clients[0]
-
     def request(self, *arguments: Any, **more: Any) -> Response:
         first, second = self._clients
         try:
@@ -200,6 +183,8 @@ class Target(Client):
         except ApiError as error:
             if error.status != 403:
                 raise
+        if isinstance(body := more.get("body"), io.IOBase):
+            body.seek(0)
         answer = second.request(*arguments, **more)
         self._clients = (second, first)
         return answer
@@ -246,4 +231,4 @@ class Target(Client):
     def restore(self, path: Path, plan_index: int) -> None:
         """Restore a snapshot, unless the plan has changed."""
         with path.open("rb") as file:
-            self.accepted.put("/v1/snapshot", {"key": PLAN_KEY, "cas": plan_index}, body=file)
+            self.put("/v1/snapshot", {"key": PLAN_KEY, "cas": plan_index}, body=file)

@@ -148,8 +148,6 @@ def status(call: Invocation) -> int:
     call.validate_argument_count(0)
     with fails_as("Error retrieving members"):
         members = members_of(call.client)
-    if not members:
-        raise CommandError("The token may read no node.")
     agents, stage = agents_of(members), stage_of(members)
     if call["format"] == "json":
         _print_json({"Stage": stage, "Next": ADVICE[stage], "Agents": agents})

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from registry.cli.from_consul.clusters import START_EMPTY
+from registry.cli.from_consul.server_port import Greeting
 from registry.cli.from_consul.steps import ONE_VOTER, SECOND_VOTER, OldServer
 from registry.membership.agent_tags import build_of, is_client, is_consul, is_server
 from registry.values.consul_report import ConsulReport
@@ -84,6 +85,8 @@ class SourceSurvey:
     #: The peers whose RPC port this machine can connect to.
     reachable: Collection[str]
     leader_address: str
+    #: Of the leader's RPC port.
+    greeting: Greeting
     trial: Trial
     is_leader_readable: bool = True
     #: The answers of `/v1/acl/token/self` and `/v1/acl/replication`.
@@ -105,8 +108,11 @@ class SourceSurvey:
 class TargetSurvey:
     settings: AgentSettings
     members: Sequence[Member]
-    #: Server -> whether its bridge is on; None if it cannot be asked.
-    bridges: Mapping[str, bool | None]
+    #: Server -> how its RPC port answers Consul's protocol.
+    greetings: Mapping[str, Greeting]
+    #: Whether the bridge has a `client_ca_file`.
+    trusts_old_roots: bool = False
+    token: Mapping[str, Any] | None = None
     has_leader: bool = True
     gossip_keys: frozenset[str] | None = field(default=frozenset(), repr=False)
     #: Something that the restore would destroy, or "".
@@ -121,7 +127,11 @@ def findings_of(source: SourceSurvey, target: TargetSurvey | None) -> list[Findi
             Finding(Level.NOTE, "new-servers", "The new servers were not checked.", remedy)
         )
     else:
-        found += [*_new_servers(source, target), *_settings(source, target)]
+        found += [
+            *_new_servers(source, target),
+            *_bridges(source, target),
+            *_settings(source, target),
+        ]
     return sorted(found, key=lambda finding: list(Level).index(finding.level))
 
 
@@ -155,12 +165,7 @@ def _servers(source: SourceSurvey) -> Iterator[Finding]:
     token = source.token
     if token is not None and token.get("ExpirationTime"):
         yield Finding(Level.BLOCKER, "token", "The token expires.", "Use one that does not.")
-    is_management = (
-        token is None
-        or token.get("Legacy")
-        or any(link["ID"] == MANAGEMENT_POLICY for link in token.get("Policies") or ())
-    )
-    if not is_management:
+    if not _is_management(token):
         yield Finding(
             Level.BLOCKER,
             "token",
@@ -218,6 +223,10 @@ def _clients(source: SourceSurvey) -> Iterator[Finding]:
             f"Network segments are not supported: {_some(segments)}.",
             "Move their agents to the default segment.",
         )
+    if source.settings.signs_certificates:
+        text = "The clients may get their certificates by auto_encrypt. The bridge serves that."
+        remedy = "Give the new servers auto_encrypt.allow_tls, and the bridge a client_ca_file."
+        yield Finding(Level.NOTE, "auto-encrypt", text, remedy)
     if source.settings.has_auto_config:
         yield Finding(
             Level.WARNING,
@@ -305,6 +314,9 @@ def _new_servers(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding
         text = f"The new servers are in a pool with other agents: {_some(strangers)}."
         yield Finding(Level.BLOCKER, "pool", text, START_EMPTY)
         return
+    if not _is_management(target.token):
+        text = "The token for the new servers does not have the policy global-management."
+        yield Finding(Level.BLOCKER, "token", text, "Give -token one that has it.")
     if target.content:
         text = f"The new servers are not empty: the restore would destroy {target.content}."
         yield Finding(Level.BLOCKER, "not-empty", text, START_EMPTY)
@@ -329,19 +341,43 @@ def _new_servers(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding
             f"Consul's pool already has the name or the node id of {_some(twins)}.",
             "Start those servers with another node_name and an empty data directory.",
         )
-    turn_on = "Install registry-consul-bridge, and set plugins.settings.consul-bridge.enabled."
-    if off := [name for name, is_on in target.bridges.items() if is_on is False]:
-        has_clients = any(
-            is_client(each.tags) and not each.status.is_gone for each in source.members
+
+
+def _bridges(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
+    """Whether Consul's clients can use the new servers. After the join it is too late to learn."""
+    if not any(is_client(each.tags) and not each.status.is_gone for each in source.members):
+        return
+    greetings, old = target.greetings.items(), source.greeting
+    if off := [name for name, new in greetings if new.is_served is False]:
+        remedy = "Install registry-consul-bridge, and set plugins.settings.consul-bridge.enabled."
+        yield Finding(Level.BLOCKER, "bridge", f"The bridge is off at {_some(off)}.", remedy)
+    if hidden := [name for name, new in greetings if new.is_served is None]:
+        text = f"This machine cannot connect to the RPC port of {_some(hidden)}."
+        remedy = "See that all client agents can, and that the bridge is on there."
+        yield Finding(Level.WARNING, "bridge", text, remedy)
+    if other := [
+        name for name, new in greetings if old.issuer and new.issuer not in ("", old.issuer)
+    ]:
+        text = f"The certificate of {_some(other)} is not signed by {old.issuer}, as Consul's is."
+        remedy = "Use that authority, unless all clients trust the other one too."
+        yield Finding(Level.WARNING, "certificate", text, remedy)
+    wanted = {
+        name for name in old.names if name.startswith(f"server.{source.settings.datacenter}.")
+    }
+    if lacking := [
+        name for name, new in greetings if wanted and new.issuer and not wanted & new.names
+    ]:
+        text = f"The certificate of {_some(lacking)} lacks the name {_some(wanted)}."
+        remedy = "Clients with verify_server_hostname need it: `registry tls cert create -server`."
+        yield Finding(Level.WARNING, "certificate", text, remedy)
+    if source.settings.signs_certificates and not target.trusts_old_roots:
+        yield Finding(
+            Level.BLOCKER,
+            "auto-encrypt",
+            "With auto_encrypt, the clients have certificates that the new servers do not trust.",
+            "Save each RootCert of Consul's /v1/connect/ca/roots in a file, and name it in "
+            "plugins.settings.consul-bridge.client_ca_file.",
         )
-        level = Level.BLOCKER if has_clients else Level.NOTE
-        yield Finding(level, "bridge", f"The bridge is off at {_some(off)}.", turn_on)
-    if unknown := [name for name, is_on in target.bridges.items() if is_on is None]:
-        text = (
-            f"The HTTP API of {_some(unknown)} cannot be reached, to see whether the bridge is on."
-        )
-        remedy = "Run `registry plugins info consul-bridge` on each of them."
-        yield Finding(Level.NOTE, "bridge", text, remedy)
 
 
 #: The fields of `AgentSettings` that must be equal, and what the configuration calls them.
@@ -377,6 +413,13 @@ def _settings(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
             "The new servers do not have the same gossip keys as Consul.",
             "Use `registry keyring` until it lists the keys of `consul keyring -list`.",
         )
+
+
+def _is_management(token: Mapping[str, Any] | None) -> bool:
+    """A legacy token does not show its rights, but only a management one gets a snapshot."""
+    if token is None or token.get("Legacy"):
+        return True
+    return any(link["ID"] == MANAGEMENT_POLICY for link in token.get("Policies") or ())
 
 
 def _alive(members: Sequence[Member]) -> list[Member]:

@@ -9,6 +9,7 @@ applied every write that it acknowledged, and still gives a stale snapshot. So t
     STOP_FOLLOWERS  only after an interruption: stop those that still run
     COPY            restore the leader's snapshot, compare, and mark the copy as verified
     STOP_LEADER     stop the last old server
+    DISCARD         only if an old server is back: remove that mark
     JOIN            join the pool of the client agents; writes go on
     FINISH          remove the old servers from the pool, and delete the plan
 
@@ -70,6 +71,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     copied_index: int = 0
     copied_at: float = 0.0
 
+    def without_copy(self) -> Plan:
+        return msgspec.structs.replace(self, copied_index=0, copied_at=0.0)
+
 
 @dataclass(frozen=True, kw_only=True)
 class Leader:
@@ -112,7 +116,6 @@ class Action(enum.Enum):
     PAUSE = enum.auto()
     STOP_FOLLOWERS = enum.auto()
     COPY = enum.auto()
-    #: Take back the mark of the copy, because Consul may have taken writes after it.
     DISCARD = enum.auto()
     STOP_LEADER = enum.auto()
     JOIN = enum.auto()
@@ -186,14 +189,14 @@ def _while_consul_works(seen: Observation, leader: Leader) -> Step:
 
 
 def _while_frozen(seen: Observation, leader: Leader) -> Step:
-    assert leader.plan is not None
-    if others := _running_followers(leader.plan, seen):
+    plan = seen.plan
+    if plan is None or plan.without_copy() != leader.plan:
+        reason = "Consul is paused for another switch than that of the new servers."
+        return Step(Action.REFUSE, reason=reason)
+    if others := _running_followers(plan, seen):
         return Step(Action.STOP_FOLLOWERS, others)
     if leader.applied_index is None:
         return Step(Action.WAIT, reason=f"{leader.name} is still applying its log.")
-    plan = seen.plan
-    if plan is None:
-        return Step(Action.REFUSE, reason="Consul is paused for a switch to other servers.")
     if plan.copied_index == leader.applied_index and seen.now - plan.copied_at < COPY_FRESH_S:
         return Step(Action.STOP_LEADER, _named(plan, {leader.name}))
     return Step(Action.COPY)

@@ -11,19 +11,20 @@ from registry.cli.command import CommandError
 from registry.cli.from_consul.clusters import (
     Source,
     Target,
-    describe,
     facts_of,
     members_of,
-    neighbours,
     peers_of,
     read,
     runs_consul,
 )
 from registry.cli.from_consul.findings import AgentSettings, SourceSurvey, TargetSurvey, Trial
+from registry.cli.from_consul.server_port import greet
 from registry.cli.from_consul.stopping import OldServers
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.errors import RegistryError
-from registry.membership.agent_tags import is_consul, is_server
+from registry.membership.addresses import parse_address
+from registry.membership.agent_tags import read_server
+from registry.values.members import MemberStatus
 
 BRIDGE = "consul-bridge"
 
@@ -47,6 +48,7 @@ def survey_source(source: Source, snapshot: Path) -> SourceSurvey:
             peers=peers,
             reachable=OldServers().running(peers),
             leader_address=leader_address,
+            greeting=greet(*parse_address(leader_address), has_tls=settings.has_tls),
             is_leader_readable=leader is not None,
             token=read(client, "/v1/acl/token/self") if settings.has_acls else None,
             datacenters=read(client, "/v1/catalog/datacenters"),
@@ -142,36 +144,22 @@ def settings_of(facts: Mapping[str, Any]) -> AgentSettings:
 
 def survey_target(target: Target) -> TargetSurvey:
     settings, members = settings_of(facts_of(target)), members_of(target)
-    bridges = {settings.name: _has_bridge(target)}
-    for member in members:
-        if is_server(member.tags) and not is_consul(member.tags) and member.name not in bridges:
-            bridges[member.name] = _neighbour_has_bridge(
-                target, member.name, member.address, settings
-            )
     has_leader = bool(read(target, "/v1/status/leader"))
+    plugins = {each["Name"]: each["Settings"] for each in read(target, "/v1/agent/plugins")}
     return TargetSurvey(
         settings=settings,
         members=members,
         has_leader=has_leader,
-        bridges=bridges,
+        greetings={
+            member.name: greet(member.address, server.port, has_tls="use_tls" in member.tags)
+            for member in members
+            if member.status is MemberStatus.ALIVE and (server := read_server(member.tags))
+        },
+        trusts_old_roots=bool((plugins.get(BRIDGE) or {}).get("client_ca_file")),
+        token=read(target, "/v1/acl/token/self") if settings.has_acls and has_leader else None,
         gossip_keys=_gossip_keys(target) if settings.is_encrypted else frozenset(),
         content=_content(target) if has_leader else "",
     )
-
-
-def _has_bridge(client: Client) -> bool | None:
-    plugins = read(client, "/v1/agent/plugins")
-    return any(
-        each["Name"] == BRIDGE and (each["Settings"] or {}).get("enabled") for each in plugins
-    )
-
-
-def _neighbour_has_bridge(target: Target, name: str, host: str, own: AgentSettings) -> bool | None:
-    for client in neighbours(target.accepted, host, own.datacenter):
-        with suppress(RegistryError):
-            if (facts := describe(client)) and facts["Config"]["NodeName"] == name:
-                return _has_bridge(client)
-    return None
 
 
 def _content(target: Target) -> str:

@@ -37,7 +37,13 @@ from registry.cli.output import say_now, say_outline, warn
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
 from registry.membership.addresses import format_address
-from registry.membership.agent_tags import is_client, is_consul, is_consul_server, is_server
+from registry.membership.agent_tags import (
+    is_client,
+    is_consul,
+    is_consul_server,
+    is_server,
+    read_server,
+)
 from registry.values.members import MemberStatus
 
 #: How long a state may last that should pass by itself. Consul's elections take up to 10 s, and
@@ -130,10 +136,7 @@ class Switch:
         servers = [server for plan in plans if plan for server in plan.servers]
         running = self._old.running([*servers, *(leader.peers if leader else ())])
         plan, plan_index = self._target.plan()  # after the source: see "Two runs" in steps.py
-        has_joined = not all(
-            is_server(member.tags) and not is_consul(member.tags)
-            for member in members_of(self._target)
-        )
+        has_joined = not all(read_server(member.tags) for member in members_of(self._target))
         self.has_way_back = not has_joined and not running >= {server.name for server in servers}
         return Observation(
             leader=leader,
@@ -181,13 +184,13 @@ class Switch:
 
         Each stopped server in a client's list costs that client one failed request.
         """
+        assert seen.plan is not None
         has_waited = False
         for _ in polls(PATIENCE_S, interval_s=0.5):
             members = members_of(self._source.direct)
             alive = {
                 m.name for m in members if is_server(m.tags) and m.status is MemberStatus.ALIVE
             }
-            assert seen.plan is not None
             stopped = [each for each in seen.plan.servers if each.name in alive - seen.running]
             if not stopped:
                 return has_waited
@@ -229,8 +232,7 @@ class Switch:
     def _discard(self, seen: Observation) -> None:
         assert seen.plan is not None
         say_outline("Discarding the copy, because a Consul server was started again")
-        plan = msgspec.structs.replace(seen.plan, copied_index=0, copied_at=0.0)
-        self._target.replace_plan(plan, seen.plan_index)
+        self._target.replace_plan(seen.plan.without_copy(), seen.plan_index)
 
     def _stays_frozen(self, before: Leader) -> bool:
         """Wait until the leader has stepped down. Returns whether it has applied nothing more."""
@@ -256,7 +258,11 @@ class Switch:
     def _join(self, seen: Observation) -> None:
         assert seen.plan is not None
         if not seen.plan.seeds:
-            return  # Consul had no client agents
+            # Consul had no client agents, so no pool tells the target that these have left.
+            for server in seen.plan.servers:
+                node = {"Node": server.name}
+                self._target.put("/v1/catalog/deregister", json_body=node, timeout=TIMEOUT_S)
+            return
         say_outline("Joining the pool of the client agents")
         self.has_way_back = False
         for _ in polls(PATIENCE_S, interval_s=0.2):

@@ -17,6 +17,7 @@ from registry.cli.from_consul.findings import (
     findings_of,
 )
 from registry.cli.from_consul.fleet import Stage, agents_of, stage_of
+from registry.cli.from_consul.server_port import Greeting
 from registry.cli.from_consul.steps import OldServer
 from registry.cli.from_consul.survey import settings_of
 from registry.values.consul_report import ConsulReport
@@ -41,6 +42,7 @@ def new(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) -> Me
 SERVERS = [old("s1"), old("s2")]
 PEERS = (OldServer("s1", "10.0.0.1", 8300), OldServer("s2", "10.0.0.2", 8300))
 SETTINGS = AgentSettings(name="s", has_acls=True, default_policy="deny", is_encrypted=True)
+GREETING = Greeting(True, "CN=our authority", frozenset({"server.dc1.consul"}))
 TRIAL = Trial(size_bytes=2000, report=ConsulReport(taken={"keys": 3}))
 SOURCE = SourceSurvey(
     settings=SETTINGS,
@@ -48,6 +50,7 @@ SOURCE = SourceSurvey(
     peers=PEERS,
     reachable={"s1", "s2"},
     leader_address="10.0.0.1:8300",
+    greeting=GREETING,
     trial=TRIAL,
     token={"Policies": [{"ID": MANAGEMENT_POLICY}]},
     datacenters=["dc1"],
@@ -56,7 +59,10 @@ SOURCE = SourceSurvey(
     gossip_keys=frozenset({"secret"}),
 )
 TARGET = TargetSurvey(
-    settings=SETTINGS, members=[new("s9")], bridges={"s9": True}, gossip_keys=frozenset({"secret"})
+    settings=SETTINGS,
+    members=[new("s9")],
+    greetings={"s9": GREETING},
+    gossip_keys=frozenset({"secret"}),
 )
 
 
@@ -116,7 +122,11 @@ def test_what_would_not_come_along(change: dict[str, Any], expected: str) -> Non
         ({"members": [new("s1")]}, "blocker names"),
         ({"members": [new("s9", id="7")]}, "blocker names"),
         ({"content": "the key a"}, "blocker not-empty"),
-        ({"bridges": {"s9": True, "s8": False}}, "blocker bridge"),
+        ({"token": {"Policies": None}}, "blocker token"),
+        ({"greetings": {"s9": GREETING, "s8": Greeting(False)}}, "blocker bridge"),
+        ({"greetings": {"s9": Greeting(None)}}, "warning bridge"),
+        ({"greetings": {"s9": replace(GREETING, issuer="CN=other")}}, "warning certificate"),
+        ({"greetings": {"s9": replace(GREETING, names=frozenset())}}, "warning certificate"),
         ({"gossip_keys": frozenset({"other secret"})}, "blocker gossip-key"),
         ({"settings": replace(SETTINGS, datacenter="dc2")}, "blocker settings"),
         ({"settings": replace(SETTINGS, has_acls=False)}, "blocker settings"),
@@ -127,6 +137,13 @@ def test_what_would_not_come_along(change: dict[str, Any], expected: str) -> Non
 )
 def test_new_servers_that_are_not_ready(change: dict[str, Any], expected: str) -> None:
     assert problems(SOURCE, replace(TARGET, **change)) == [expected]
+
+
+def test_clients_of_auto_encrypt_need_their_old_roots() -> None:
+    settings = replace(SETTINGS, signs_certificates=True)
+    source, target = replace(SOURCE, settings=settings), replace(TARGET, settings=settings)
+    assert problems(source, target) == ["blocker auto-encrypt"]
+    assert problems(source, replace(target, trusts_old_roots=True)) == []
 
 
 @pytest.mark.parametrize(

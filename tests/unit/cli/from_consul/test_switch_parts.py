@@ -12,6 +12,7 @@ import pytest
 from registry.cli.command import CommandError
 from registry.cli.from_consul.clusters import PLAN_PATH, Target
 from registry.cli.from_consul.comparison import Question, differences, rows_of, sample
+from registry.cli.from_consul.server_port import Greeting, greet
 from registry.cli.from_consul.steps import OldServer, Plan
 from registry.cli.from_consul.stopping import OldServers, command_line
 from registry.client import ApiError
@@ -40,6 +41,13 @@ def test_the_port_decides_whether_a_server_has_stopped() -> None:
             old.stop([down])
         with pytest.raises(CommandError, match="for up failed: exit status 3"):
             OldServers("exit 3").stop([up])
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_a_server_without_the_bridge_refuses_the_greeting(
+    agent: AgentProcess, has_tls: bool
+) -> None:
+    assert greet(agent.address, agent.ports["server"], has_tls=has_tls) == Greeting(False)
 
 
 @pytest.fixture

@@ -88,6 +88,7 @@ CASES = {
     "the followers were stopped before the plan": (seen(frozen(plan=None), "a"), "WAIT"),
     "the leader was stopped too early": (seen(None, ""), "WAIT"),
     "paused for another target": (seen(frozen(), "a", None), "REFUSE"),
+    "somebody has edited the plan in Consul": (seen(frozen(plan=COPIED), "a"), "REFUSE"),
     "a firewall hides the servers": (seen(leading(), ""), "WAIT"),
     "copied": (seen(frozen(), "a", COPIED), "STOP_LEADER a"),
     "copied, but the index has moved": (seen(frozen(applied_index=91), "a", COPIED), "COPY"),
