@@ -126,6 +126,10 @@ def case_count(folder: Path, *, dev: bool = False) -> int:
     )
 
 
+def must_run_alone(case: Case) -> bool:
+    return bool(_alone_if_disturbing(case).get("serial"))
+
+
 def path_of(step: Step) -> str:
     """Return the requested path of a step, or "" if the step sends no request."""
     return urlsplit(_target(step)).path

@@ -975,6 +975,11 @@ class Runner:
         self.scratch = tempfile.TemporaryDirectory(prefix="conformance-")
         self.globals["tmp"] = self.scratch.name
 
+    def close(self):
+        self.target.shutdown()
+        self.target.server_close()
+        self.scratch.cleanup()
+
     def run_case(self, area, case):
         run = CaseRun(self, area, case)
         started = time.monotonic()

@@ -83,6 +83,10 @@ CAMPAIGNS = {
         "every recorded conversation three times, on one server and in a cluster",
         _tests("tests/conformance -s"),
     ),
+    "consul-client": Campaign(
+        "every recorded conversation through Consul's client agent, with our server and its own",
+        _tests("tests/from_consul/test_recorded.py -s"),
+    ),
     "consul-snapshot": Campaign(
         "a snapshot of Consul with 1,000,000 keys and 100,000 services, in bounded memory",
         _tests("tests/cluster/test_consul_snapshot.py -s --timeout=3600"),
