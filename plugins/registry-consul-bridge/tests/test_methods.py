@@ -7,12 +7,14 @@ make: those of later versions, and invalid ones.
 from __future__ import annotations
 
 import asyncio
+import json
 from typing import Any
 
 import pytest
 from registry_consul_bridge import codec
 from registry_consul_bridge.methods import CallError
 from registry_consul_bridge.methods.call import Call, validated
+from registry_consul_bridge.methods.rows import rows_of
 
 from registry.errors import LeaderRateLimited, NoLeader, Overloaded, RateLimited, TokenNotFound
 from registry.http.api import HttpError
@@ -57,6 +59,23 @@ async def test_a_long_list_is_whole() -> None:
         results = (await bridge.call("Txn.Read", Ops=tree))["Results"]
     assert [entry["Key"] for entry in listed] == keys
     assert [result["KV"] for result in results] == listed
+
+
+async def test_watchers_share_the_conversion_of_a_list() -> None:
+    converted = []
+
+    def change(row: int) -> int:
+        converted.append(row)
+        return row
+
+    def body() -> RelayedResponse:  # long enough for a pause on any machine
+        return RelayedResponse(200, {}, [json.dumps(list(range(50_000))).encode()])
+
+    async with asyncio.TaskGroup() as tasks:
+        watchers = [tasks.create_task(rows_of(body(), change)) for _ in range(3)]
+        other = tasks.create_task(rows_of(RelayedResponse(200, {}, [b"[-1]"]), change))
+    assert [each.result().count for each in (*watchers, other)] == [50_000] * 3 + [1]
+    assert len(converted) == 50_001
 
 
 async def register(bridge: Bridge, node: str, status: str, **service: Any) -> None:

@@ -28,8 +28,9 @@ from . import (
     session,
     txn,
 )
-from .call import Call, Method, encoded
+from .call import Call, Method
 from .call import CallError as CallError
+from .rows import encoded
 
 _MODULES: Final = (
     *(catalog, certificates, cluster, health, kv, session, txn),

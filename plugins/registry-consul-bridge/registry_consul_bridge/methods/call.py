@@ -6,8 +6,6 @@ translated here.
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
@@ -20,16 +18,13 @@ from registry.plugin_api import RelayedRequest, RelayedResponse
 
 from .. import codec
 from ..caller import Caller
+from .rows import Change, Rows, encode_rows, rows_of, unchanged
 
 T = TypeVar("T")
 
 Parameters = Iterable[tuple[str, str]]
-Change = Callable[[Any], Any]
 
 _decode_json = msgspec.json.decode
-
-#: A long list is converted for this time, then the agent's thread gets the interpreter.
-_SLICE_S: Final = 0.001
 
 #: Arguments that are parameters of the HTTP API.
 _TEXT_OPTIONS: Final = {"Datacenter": "dc", "Filter": "filter"}
@@ -52,53 +47,6 @@ _ERROR_MARKS: Final = {
 
 class CallError(Exception):
     """A call has failed. The client agent gets the text, and decides by it whether to retry."""
-
-
-@dataclass(frozen=True, slots=True)
-class Rows:
-    """An encoded list. It may be a reply, or a field of a reply or of a struct in it."""
-
-    count: int
-    parts: list[bytes]
-
-
-def encoded(value: Any) -> Iterator[bytes]:
-    """Yield the parts of an encoded value that may have `Rows`."""
-    if isinstance(value, Rows):
-        yield codec.packer().pack_array_header(value.count)
-        yield from value.parts
-    elif isinstance(value, dict) and _has_rows(value):
-        yield codec.packer().pack_map_header(len(value))
-        for name, item in value.items():
-            yield codec.encode(name)
-            yield from encoded(item)
-    else:
-        yield codec.encode(value)
-
-
-def _has_rows(struct: dict[str, Any], levels: int = 2) -> bool:
-    return any(
-        isinstance(each, Rows) or (levels > 1 and isinstance(each, dict) and _has_rows(each, 1))
-        for each in struct.values()
-    )
-
-
-def _unchanged(row: Any) -> Any:
-    return row
-
-
-async def _encode_rows(items: Iterable[Any], change: Change) -> Rows:
-    packer, parts, count = codec.packer(), [], 0
-    encoded, began_s = bytearray(), time.perf_counter()
-    for item in items:
-        if (row := change(codec.from_json(item))) is not None:
-            encoded += packer.pack(row)
-            count += 1
-        if time.perf_counter() - began_s > _SLICE_S:
-            parts.append(bytes(encoded))
-            await asyncio.sleep(_SLICE_S)
-            encoded, began_s = bytearray(), time.perf_counter()
-    return Rows(count, [*parts, bytes(encoded)])
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,18 +76,18 @@ class Reply:
         body = self.response.body if self.is_found else b""
         return codec.from_json(msgspec.json.decode(body)) if body else None
 
-    async def rows(self, change: Change = _unchanged) -> Rows | None:
+    async def rows(self, change: Change = unchanged) -> Rows | None:
         """Return a list of any length, or None if nothing was found.
 
         `change` gets each item in Go's form, and returns what to send, or None to leave it out.
         """
-        return await _encode_rows(self.response.items(), change) if self.is_found else None
+        return await rows_of(self.response, change) if self.is_found else None
 
-    async def struct(self, field: str, change: Change = _unchanged) -> dict[str, Any]:
+    async def struct(self, field: str, change: Change = unchanged) -> dict[str, Any]:
         """Return an object that has a list of any length in `field`. `change` is as for `rows`."""
         fields = msgspec.json.decode(self.response.body, type=dict[str, msgspec.Raw])
         items = msgspec.json.decode(fields.pop(field), type=list[msgspec.Raw] | None)
-        rows = None if items is None else await _encode_rows(map(_decode_json, items), change)
+        rows = None if items is None else await encode_rows(map(_decode_json, items), change)
         return {
             **codec.from_json({name: _decode_json(fields[name]) for name in fields}),
             field: rows,

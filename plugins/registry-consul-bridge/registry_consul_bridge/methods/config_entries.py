@@ -11,7 +11,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from .. import codec
-from .call import Call, CallError, Methods, Reply, encoded
+from .call import Call, CallError, Methods, Reply
+from .rows import encoded
 
 methods = Methods()
 

@@ -1,0 +1,92 @@
+"""Converts lists of any length from JSON to Go's form, without delaying other work."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from registry.plugin_api import RelayedResponse
+
+from .. import codec
+
+Change = Callable[[Any], Any]
+
+#: A list is converted for this time, then the agent's thread gets the interpreter.
+_SLICE_S: Final = 0.001
+
+#: A longer body is not compared with others: that would take more than a few milliseconds.
+_SHARED_BYTES_MAX: Final = 4 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """An encoded list. It may be a reply, or a field of a reply or of a struct in it."""
+
+    count: int
+    parts: list[bytes]
+
+
+def encoded(value: Any) -> Iterator[bytes]:
+    """Yield the parts of an encoded value that may have `Rows`."""
+    if isinstance(value, Rows):
+        yield codec.packer().pack_array_header(value.count)
+        yield from value.parts
+    elif isinstance(value, dict) and _has_rows(value):
+        yield codec.packer().pack_map_header(len(value))
+        for name, item in value.items():
+            yield codec.encode(name)
+            yield from encoded(item)
+    else:
+        yield codec.encode(value)
+
+
+def _has_rows(struct: dict[str, Any], levels: int = 2) -> bool:
+    return any(
+        isinstance(each, Rows) or (levels > 1 and isinstance(each, dict) and _has_rows(each, 1))
+        for each in struct.values()
+    )
+
+
+def unchanged(row: Any) -> Any:
+    return row
+
+
+async def encode_rows(items: Iterable[Any], change: Change) -> Rows:
+    """Convert items of the HTTP API. `change` may return None to leave one out."""
+    packer, parts, count = codec.packer(), [], 0
+    part, began_s = bytearray(), time.perf_counter()
+    for item in items:
+        if (row := change(codec.from_json(item))) is not None:
+            part += packer.pack(row)
+            count += 1
+        if time.perf_counter() - began_s > _SLICE_S:
+            parts.append(bytes(part))
+            await asyncio.sleep(_SLICE_S)
+            part, began_s = bytearray(), time.perf_counter()
+    return Rows(count, [*parts, bytes(part)])
+
+
+@dataclass
+class _Conversion:
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    rows: Rows | None = None
+
+
+#: The conversions that calls are doing or waiting for.
+_conversions: WeakValueDictionary[Hashable, _Conversion] = WeakValueDictionary()
+
+
+async def rows_of(response: RelayedResponse, change: Change) -> Rows:
+    """Convert a response's list. Equal lists share the work: a write wakes all their watchers."""
+    if sum(map(len, response.parts)) > _SHARED_BYTES_MAX:
+        return await encode_rows(response.items(), change)
+    key = asyncio.get_running_loop(), change, *response.parts
+    conversion = _conversions.setdefault(key, _Conversion())
+    async with conversion.lock:  # if the converting call is cancelled, the next one starts again
+        if conversion.rows is None:
+            conversion.rows = await encode_rows(response.items(), change)
+        return conversion.rows
