@@ -82,7 +82,12 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         theirs |= {"check": {"name": "of-node", "status": "passing", **CHECKS["ttl"]}}
         with ConsulAgent(root / NODE, arguments=(), name=NODE, config=theirs) as consul:
             wait_until(lambda: "serfHealth" in checks_of(server), "the client in the catalog")
+            wait_until(lambda: resolves_tokens(consul), "a client that knows the servers' ACLs")
             yield Pair(server, consul)
+
+
+def resolves_tokens(consul: ConsulAgent) -> bool:
+    return consul.client.get("/v1/agent/self", accept=(200, 403, 500)).status == 200
 
 
 def checks_of(server: AgentProcess) -> dict[str, Any]:

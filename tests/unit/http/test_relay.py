@@ -62,7 +62,8 @@ async def test_only_agents_pass_the_rules_of_the_port() -> None:
                 )
                 assert (await keeper.context.http.send(request)).status == status
         del agent.http.headers["accept-encoding"]  # as in the key of the relayed responses
-        assert (await agent.http.get("/v1/kv/secret")).status_code == 403
+        for _ in range(2):  # only the second request of a host can take the short path
+            assert (await agent.http.get("/v1/kv/secret")).status_code == 403
 
 
 async def test_limits_and_middleware_apply() -> None:
