@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,8 @@ from typing import Any
 import pytest
 
 from registry.hooks import HttpCall, HttpMiddleware, HttpResponse, hookimpl
+from registry.http.api import ApiResponse
+from registry.http.formatting import format_body
 from registry.plugin_api import RelayedRequest, RelayedResponse
 from registry.testing.in_process import agent_in_process
 from registry.values.acl import ANONYMOUS_ACCESSOR
@@ -118,16 +121,14 @@ async def test_streams_from_another_event_loop() -> None:
         assert (await agent.http.get("/v1/kv/a?raw")).content == b"saved"
 
 
-async def test_the_items_of_a_response_in_parts() -> None:
-    keys = [f"{number:04}" for number in range(1280)]
-    async with agent_in_process({"keeper": (keeper := ContextKeeper())}) as agent:
-        for at in range(0, len(keys), 128):
-            some = ({"Verb": "set", "Key": key, "Value": "A" * 600} for key in keys[at : at + 128])
-            await agent.http.put("/v1/txn", json=[{"KV": each} for each in some])
-        request = RelayedRequest("GET", "/v1/kv/", [("recurse", "")])
-        response = await keeper.context.http.send(request)
-    assert len(response.parts) > 2
-    assert [entry["Key"] for entry in response.items()] == keys
+@pytest.mark.parametrize("pretty", [False, True])
+async def test_the_parts_of_a_long_list_have_whole_items(pretty: bool) -> None:
+    items = [{"Key": f"],{number}", "Value": "A" * 100_000} for number in range(10)]
+    response = ApiResponse(pieces=deque(json.dumps([item]).encode() for item in items))
+    await format_body(response, pretty, gzip=False)
+    parts = list(response.pieces or ())
+    assert len(parts) > 2
+    assert list(RelayedResponse(200, {}, parts).items()) == items
 
 
 @pytest.mark.parametrize("parts", [[b"[1,2]"], [b"[1", b",2", b"]"], [b"[\n1", b",\n2\n]\n"]])
