@@ -81,7 +81,8 @@ def converter_of(agent: AgentFacade) -> ConvertState:
         # With a limit, because a loop that is stopping may never start the work.
         return asyncio.run_coroutine_threadsafe(work, loop).result(DumpCall.takes_s)
 
-    destination = Destination(agent.datacenter, agent.plugins.login_types(), wait)
+    login_types = agent.plugins.login_types()
+    destination = Destination(agent.datacenter, lambda: login_types, wait)
 
     def convert_for_agent(state: IO[bytes], meta: dict[str, Any], throttle: Throttle) -> IO[bytes]:
         kept = _authority_rows(wait(agent.backend.ask(DumpCall())), throttle)

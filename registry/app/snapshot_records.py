@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing
 from functools import cache
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
@@ -84,8 +85,10 @@ def read_state(path: Path, state: IO[bytes]) -> ConsulReport | None:
     if not is_consul_state(state):
         return None
     register_state()
-    destination = Destination("", load_all().login_types(), asyncio.run)
-    dump, report = convert(state, meta, destination, throttle)
+    with ExitStack() as stack:
+        plugins = cache(lambda: stack.enter_context(closing(load_all())))  # for auth methods
+        destination = Destination("", lambda: plugins().login_types(), asyncio.run)
+        dump, report = convert(state, meta, destination, throttle)
     with dump:
         state.seek(0)
         state.truncate()

@@ -194,7 +194,7 @@ def _auth_method(importer: Importer, record: Any) -> None:
 
 def _login_type(importer: Importer, method: AclAuthMethod) -> tuple[LoginType, list[str]]:
     """The type of a method, and the names of its values. Raises `RecordRefused`."""
-    types = {kind.name: kind for kind in importer.destination.login_types}
+    types = {kind.name: kind for kind in importer.destination.login_types()}
     if (kind := types.get(method.type)) is None:
         raise RecordRefused(f"the type {quote(method.type)} is not supported without a plugin")
     try:

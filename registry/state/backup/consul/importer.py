@@ -30,7 +30,7 @@ class Destination:
 
     #: For nodes without one: old versions of Consul do not save it.
     datacenter: str
-    login_types: Sequence[LoginType]
+    login_types: Callable[[], Sequence[LoginType]]
     #: Runs a coroutine from the converting thread, and returns its result.
     wait: Callable[[Coroutine[Any, Any, Any]], Any]
 
