@@ -247,8 +247,10 @@ def test_an_event_keeps_its_id_and_its_filters(agents: Agents) -> None:
     client, _ = agents
     fired = client.client.put("/v1/event/fire/e", {"node": "^(old|server)$"}, body=b"\xff\0").json()
     for agent in agents:
-        wait_until(lambda a=agent: a.client.get("/v1/event/list").json(), lambda: "the event")
-        (found,) = agent.client.get("/v1/event/list").json()
+        wait_until(
+            lambda a=agent: a.client.get("/v1/event/list?name=e").json(), lambda: "the event"
+        )
+        (found,) = agent.client.get("/v1/event/list?name=e").json()
         assert found == fired | {"LTime": found["LTime"]}
     assert status(client, "anonymous", "PUT", "/v1/event/fire/e") == 403
 
@@ -264,9 +266,12 @@ def test_exec_rtt_and_keyring(agents: Agents) -> None:
         put(server, "/v1/catalog/register", {"Node": node, "Address": "192.0.2.7"})
         coordinate = {"Vec": [0] * 8, "Error": 1, "Height": height}
         put(client, "/v1/coordinate/update", {"Node": node, "Coord": coordinate})
-    wait_until(lambda: status(server, MASTER_TOKEN, "GET", "/v1/coordinate/node/r2") == 200, str)
+    wait_until(
+        lambda: server.client.get("/v1/coordinate/nodes").text.count('"Node":"r') == 2,
+        lambda: "both coordinates",
+    )
     assert "rtt: 3.000 ms" in consul(client, "rtt", "r1", "r2")
-    if consul_version() >= (1, 11):  # older clients refuse it themselves
+    if consul_version() >= (1, 12):  # older clients refuse it themselves
         assert "[2/2]" in consul(client, "keyring", "-list")
 
 

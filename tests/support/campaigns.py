@@ -131,6 +131,10 @@ CAMPAIGNS = {
         "20,000 requests with random weak tokens must not leak or change anything",
         _tests("tests/security/test_leaks.py -s --timeout=1800 --log-level=critical"),
     ),
+    "leak-bridge": Campaign(
+        "the calls of Consul's clients with 300 weak tokens must not leak or change anything",
+        _tests("plugins/registry-consul-bridge/tests/test_method_permissions.py --timeout=1800"),
+    ),
     "lock": Campaign(
         "a lock, 20 processes and servers that are killed, for a minute",
         _tests("tests/cluster/test_lock.py -s"),

@@ -72,6 +72,7 @@ class Head(msgspec.Struct, frozen=True):
 
 class _QueryOptions(msgspec.Struct, frozen=True):
     min_index: int = msgspec.field(name="MinQueryIndex", default=0)
+    wait_ns: int = msgspec.field(name="MaxQueryTime", default=0)
 
 
 _DECODING_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
@@ -84,11 +85,12 @@ class Request(NamedTuple):
     arguments: bytes
 
     def blocks(self) -> bool:
-        """Return whether it is a blocking query."""
+        """Return whether it is a blocking query, or the first call of a watch."""
         try:
-            return _options.decode(self.arguments).min_index > 0
+            options = _options.decode(self.arguments)
         except _DECODING_ERRORS:
             return False  # the method reports invalid arguments
+        return options.min_index > 0 or options.wait_ns > 0
 
     def reply(self, value: bytes = _EMPTY_STRUCT, *, error: str = "") -> bytes:
         head = {"ServiceMethod": self.head.method, "Seq": self.head.sequence, "Error": error}

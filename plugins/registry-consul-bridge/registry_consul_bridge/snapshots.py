@@ -85,5 +85,6 @@ async def _save(call: Call, connection: ServerConnection) -> None:
 
 async def _file(connection: ServerConnection, start: bytes) -> AsyncIterator[bytes]:
     yield start
-    while part := await connection.read():
-        yield part
+    with suppress(ConnectionError, RemoteProtocolError):  # the API rejects a part of a file
+        while part := await connection.read():
+            yield part

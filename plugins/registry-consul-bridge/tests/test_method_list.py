@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from registry_consul_bridge.methods import METHODS, CallError, absent
 
@@ -48,5 +50,18 @@ async def test_a_refusal_names_the_method_and_the_missing_feature() -> None:
         for name in absent.methods:
             with pytest.raises(CallError, match=f"^{name} is not served: .* not part of this reg"):
                 await bridge.call(name)
-        with pytest.raises(CallError, match="service mesh"):
-            await bridge.call("Intention.Match")
+
+
+async def test_the_refusal_of_a_watch_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a client agent repeats the call at once, and fills its log."""
+    waits: list[float] = []
+
+    async def sleep(seconds: float) -> None:
+        waits.append(seconds)
+
+    monkeypatch.setattr(absent, "asyncio", SimpleNamespace(sleep=sleep))
+    async with bridged() as bridge:
+        for name, wait_ns in (("Intention.Match", 0), ("ConnectCA.Roots", 600 * 10**9)):
+            with pytest.raises(CallError, match="service mesh"):
+                await bridge.call(name, MaxQueryTime=wait_ns)
+    assert waits == [0, absent.WATCH_DELAY_S]

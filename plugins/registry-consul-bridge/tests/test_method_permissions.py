@@ -23,6 +23,8 @@ from support.leaks.search import LeakSearch, canaries_in
 from support.plugin_context import ContextKeeper
 from support.seeds import seed_from
 
+pytestmark = pytest.mark.slow
+
 TOKENS = size(4, 300)
 SEED = seed_from("REGISTRY_LEAK_SEED")
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import struct
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from socket import SO_LINGER, SOL_SOCKET
 from typing import Any
+from unittest.mock import Mock
 
 import msgpack
 import pytest
@@ -15,7 +18,7 @@ import registry_consul_bridge
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
-from registry_consul_bridge import codec
+from registry_consul_bridge import codec, snapshots
 from registry_consul_bridge.port import Kind
 from registry_consul_bridge.settings import Settings
 
@@ -97,6 +100,32 @@ async def test_first_bytes(caplog: pytest.LogCaptureFixture) -> None:
     (line,) = [each for each in caplog.messages if "use_streaming_backend = false" in each]
     assert line.endswith("peer=127.0.0.1")
     assert UNPROTECTED in caplog.text
+
+
+async def test_a_restore_that_breaks_off_is_rejected(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshots, "_file", receiving := Mock(wraps=snapshots._file))
+    async with agent_in_process(BRIDGE, config=turned_on()) as agent:
+        async with connected(agent, Kind.SNAPSHOT) as (reader, writer):
+            writer.write(codec.encode({"Op": 0}))
+            writer.write_eof()
+            unpacker = msgpack.Unpacker()
+            unpacker.feed(saved := await reader.read())
+            assert unpacker.unpack()["Index"] > 0
+            file = saved[unpacker.tell() :]
+        async with connected(agent, Kind.SNAPSHOT) as (reader, writer):
+            writer.write(codec.encode({"Op": 1}) + file)
+            writer.write_eof()
+            assert await reader.read() == codec.encode({})
+        async with connected(agent, Kind.SNAPSHOT) as (_, writer):
+            writer.write(codec.encode({"Op": 1}) + file[:100])
+            reset_on_close = struct.pack("ii", 1, 0)
+            writer.get_extra_info("socket").setsockopt(SOL_SOCKET, SO_LINGER, reset_on_close)
+            await until(lambda: receiving.call_count == 2)
+        await until(lambda: "url=/v1/snapshot" in caplog.text)
+    assert "failed to restore" in caplog.text
+    assert "Traceback" not in caplog.text
 
 
 async def test_a_bridge_that_is_not_enabled_serves_nothing() -> None:

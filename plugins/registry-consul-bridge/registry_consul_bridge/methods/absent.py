@@ -1,20 +1,27 @@
 """Methods of client agents for features that this registry does not have.
 
-Each fails with a text that names the feature. A client agent does not retry such a call, and its
-watches back off to about one call a minute.
+Each fails with a text that names the feature.
 """
 
 from __future__ import annotations
 
+import asyncio
+from functools import partial
 from typing import Final, NoReturn
 
-from .call import Call, CallError, Method, Methods
+from .call import Call, CallError, Methods
 
 methods = Methods()
 
+NO_MESH: Final = "the service mesh is not part of this registry"
+
+#: A watch is refused after this time. The watches of one sidecar would otherwise repeat their calls
+#: three times a second, and the client agent logs each failure.
+WATCH_DELAY_S: Final = 10.0
+
 #: The reason -> the methods, by family.
 _REFUSED: Final = {
-    "the service mesh is not part of this registry": {
+    NO_MESH: {
         "Catalog": "VirtualIPForService",
         "ConnectCA": "ConfigurationGet ConfigurationSet",
         "DiscoveryChain": "Get",
@@ -35,14 +42,12 @@ _REFUSED: Final = {
 }
 
 
-def _refusal(name: str, reason: str) -> Method:
-    async def refuse(call: Call) -> NoReturn:
-        raise CallError(f"{name} is not served: {reason}")
-
-    return refuse
+async def refuse(name: str, reason: str, call: Call) -> NoReturn:
+    await asyncio.sleep(min(WATCH_DELAY_S, call.argument("MaxQueryTime", int) / 1e9))
+    raise CallError(f"{name} is not served: {reason}")
 
 
 for _reason, _families in _REFUSED.items():
     for _family, _names in _families.items():
         for _name in _names.split():
-            methods[f"{_family}.{_name}"] = _refusal(f"{_family}.{_name}", _reason)
+            methods[f"{_family}.{_name}"] = partial(refuse, f"{_family}.{_name}", _reason)

@@ -27,6 +27,7 @@ from registry.errors import RegistryError
 from registry.plugin_api import WAIT_S, AgentCertificate, Consistency
 
 from .. import codec
+from .absent import NO_MESH, refuse
 from .call import Call, CallError, Methods
 
 methods = Methods()
@@ -62,6 +63,8 @@ async def next_certificate(call: Call) -> dict[str, Any]:
 
 @methods.add("ConnectCA.Roots")
 async def roots(call: Call) -> dict[str, Any]:
+    if not call.context.config["auto_encrypt"]["allow_tls"]:
+        await refuse("ConnectCA.Roots", f"auto_encrypt.allow_tls is off, and {NO_MESH}", call)
     mode: Consistency = "stale" if call.argument("AllowStale", bool) else "default"
     with _as_call_errors():
         api = call.context.api.using(datacenter=call.text("Datacenter"), consistency=mode)
