@@ -58,6 +58,10 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
         "limits": {"http_max_conns_per_client": 2 * WATCHERS},
     }
     with ExitStack() as stack:
+        # For the watchers. The client inherits the limit, and does not raise it.
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2 * WATCHERS), hard))
+        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, (soft, hard))
         config = of_servers | {"connect": {"enabled": True}}
         old = ConsulAgent(root / "old", name="old", address=loopback_address(), config=config)
         stack.enter_context(old)
@@ -108,8 +112,6 @@ def calls(server: AgentProcess, method: str) -> float:
 
 
 async def test_thousands_of_streams_wait_on_one_connection(fleet: Fleet) -> None:
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     server, client = fleet.server, fleet.client
     server.client.kv_put("watched", b"before")
     index, before = server.client.get("/v1/kv/watched").index, calls(server, "KVS.Get")
