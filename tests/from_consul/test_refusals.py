@@ -1,14 +1,16 @@
 """`from-consul check`, and a `from-consul run` that must not switch, with a real Consul.
 
-The tests share two Consul servers with one client, and one of our servers. Each leaves Consul
+Most tests share two Consul servers with one client, and one of our servers. Each leaves Consul
 running. `test_migration.py` has the switch that succeeds.
 """
 
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 
@@ -17,7 +19,7 @@ from registry.cli.from_consul.steps import PLAN_KEY
 from registry.cli.main import main
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.command_line import Outcome
-from registry.testing.process import AgentProcess, wait_until
+from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 from support.consul import MASTER_TOKEN, ConsulCluster, FleetSecurity, use_token
 
 pytestmark = pytest.mark.slow
@@ -60,7 +62,7 @@ def clusters(
         root,
         servers=2,
         clients=1,
-        server_config=security.server() | {"performance": {"raft_multiplier": 2}},
+        server_config=security.server() | {"performance": {"raft_multiplier": 5}},
         client_config=security.client(),
         token=MASTER_TOKEN,
     )
@@ -136,5 +138,38 @@ def test_a_wrong_token_and_consul_as_the_target_get_one_line(fleet: Fleet) -> No
 def test_a_stop_command_that_fails_leaves_consul_at_work(fleet: Fleet) -> None:
     outcome = fleet.command("run", "-stop-command=exit 7")
     assert outcome.status == 1
-    assert f"{fleet.old.followers()[0].name} failed: exit status 7" in outcome.err
+    assert "failed: exit status 7" in outcome.err
     assert fleet.old.leader().client.kv_put("still", b"works")
+
+
+def test_a_copy_is_made_again_after_consul_has_gone_on(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """The first run cannot stop the leader, and the operator goes back. There are no clients."""
+    old = ConsulCluster(tmp_path, servers=2, config={"performance": {"raft_multiplier": 3}})
+    with old, AgentCluster(tmp_path, servers=1) as new:
+        fleet = Fleet(old, new.servers[0], capfd)
+        wait_until(lambda: writes(old.leader(), "early"), "a write", seconds=START_LIMIT_S)
+        once = f"mkdir {shlex.quote(str(tmp_path / 'once'))} && {killing(old)}"
+        first = fleet.command("run", f"-stop-command={once}")
+        assert (first.status, "To go back" in first.err) == (1, True), first
+        assert fleet.new.client.kv_get("early") == b"1"
+
+        wait_until(lambda: len(old.running) == 1, "the end of the follower's process")
+        old.start()
+        wait_until(lambda: writes(old.leader(), "late"), "a write", seconds=START_LIMIT_S)
+        second = fleet.command("run", f"-stop-command={killing(old)}")
+        assert (second.status, "Discarding the copy" in second.out) == (0, True), second
+        assert [entry["Key"] for entry in fleet.new.client.kv_list("")] == ["early", "late"]
+        nodes = fleet.new.client.get("/v1/catalog/nodes").json()
+        assert {node["Node"] for node in nodes} <= {fleet.new.name}
+
+
+def killing(old: ConsulCluster) -> str:
+    """Return a stop command for these servers."""
+    cases = [f"{each.name}) kill -9 {each.process.pid};;" for each in old.servers if each.process]
+    return f"case {{name}} in {' '.join(cases)} esac"
+
+
+def writes(server: AgentProcess, key: str) -> bool:
+    return server.client.put(f"/v1/kv/{key}", body=b"1", accept=(200, 500)).status == 200

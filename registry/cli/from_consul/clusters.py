@@ -32,12 +32,17 @@ SNAPSHOT_TIMEOUT_S = 600.0
 
 PLAN_PATH = f"/v1/kv/{PLAN_KEY}"
 
-ANOTHER_RUN = f"Another `from-consul run` has changed the key {PLAN_KEY}. Let only one run."
-
 START_EMPTY = (
     "Keep clients away from the new servers, and start them again with empty data directories, "
     "joined only to each other."
 )
+
+
+class AnotherRun(CommandError):
+    def __init__(self) -> None:
+        super().__init__(
+            "Another `from-consul run` has taken over the switch. Leave it to that one."
+        )
 
 
 def read(client: Client, path: str, **parameters: Any) -> Any:
@@ -225,10 +230,12 @@ class Target(Client):
             "/v1/txn", json_body=[{"KV": write}], accept=(200, 409), timeout=TIMEOUT_S
         )
         if answer.status == 409:
-            raise CommandError(ANOTHER_RUN)
+            raise AnotherRun
         return int(answer.json()["Results"][0]["KV"]["ModifyIndex"])
 
     def restore(self, path: Path, plan_index: int) -> None:
         """Restore a snapshot, unless the plan has changed."""
         with path.open("rb") as file:
-            self.put("/v1/snapshot", {"key": PLAN_KEY, "cas": plan_index}, body=file)
+            condition = {"key": PLAN_KEY, "cas": plan_index}
+            if self.put("/v1/snapshot", condition, body=file, accept=(200, 409)).status == 409:
+                raise AnotherRun

@@ -15,7 +15,14 @@ import msgspec
 
 from registry.cli.acl.printing import FORMAT
 from registry.cli.command import CLIENT_FLAGS, CommandError, Invocation, command, fails_as
-from registry.cli.from_consul.clusters import Source, Target, facts_of, members_of, runs_consul
+from registry.cli.from_consul.clusters import (
+    AnotherRun,
+    Source,
+    Target,
+    facts_of,
+    members_of,
+    runs_consul,
+)
 from registry.cli.from_consul.findings import Finding, Level, findings_of
 from registry.cli.from_consul.fleet import ADVICE, Stage, agents_of, stage_of
 from registry.cli.from_consul.stopping import OldServers
@@ -128,7 +135,7 @@ def run(call: Invocation) -> None:
         try:
             switching.run()
         except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:
-            if not switching.has_way_back:
+            if isinstance(error, AnotherRun) or not switching.has_way_back:
                 raise
             raise CommandError(f"{str(error) or 'Interrupted.'}\n{WAY_BACK}") from error
     say_now(

@@ -26,7 +26,7 @@ MANAGEMENT_POLICY = "00000000-0000-0000-0000-000000000001"
 STEP_DOWN_S, HANDOVER_S = 2.5, 1.0
 
 #: The speed of a copy on two cores. The bytes are those of the compressed snapshot.
-RECORDS_PER_S, BYTES_PER_S = 15_000, 5_000_000
+RECORDS_PER_S, BYTES_PER_S = 12_000, 5_000_000
 
 #: `consul lock` renews a session of 15 s after half of that time.
 LOCK_SAFE_S = 7.5

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import shlex
 import socket
 import subprocess
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from itertools import compress
 
 from registry.cli.command import CommandError
@@ -60,29 +62,37 @@ class OldServers:
         self._silent.discard(server)
         return True
 
-    def stop(self, servers: Sequence[OldServer]) -> None:
-        """Raises `CommandError` if one does not stop, or was stopped before and is back."""
+    def stop(self, servers: Sequence[OldServer], watched: Sequence[OldServer] = ()) -> bool:
+        """Stop the servers. Returns False at once if one of `watched` runs meanwhile.
+
+        Raises `CommandError` if a server does not stop, or was stopped before and is back.
+        """
         if again := sorted(server.name for server in servers if server in self._stopped):
             raise CommandError(
                 f"Consul was started again on {', '.join(again)}. Stop it so that its "
                 "supervisor does not restart it, such as with `systemctl stop`."
             )
-        if self.stop_command:
-            self._stop_by_command(servers)
-        else:
-            self._stop_by_hand(servers)
+        stopping = self._stop_by_command if self.stop_command else self._stop_by_hand
+        with closing(stopping(servers)) as waits:
+            if any(self.running(watched) for _ in waits):
+                return False
         self._stopped.update(servers)
+        return True
 
-    def _stop_by_hand(self, servers: Sequence[OldServer]) -> None:
+    def _stop_by_hand(self, servers: Sequence[OldServer]) -> Generator[None, None, None]:
+        """Yields while a server still runs."""
         for server in servers:
             say_now(f"    Now stop Consul on {server.name} ({server.host}).")
-        while self.running(servers):
-            if self.running(self._stopped):
-                raise CommandError("A Consul server that was stopped has started again.")
-            time.sleep(POLL_S)
+        for _ in polls(math.inf):
+            if not self.running(servers):
+                return
+            yield
 
-    def _stop_by_command(self, servers: Sequence[OldServer]) -> None:
-        """A command's status counts only while its server runs: `ssh HOST poweroff` fails."""
+    def _stop_by_command(self, servers: Sequence[OldServer]) -> Generator[None, None, None]:
+        """Yields while a server or a command still runs.
+
+        A command's status counts only while its server runs: `ssh HOST poweroff` fails.
+        """
         commands = {
             server.name: subprocess.Popen(
                 command_line(self.stop_command, server), shell=True, stdin=subprocess.DEVNULL
@@ -98,6 +108,7 @@ class OldServers:
                 if failed := next((name for name in left if statuses[name]), None):
                     reason = exit_text(commands[failed].returncode)
                     raise CommandError(f"The stop command for {failed} failed: {reason}.")
+                yield
             raise CommandError(
                 f"Consul still runs on {', '.join(left)}. Does the stop command name the right "
                 "process, and does nothing start it again?"

@@ -15,9 +15,9 @@ import msgspec
 from registry.cli.command import CommandError
 from registry.cli.from_consul import comparison
 from registry.cli.from_consul.clusters import (
-    ANOTHER_RUN,
     PLAN_PATH,
     TIMEOUT_S,
+    AnotherRun,
     Source,
     Target,
     facts_of,
@@ -109,7 +109,7 @@ class Switch:
                 case Action.DISCARD:
                     self._discard(seen)
                 case Action.STOP_LEADER:
-                    self._stop("Stopping the last Consul server,", step.servers)
+                    self._stop_leader(seen, step.servers)
                 case Action.JOIN:
                     self._join(seen)
                     return self._finish()
@@ -167,6 +167,7 @@ class Switch:
         )
         self._target.replace_plan(plan, seen.plan_index)
         self._source.write_plan(plan)
+        self._paused_at = None
         if not self._old.stop_command:
             say_now(
                 f"You will be asked to stop Consul's servers, {leader.name} last.\n"
@@ -178,6 +179,14 @@ class Switch:
         say_outline(f"{title} {', '.join(server.name for server in servers)}")
         self.has_way_back = True
         self._old.stop(servers)
+
+    def _stop_leader(self, seen: Observation, leaders: Sequence[OldServer]) -> None:
+        """This may take long. A follower that runs meanwhile may give the leader a quorum."""
+        assert seen.plan is not None
+        say_outline(f"Stopping the last Consul server, {seen.plan.leader}")
+        followers = [server for server in seen.plan.servers if server not in leaders]
+        if not self._old.stop(leaders, watched=followers):
+            self._discard(seen)
 
     def _await_gossip(self, seen: Observation) -> bool:
         """Let the clients drop the stopped servers before the pause. Returns whether it waited.
@@ -213,7 +222,7 @@ class Switch:
             self._target.restore(self._snapshot, claim)
         restored, index = _patiently(self._target.plan)
         if restored != leader.plan or index > leader.applied_index:
-            raise CommandError(ANOTHER_RUN)
+            raise AnotherRun
 
         say_outline("Comparing the answers")
         found = [
@@ -225,7 +234,7 @@ class Switch:
         ]
         if not self._stays_frozen(leader):
             return
-        self._report(found)
+        self._report(list(dict.fromkeys(found)))
         verified = {"copied_index": leader.applied_index, "copied_at": time.time()}
         self._target.replace_plan(msgspec.structs.replace(leader.plan, **verified), index)
 

@@ -10,8 +10,15 @@ from pathlib import Path
 import pytest
 
 from registry.cli.command import CommandError
-from registry.cli.from_consul.clusters import PLAN_PATH, Target
-from registry.cli.from_consul.comparison import Question, differences, rows_of, sample
+from registry.cli.from_consul.clusters import PLAN_PATH, AnotherRun, Target
+from registry.cli.from_consul.comparison import (
+    Question,
+    details_of,
+    differences,
+    expires_soon,
+    rows_of,
+    sample,
+)
 from registry.cli.from_consul.server_port import Greeting, greet
 from registry.cli.from_consul.steps import OldServer, Plan
 from registry.cli.from_consul.stopping import OldServers, command_line
@@ -43,6 +50,15 @@ def test_the_port_decides_whether_a_server_has_stopped() -> None:
             OldServers("exit 3").stop([up])
 
 
+def test_a_stop_by_hand_ends_when_a_stopped_server_is_back(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        leader, follower = (OldServer(name, *listener.getsockname()) for name in "ab")
+        assert not OldServers().stop([leader], watched=[follower])
+    assert "Now stop Consul on a (127.0.0.1)" in capfd.readouterr().out
+
+
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_a_server_without_the_bridge_refuses_the_greeting(
     agent: AgentProcess, has_tls: bool
@@ -66,9 +82,9 @@ def test_a_claim_keeps_another_run_from_writing_and_restoring(
     snapshot.write_bytes(b"".join(target.stream("/v1/snapshot")))
     first = target.replace_plan(PLAN, target.plan()[1])
     second = target.replace_plan(PLAN, first)
-    with pytest.raises(CommandError, match="Another `from-consul run`"):
+    with pytest.raises(AnotherRun):
         target.replace_plan(PLAN, first)
-    with pytest.raises(ApiError, match=r"409.*the key has changed"):
+    with pytest.raises(AnotherRun):
         target.restore(snapshot, first)
     assert target.plan() == (PLAN, second)
     target.restore(snapshot, second)
@@ -111,3 +127,15 @@ def test_differences_name_rows_and_fields_but_no_values() -> None:
 @pytest.mark.parametrize(("count", "expected"), [(0, 0), (3, 3), (50, 50), (51, 26), (10_000, 50)])
 def test_a_sample_is_bounded(count: int, expected: int) -> None:
     assert len(sample(["name"] * count, 50)) == expected
+
+
+def test_names_that_consul_redirects_or_rejects_are_not_asked_for() -> None:
+    question = Question("key", "", detail=Question("key", "/v1/kv"))
+    names = ["a b", "a//b", "/a", "a/../b", "a/.", "a\n", "", "a/.b/"]
+    assert [each.path for each in details_of(question, names)] == ["/v1/kv/a%20b", "/v1/kv/a/.b/"]
+
+
+def test_only_a_token_that_expires_soon_is_left_out() -> None:
+    assert expires_soon({"ExpirationTime": "2020-01-01T00:00:00.123456789Z"})
+    assert not expires_soon({"ExpirationTime": "2999-01-01T00:00:00+02:00"})
+    assert not expires_soon({})
