@@ -3,7 +3,7 @@ they pass in front of Consul's own.
 
 Both fleets get every step of every case. Where our fleet differs from the recording, Consul's must
 differ in the same way or get less far, or ours must respond as `departures.yaml` says. So the test
-has no list of exceptions for a version of Consul.
+has no list of exceptions for a version of Consul. Only the campaign has a few costly cases.
 """
 
 from __future__ import annotations
@@ -32,8 +32,6 @@ Outcomes = dict[str, list[Outcome]]
 KIT = Path(replay.__file__).parent
 #: Cases at once on one fleet. Most of them wait.
 JOBS = 8
-#: Only the campaign has the cases that take this long.
-LONG_CASE_S = 60
 
 BRIDGE = {"plugins": {"settings": {"consul-bridge": {"enabled": True}}}}
 ALLOWED = {"enable_script_checks": True, "disable_remote_exec": False}
@@ -100,9 +98,7 @@ class Replay:
         self._config = replay.load_set(folder)
         self._departed = {case["name"]: case for case in _cases_in(read_areas(folder))}
         self._cases = [
-            case
-            for case in _cases_in(recorded_areas(folder))
-            if IS_LONG or case.get("seconds", 0) < LONG_CASE_S
+            case for case in _cases_in(recorded_areas(folder)) if IS_LONG or not _is_costly(case)
         ]
 
     def outcomes(self) -> Outcomes:
@@ -129,6 +125,13 @@ class Replay:
             runs = [EveryStep(runner, case, self._departed[case["name"]]) for case in cases]
             with ThreadPoolExecutor(jobs) as pool:
                 return dict(zip(names, pool.map(EveryStep.outcomes, runs), strict=True))
+
+
+def _is_costly(case: Case) -> bool:
+    """Return whether a case waits a minute, or needs its own fleet and does not bootstrap."""
+    if "server" in case:
+        return all(step.get("do") != "PUT /v1/acl/bootstrap" for step in case["steps"])
+    return case.get("seconds", 0) >= 60
 
 
 def _cases_in(areas: list[dict[str, Any]]) -> list[Case]:
