@@ -87,24 +87,22 @@ def has_server(members: Iterable[Member]) -> bool:
     return any(each.status is MemberStatus.ALIVE and read_server(each.tags) for each in members)
 
 
-def consul_servers_in_charge(pool: Sequence[Member]) -> list[Member]:
-    """Return the live Consul servers of a pool that no server of this program has entered.
-
-    After the switch, an old server that comes back must not keep our own servers out.
-    """
-    found = [m for m in pool if m.status is MemberStatus.ALIVE and is_consul_server(m.tags)]
-    return [] if found and has_server(pool) else found
+def live_consul_servers(members: Iterable[Member]) -> list[Member]:
+    return [m for m in members if m.status is MemberStatus.ALIVE and is_consul_server(m.tags)]
 
 
 def consul_pool_error(pool: Sequence[Member]) -> str | None:
-    """Return why the servers of this program must stay out of a pool, or None."""
-    names = sorted(server.name for server in consul_servers_in_charge(pool))
-    if not names:
+    """Return why the servers of this program must stay out of a pool, or None.
+
+    After the switch, an old server that comes back must not keep our own servers out.
+    """
+    names = sorted(server.name for server in live_consul_servers(pool))
+    if not names or has_server(pool):
         return None
     return (
         f"Consul servers are alive in that pool ({', '.join(names[:NAMES_MAX])}), and its clients "
-        "would use both clusters: join only the new servers to each other, and switch with "
-        "`registry from-consul run`"
+        "would use both clusters: join the new servers only to each other, and switch with "
+        "`registry from-consul run`; after the switch, stop Consul's servers and disable them"
     )
 
 

@@ -19,11 +19,12 @@ from collections.abc import Sequence
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import Address
 from registry.membership.agent_tags import is_consul_server
-from registry.membership.merge_rules import consul_pool_error, consul_servers_in_charge, has_server
+from registry.membership.merge_rules import consul_pool_error, has_server, live_consul_servers
 from registry.membership.serf.member_table import member_of
 from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.shell.streams import Streams
+from registry.membership.swim.wire import SwimNode
 from registry.runtime.log_limiter import LogLimiter
 from registry.values.members import Member, MemberStatus
 
@@ -37,8 +38,8 @@ class ConsulServers:
         self._live, self._streams = live, streams
         self._log_limiter = LogLimiter(SERVERS_MAX)
 
-    async def validate_join(self, address: Address) -> Sequence[Member]:
-        """Return the Consul servers in the pool at `address` that seem alive, but have stopped.
+    async def validate_join(self, address: Address) -> Sequence[SwimNode]:
+        """Return the stopped Consul servers in the pool at `address`, if ours enter it first.
 
         Raises `RemoteProtocolError` if one may still run, or if the address does not answer.
         """
@@ -46,7 +47,10 @@ class ConsulServers:
         if not has_server(alive) or any(_address(member) == address for member in alive):
             return ()
         nodes = await self._streams.read_nodes(address)
-        servers = consul_servers_in_charge([member_of(node) for node in nodes])
+        members = [member_of(node) for node in nodes]
+        if has_server(members):
+            return ()
+        servers = live_consul_servers(members)
         async with asyncio.TaskGroup() as group:
             checks = {
                 server.name: group.create_task(self._streams.is_refused(_address(server)))
@@ -55,7 +59,15 @@ class ConsulServers:
         stopped = {name for name, check in checks.items() if check.result()}
         if reason := consul_pool_error([each for each in servers if each.name not in stopped]):
             raise RemoteProtocolError(reason)
-        return servers
+        listed = zip(nodes, members, strict=True)
+        return [node for node, member in listed if is_consul_server(member.tags)][:SERVERS_MAX]
+
+    def remove(self, stopped: Sequence[SwimNode]) -> None:
+        """Make them leave now, or Consul's clients would call them for some more seconds."""
+        for node in stopped:
+            core = self._live.now()
+            core.swim.declare_dead(node)
+            core.serf.intents.force_leave(node.name)
 
     def member_changed(self, event: MemberEvent) -> None:
         """Log a Consul server that has entered this pool, unless it only seems alive."""

@@ -60,8 +60,7 @@ class Joins:
             await self._exchange_states(address)
         except RemoteProtocolError as error:
             return f"Failed to join {address[0]}: {error}"
-        for server in stopped:  # or Consul's clients would call them for some more seconds
-            self._live.now().swim.declare_dead(server.name)
+        self._consul.remove(stopped)
         return None
 
     async def _exchange_states(self, address: Address) -> None:

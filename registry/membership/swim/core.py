@@ -232,11 +232,14 @@ class SwimCore:
     def expel(self, name: str) -> None:
         self._precedence.expel(name)
 
-    def declare_dead(self, name: str) -> None:
+    def declare_dead(self, node: SwimNode) -> None:
         """Tell all nodes that a node is dead, without a suspicion first. A live one refutes it."""
         context = self._context
-        if (entry := context.nodes.get(name)) is not None:
-            self._precedence.dead(Dead(entry.incarnation, name, context.name))
+        message = Dead(node.incarnation, node.name, context.name)
+        if context.nodes.get(node.name) is None:  # a join does not add the suspects of the pool
+            context.queue.add(node.name, encode(message))
+        else:
+            self._precedence.dead(message)
 
     def leave(self) -> None:
         """Announce that this node leaves. `LeaveSent` follows when that was sent often enough.

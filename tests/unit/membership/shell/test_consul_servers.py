@@ -11,8 +11,10 @@ from registry.errors import Unavailable
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import AgentTags
 from registry.membership.settings import PoolSettings
+from registry.membership.shell.live_core import now_ms
 from registry.membership.shell.pool import GossipPool
 from registry.membership.swim.config import SwimConfig
+from registry.membership.swim.wire import Suspect, encode
 from registry.state.regexp import compile_pattern
 from registry.testing.ports import free_ports
 from registry.values.members import MemberStatus
@@ -74,6 +76,14 @@ async def join(pool: GossipPool, other: GossipPool) -> None:
     await pool.join([format_address(other.address)])
 
 
+def suspect(pool: GossipPool, name: str) -> None:
+    """As after a failed probe. A joiner does not learn of suspects."""
+    core = pool._live.now()
+    (node,) = (each for each in core.swim.nodes if each.name == name)
+    accusation = encode(Suspect(node.incarnation, name, "another"))
+    core.receive_packet(accusation, pool.address, now_ms())
+
+
 def alive(pool: GossipPool) -> list[str]:
     return [member.name for member in pool.members() if member.status is MemberStatus.ALIVE]
 
@@ -104,8 +114,10 @@ async def test_stopped_servers_that_seem_alive_do_not_delay_the_switch(
         await join(server, client)
     await pools.stop(leader)
     assert alive(client) == ["consul-client", "consul-server1", "consul-server2"]
+    suspect(client, "consul-server1")
     await join(server, client)
-    await until(lambda: alive(client) == ["consul-client", "server"])
+    left = [MemberStatus.ALIVE, MemberStatus.LEFT, MemberStatus.LEFT, MemberStatus.ALIVE]
+    await until(lambda: [member.status for member in client.members()] == left)
     assert "a Consul server runs in this pool" not in caplog.text
 
 

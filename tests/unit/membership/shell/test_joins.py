@@ -29,6 +29,9 @@ class StubPool:
     async def validate_join(self, address: Address) -> tuple[()]:
         return ()
 
+    def remove(self, stopped: tuple[()]) -> None:
+        pass
+
     def join(self, address: Address) -> int:
         return next(self.tokens)
 
