@@ -214,6 +214,7 @@ class StateMachine:
         #: The number of times that the whole state was replaced.
         self.generation = 0
         self.restores = Restores(store)
+        self._switch_index = 0  # of the last restore that had to be prepared
         self._applied_index = _applied_index(store)
         self._indexes = last_indexes(store)
         self._decoded: dict[bytes, Any] = {}  # `Transaction.decoded` of the last written batch
@@ -364,12 +365,18 @@ class StateMachine:
             return None
         if (work := self.restores.preparation(command.digest)) is None:
             return None
+        self._switch_index = entry.index
 
         def prepare(throttle: Throttle) -> None:
             with suppress(BadDump):  # `apply` finds the same error and refuses the command
                 work(throttle)
 
         return prepare
+
+    @property
+    def is_restoring(self) -> bool:
+        """Whether a committed restore has replaced this state, and is still being prepared here."""
+        return self._applied_index < self._switch_index
 
     def _switch(self, entry: LogEntry) -> Refused | None:
         command = parse_switch(entry.data)

@@ -10,6 +10,7 @@ The backup is sent through the log, so that all servers restore the same bytes:
 state into tables of the store that are not visible yet, in any thread. The switch only exchanges
 old for new tables. The leader prepares before it proposes the switch. The other servers prepare
 when they reach it, and Raft holds back later entries meanwhile (`StateMachine.first_slow_entry`).
+Until they are done, the leader answers their stale reads.
 
 **A crash at any moment loses nothing.** The pieces are kept until the new state is in place. The
 row `_SWITCHING` is written together with the deletion of the old state. A restart finds this row

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import io
+import threading
 import time
+from typing import Any
 
 import pytest
 
@@ -71,6 +73,31 @@ async def test_a_client_with_an_old_index_receives_all_later_changes() -> None:
             changed = await late
             assert (changed.value.value, changed.index > answer.index) == (value, True)
             answer = changed
+
+
+async def test_a_follower_that_still_restores_does_not_answer_from_the_replaced_state(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """After a switch from Consul that state is empty, so DNS would deny every service."""
+    has_begun, may_end = threading.Event(), threading.Event()
+    async with cluster_of(3) as cluster, asyncio.timeout(30):
+        leader, follower = await cluster.leader(), await cluster.follower()
+        prepare = follower.server.machine.restores._prepare
+
+        def prepare_slowly(*arguments: Any) -> None:
+            has_begun.set()
+            may_end.wait()
+            prepare(*arguments)
+
+        monkeypatch.setattr(follower.server.machine.restores, "_prepare", prepare_slowly)
+        try:
+            assert await restore(leader, backup().dump()) is None
+            await until(has_begun.is_set)
+            assert (await ask(follower, KEY, mode="stale")).value.value == b"saved"
+        finally:
+            may_end.set()
+        await until(lambda: not follower.server.machine.is_restoring)
+        assert (await ask(follower, KEY, mode="stale")).mode == "stale"
 
 
 async def test_records_near_the_size_limit_are_restored() -> None:
