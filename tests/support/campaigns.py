@@ -123,6 +123,10 @@ CAMPAIGNS = {
         "100 faults of real processes, networks, disks and clocks; see build/faults.html",
         _tests("tests/cluster/test_real_faults.py -s"),
     ),
+    "from-consul": Campaign(
+        "a Consul fleet moves under load, with `from-consul run` killed at each of its steps",
+        _tests("tests/from_consul/test_migration.py -s"),
+    ),
     "fuzz": Campaign(
         "20,000 requests made out of the API's document, most of them nonsense",
         _tests("tests/cluster/test_fuzz.py tests/cluster/test_bad_input.py -s"),
