@@ -19,6 +19,11 @@ ANONYMOUS_SECRET: Final = "anonymous"
 HIDDEN: Final = "<hidden>"
 
 _ZoneOffset = Annotated[int, Bound(ge=-86_399, le=86_399)]
+_RestNs = Annotated[int, Bound(ge=0, le=999_999)]
+
+#: Fields that only a snapshot of Consul sets, so that the API shows its records as Consul did. The
+#: hash is shown until the record is changed. They decide nothing, and older versions drop them.
+DISPLAY_FIELDS: Final = ("consul_hash", "time_details")
 
 
 class AclLink(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -67,6 +72,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     description: str = ""
     rules: str = ""
     datacenters: tuple[str, ...] = ()  # where the rules count; empty = everywhere
+    consul_hash: bytes = b""  # see `DISPLAY_FIELDS`
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 
@@ -81,8 +87,17 @@ class AclRole(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     service_identities: tuple[ServiceIdentity, ...] = ()
     node_identities: tuple[NodeIdentity, ...] = ()
     templated_policies: tuple[TemplatedPolicy, ...] = ()
+    consul_hash: bytes = b""  # see `DISPLAY_FIELDS`
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
+
+
+class TimeDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What Consul's times of a token have beyond ours: the rest of the millisecond, and a zone."""
+
+    created_rest_ns: _RestNs = 0
+    created_zone_s: _ZoneOffset = 0
+    expires_rest_ns: _RestNs = 0
 
 
 class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -105,6 +120,8 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     created_ms: TimeMs = 0
     legacy_type: str = ""  # "client" or "management" for a token of the old endpoints
     rules: str = ""  # of a legacy token, in the old syntax
+    consul_hash: bytes = b""  # see `DISPLAY_FIELDS`
+    time_details: TimeDetails | None = None
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 

@@ -22,7 +22,12 @@ from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.validation import identities_error, naming_error, size_refusal
 from registry.hooks import LoginType
 from registry.runtime.background import Throttle
-from registry.state.acl.setup import BOOTSTRAP_INDEX, BUILTIN_RULES, MANAGEMENT_LINKS
+from registry.state.acl.setup import (
+    BOOTSTRAP_INDEX,
+    BUILTIN_RULES,
+    MANAGEMENT_LINKS,
+    READ_ONLY_POLICY,
+)
 from registry.state.acl.tables import (
     POLICIES,
     ROLES,
@@ -35,6 +40,7 @@ from registry.state.backup.consul.fields import Fields, plain
 from registry.state.backup.consul.importer import (
     Converters,
     Importer,
+    ImportTransaction,
     RecordRefused,
     RecordSkipped,
     refuse_on,
@@ -42,9 +48,11 @@ from registry.state.backup.consul.importer import (
 from registry.values.acl import (
     ANONYMOUS_ACCESSOR,
     ANONYMOUS_SECRET,
+    MANAGEMENT_POLICY_ID,
     AclRole,
     Policy,
     TemplatedPolicy,
+    TimeDetails,
     Token,
 )
 from registry.values.bounds import Unsigned
@@ -55,6 +63,7 @@ from registry.values.uuids import strict_uuid_error
 _Named = TypeVar("_Named", Policy, AclRole)
 
 _DUPLICATE: Final = "another one has the same id, name or secret"
+_HASH_BYTES_MAX: Final = 64
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
@@ -63,19 +72,31 @@ def _token(importer: Importer, record: Any) -> None:
     accessor = fields.take("AccessorID", str)
     description = fields.take("Description", str)
     with importer.record("tokens", accessor or description, fields, exact=True):
-        fields.ignore("Hash", "ExpirationTTL")  # the time to live has become ExpirationTime
-        expires_ms, zone_s = fields.time("ExpirationTime")
+        fields.ignore("ExpirationTTL")  # the time to live has become ExpirationTime
+        created, expires = fields.time("CreateTime"), fields.time("ExpirationTime")
         token = fields.build(
             Token,
             accessor_id=accessor,
             description=description,
             templated_policies=_templated_policies(fields),
-            expires_ms=expires_ms,
-            expires_zone_s=zone_s,
-            created_ms=fields.time("CreateTime")[0],
+            expires_ms=expires.ms,
+            expires_zone_s=expires.zone_s,
+            created_ms=created.ms,
+            time_details=TimeDetails(
+                created_rest_ns=created.rest_ns,
+                created_zone_s=created.zone_s,
+                expires_rest_ns=expires.rest_ns,
+            ),
+            consul_hash=_hash(fields),
             legacy_type=fields.take("Type", str),
         )
         _save_token(importer, token)
+
+
+def _hash(fields: Fields) -> bytes:
+    """Consul's hash of a record. Empty if it has none: then ours is shown."""
+    found: bytes = fields.take("Hash", bytes)
+    return found if len(found) <= _HASH_BYTES_MAX else b""
 
 
 def _old_token(importer: Importer, record: Any) -> None:
@@ -142,9 +163,8 @@ def _policy(importer: Importer, record: Any) -> None:
     fields = Fields(record)
     name = fields.take("Name", str)
     with importer.record("policies", name, fields, exact=True):
-        fields.ignore("Hash")
         is_legacy = fields.take("Syntax", int)
-        policy = fields.build(Policy, name=name)
+        policy = fields.build(Policy, name=name, consul_hash=_hash(fields))
         try:
             # Each version has its own rules for the built-in policies, in Consul too.
             rules = BUILTIN_RULES.get(policy.id) or (
@@ -164,8 +184,10 @@ def _role(importer: Importer, record: Any) -> None:
     fields = Fields(record)
     name = fields.take("Name", str)
     with importer.record("roles", name, fields, exact=True):
-        fields.ignore("Hash")
-        role = fields.build(AclRole, name=name, templated_policies=_templated_policies(fields))
+        templated = _templated_policies(fields)
+        role = fields.build(
+            AclRole, name=name, templated_policies=templated, consul_hash=_hash(fields)
+        )
         refuse_on(_links_error(role) or identities_error(role))
         _save_named(importer, ROLES, role)
 
@@ -215,7 +237,19 @@ def _binding_rule(importer: Importer, record: Any) -> None:
 
 
 def after_consul_records(importer: Importer, throttle: Throttle) -> None:
-    """Validate the binding rules. They come before their auth methods."""
+    _add_read_only_policy(importer.tx)
+    _validate_binding_rules(importer, throttle)
+
+
+def _add_read_only_policy(tx: ImportTransaction) -> None:
+    """Older versions lack it. `SetUpAcl` would add it, but also write the management policy."""
+    if POLICIES.get(tx, MANAGEMENT_POLICY_ID) and not POLICIES.get(tx, READ_ONLY_POLICY.id):
+        tx.record_indexes = tx.index, tx.index
+        POLICIES.save(tx, READ_ONLY_POLICY)
+
+
+def _validate_binding_rules(importer: Importer, throttle: Throttle) -> None:
+    """In the snapshot, they come before their auth methods."""
     from registry.features.acl.bindings import Scope, rule_error
 
     @lru_cache(1)  # the rules are ordered by method

@@ -55,14 +55,14 @@ _MANAGEMENT: Final = Policy(
         ]
     ),
 )
-_READ_ONLY: Final = Policy(
+READ_ONLY_POLICY: Final = Policy(
     id=READ_ONLY_POLICY_ID,
     name=READ_ONLY_POLICY_NAME,
     description="Builtin Policy that grants unlimited read-only access to all components",
     rules="\n".join(AclRule(each, "", True, "read").text for each in (*UNNAMED, *NAMED)),
 )
 #: The rules of the built-in policies, by id.
-BUILTIN_RULES: Final = {policy.id: policy.rules for policy in (_MANAGEMENT, _READ_ONLY)}
+BUILTIN_RULES: Final = {policy.id: policy.rules for policy in (_MANAGEMENT, READ_ONLY_POLICY)}
 _ANONYMOUS: Final = Token(
     accessor_id=ANONYMOUS_ACCESSOR, secret_id=ANONYMOUS_SECRET, description="Anonymous Token"
 )
@@ -101,7 +101,7 @@ class SetUpAcl(InternalAclCommand, TokenMaker, tag="acl-set-up", frozen=True, kw
             # A snapshot of 0.x may have the management policy alone, with fewer rules.
             management = POLICIES.get(tx, MANAGEMENT_POLICY_ID) or _MANAGEMENT
             POLICIES.save(tx, replace(management, rules=_MANAGEMENT.rules))
-            POLICIES.save(tx, _READ_ONLY)
+            POLICIES.save(tx, READ_ONLY_POLICY)
         if find_token(tx, ANONYMOUS_ACCESSOR) is None:
             save_token(tx, self.completed(_ANONYMOUS))
         if secret := self.master_secret:

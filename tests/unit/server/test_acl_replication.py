@@ -36,7 +36,7 @@ from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity
 from registry.state.kv import KvSet
-from registry.values.acl import AclLink, Policy, Token
+from registry.values.acl import ANONYMOUS_ACCESSOR, AclLink, Policy, Token
 from registry.values.durations import HOUR
 from support.state import Replica
 from support.waiting import until
@@ -137,7 +137,8 @@ async def test_replication_follows_a_restore_and_leaves_local_tokens() -> None:
     assert len(pair.two.ask(ListTokens())) == 72
     pair.one.restore(backup)
     await pair.copy()
-    assert [each.accessor_id for each in pair.two.ask(ListTokens())][1:] == [local.accessor_id]
+    left = {each.accessor_id for each in pair.two.ask(ListTokens())}
+    assert left == {ANONYMOUS_ACCESSOR, local.accessor_id}
 
 
 async def test_a_blank_primary_is_not_followed_until_it_is_restored_or_accepted(
@@ -233,7 +234,8 @@ async def test_the_leader_deletes_expired_tokens() -> None:
         with state.machine.topics.waiting((PERMISSIONS_TOPIC,)) as reaped:
             await reaped.event.wait()
         leading.cancel()
-    assert [each.accessor_id for each in state.ask(ListTokens())][1:] == [later.accessor_id]
+    left = {each.accessor_id for each in state.ask(ListTokens())}
+    assert left == {ANONYMOUS_ACCESSOR, later.accessor_id}
 
 
 def test_change_sinks_get_no_rows_of_access_control() -> None:

@@ -38,7 +38,7 @@ from registry.http.params import KNOWN_DATACENTER, READ
 from registry.http.reads import respond
 from registry.http.schemas.body_readers import fields_of, read_body, text
 from registry.http.targets import write
-from registry.values.acl import AclLink, AclRole, Policy
+from registry.values.acl import DISPLAY_FIELDS, AclLink, AclRole, Policy
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
@@ -64,8 +64,8 @@ _NO_NAME: Final = ErrorResponse(404, "Requested policy does not exist: ACL not f
 _NO_ROLE: Final = ErrorResponse(404)
 
 # Clients send back what they have read. The hash and the indexes are ignored.
-_POLICY_FIELDS: Final = fields_of(Policy, hash=text)
-_ROLE_FIELDS: Final = fields_of(AclRole, hash=text)
+_POLICY_FIELDS: Final = fields_of(Policy, *DISPLAY_FIELDS, hash=text)
+_ROLE_FIELDS: Final = fields_of(AclRole, *DISPLAY_FIELDS, hash=text)
 
 _SET: Final[Parts] = (KNOWN_DATACENTER, _OTHER_ID, *rejections("Invalid …", "cannot find …"))
 _SET_POLICY: Final[Parts] = (

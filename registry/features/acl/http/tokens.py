@@ -49,7 +49,7 @@ from registry.http.schemas.body_readers import (
 from registry.http.targets import in_datacenter, write
 from registry.runtime.background import in_background
 from registry.state.base import ReadOptions
-from registry.values.acl import Token
+from registry.values.acl import DISPLAY_FIELDS, Token
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
@@ -107,6 +107,7 @@ _FIELDS: Final = fields_of(
     "expires_zone_s",
     "created_ms",
     "legacy_type",
+    *DISPLAY_FIELDS,
     expiration_time=_expiry,
     expiration_ttl=duration,
     create_time=text,

@@ -14,6 +14,7 @@ from registry.features.acl.state.tokens import ExpandedToken
 from registry.http.schemas.views import View, derived_from
 from registry.state.acl.tables import content_hash
 from registry.values.acl import (
+    DISPLAY_FIELDS,
     AclLink,
     AclRole,
     NodeIdentity,
@@ -21,6 +22,7 @@ from registry.values.acl import (
     ServiceIdentity,
     TemplatedPolicy,
     TemplateVariables,
+    TimeDetails,
     Token,
 )
 
@@ -54,13 +56,13 @@ class TemplatedPolicyObject(View, frozen=True):
     datacenters: tuple[str, ...] | UnsetType
 
 
-@derived_from(Policy)
+@derived_from(Policy, *DISPLAY_FIELDS)
 class PolicyObject(View, frozen=True):
     datacenters: tuple[str, ...] | UnsetType
     hash: bytes
 
 
-@derived_from(Policy, "rules")
+@derived_from(Policy, "rules", *DISPLAY_FIELDS)
 class ListedPolicyObject(View, frozen=True):
     datacenters: tuple[str, ...] | None
     hash: bytes
@@ -74,13 +76,18 @@ class _Holder(View, frozen=True):
     hash: bytes
 
 
-@derived_from(AclRole)
+@derived_from(AclRole, *DISPLAY_FIELDS)
 class RoleObject(_Holder, frozen=True):
     pass
 
 
 @derived_from(
-    Token, "legacy_type", "expires_zone_s", expires_ms="ExpirationTime", created_ms="CreateTime"
+    Token,
+    "legacy_type",
+    "expires_zone_s",
+    *DISPLAY_FIELDS,
+    expires_ms="ExpirationTime",
+    created_ms="CreateTime",
 )
 class TokenObject(_Holder, frozen=True):
     secret_id: str | UnsetType
@@ -104,9 +111,7 @@ class ExpandedTokenObject(TokenObject, frozen=True):
 
 
 def policy_view(policy: Policy) -> PolicyObject:
-    return PolicyObject.of(
-        policy, datacenters=policy.datacenters or UNSET, hash=content_hash(policy)
-    )
+    return PolicyObject.of(policy, datacenters=policy.datacenters or UNSET, hash=_hash(policy))
 
 
 def synthetic_policy_view(rendered: RenderedPolicy) -> PolicyObject:
@@ -124,7 +129,7 @@ def synthetic_policy_view(rendered: RenderedPolicy) -> PolicyObject:
 
 def listed_policy_view(policy: Policy) -> ListedPolicyObject:
     scope = policy.datacenters or None
-    return ListedPolicyObject.of(policy, datacenters=scope, hash=content_hash(policy))
+    return ListedPolicyObject.of(policy, datacenters=scope, hash=_hash(policy))
 
 
 def role_view(role: AclRole) -> RoleObject:
@@ -132,6 +137,8 @@ def role_view(role: AclRole) -> RoleObject:
 
 
 def token_view(token: Token) -> TokenObject:
+    details = token.time_details or TimeDetails()
+    expires = time_text(token.expires_ms, token.expires_zone_s, details.expires_rest_ns)
     return TokenObject.of(
         token,
         # With the secret in the hash, a reader could test guesses of it.
@@ -139,8 +146,8 @@ def token_view(token: Token) -> TokenObject:
         name=token.name or UNSET,
         roles=list(map(AclLinkObject.of, token.roles)) or UNSET,
         auth_method=token.auth_method or UNSET,
-        expires_ms=time_text(token.expires_ms, token.expires_zone_s) if token.expires_ms else UNSET,
-        created_ms=time_text(token.created_ms),
+        expires_ms=expires if token.expires_ms else UNSET,
+        created_ms=time_text(token.created_ms, details.created_zone_s, details.created_rest_ns),
         rules=token.rules or UNSET,
         legacy=UNSET,
     )
@@ -173,11 +180,11 @@ def variables_view(variables: TemplateVariables | None) -> TemplateVariablesObje
     return UNSET if variables is None else TemplateVariablesObject.of(variables)
 
 
-def time_text(time_ms: int, zone_s: int = 0) -> str:
+def time_text(time_ms: int, zone_s: int = 0, rest_ns: int = 0) -> str:
     """The time in RFC 3339. 0 means that it is not set."""
     if not time_ms:
         return NO_TIME
-    fraction = f".{time_ms % 1000:03}".rstrip(".0")
+    fraction = f".{time_ms % 1000:03}{rest_ns:06}".rstrip(".0")
     text = datetime.fromtimestamp(time_ms // 1000, timezone(timedelta(seconds=zone_s))).isoformat()
     return f"{text[:19]}{fraction}{text[19:] if zone_s else 'Z'}"
 
@@ -200,5 +207,9 @@ def _holder_fields(holder: Token | AclRole) -> dict[str, Any]:
         "service_identities": services or UNSET,
         "node_identities": list(map(NodeIdentityObject.of, holder.node_identities)) or UNSET,
         "templated_policies": templated or UNSET,
-        "hash": content_hash(holder),
+        "hash": _hash(holder),
     }
+
+
+def _hash(record: Token | Policy | AclRole) -> bytes:
+    return record.consul_hash or content_hash(record)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.acl.rules import rules_error
 from registry.features.acl.state.bootstrap import BOOTSTRAPPED
+from registry.features.acl.state.tokens import ordered_by_secret
 from registry.features.acl.state.validation import size_refusal
 from registry.state.acl.setup import CONFIGURED, MANAGEMENT_LINKS
 from registry.state.acl.tables import (
@@ -65,6 +66,7 @@ class SetLegacyToken(GlobalCommand, TokenMaker, tag="acl-legacy-set", frozen=Tru
             description=self.name,
             legacy_type=self.kind,
             rules=self.rules,
+            consul_hash=b"",
             policies=MANAGEMENT_LINKS if self.kind == "management" else (),
         )
         return size_refusal(token) or save_token(tx, token).secret_id
@@ -88,7 +90,7 @@ class DestroyLegacyToken(GlobalCommand, tag="acl-legacy-destroy", frozen=True, k
 
 
 class ListLegacyTokens(AclQuery, Listing, tag="acl-legacy-tokens", frozen=True, kw_only=True):
-    """All legacy tokens. They include their secrets, so the query needs acl write."""
+    """All legacy tokens, by secret. They include the secrets, so the query needs acl write."""
 
     uses_subject_index = True
     reads_tokens = True
@@ -98,5 +100,5 @@ class ListLegacyTokens(AclQuery, Listing, tag="acl-legacy-tokens", frozen=True, 
         permissions.validate("acl", "", "write")
 
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
-        yield from (token for token in TOKENS.scan(reader) if legacy_type_of(token))
+        yield from ordered_by_secret(reader, filter(legacy_type_of, TOKENS.scan(reader)))
         return acl_index(reader)

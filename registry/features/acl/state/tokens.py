@@ -6,7 +6,8 @@ checks `Token.is_expired`.
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable, Iterator
+from heapq import heappop, heappush
 from itertools import chain
 from typing import Any, Final
 
@@ -174,6 +175,7 @@ class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True)
             "expires_ms",
             "expires_zone_s",
             "created_ms",
+            "time_details",
         )
         return _save_valid(tx, replace(token, **{name: getattr(known, name) for name in fixed}))
 
@@ -198,6 +200,7 @@ class CloneToken(TokenMaker, tag="acl-token-clone", frozen=True, kw_only=True):
         if known.rules:
             return Refused("Cannot clone a legacy ACL with this endpoint")
         copy = replace(known, accessor_id="", secret_id="", legacy_type="")
+        copy = replace(copy, consul_hash=b"", time_details=None)
         copy = replace(copy, description=self.description or known.description)
         return _save_valid(tx, with_current_links(tx, self.completed(copy)))
 
@@ -325,7 +328,8 @@ class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
 class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True):
     """The tokens that are valid at a time and match each filter that is set.
 
-    Only acl write shows their secrets.
+    Only acl write shows their secrets, and gets them in Consul's order, which is by secret. Others
+    get them by accessor, because that order would tell something about each secret.
     """
 
     uses_subject_index = True
@@ -342,6 +346,17 @@ class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True)
         return [_shown(permissions, token) for token in value]
 
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
+        for token in ordered_by_secret(reader, self._matching(reader)):
+            yield with_current_links(reader, token)
+        return acl_index(reader)
+
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Token, None, int]:
+        if permissions.allows("acl", "", "write"):
+            return (yield from self.rows(reader))
+        yield from (_shown(permissions, token) for token in self._matching(reader))
+        return acl_index(reader)
+
+    def _matching(self, reader: Reader) -> Iterator[Token]:
         for stored in TOKENS.scan(reader):
             token = with_current_links(reader, stored)
             if (
@@ -352,7 +367,16 @@ class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True)
                 and not token.is_expired(self.at_ms)
             ):
                 yield token
-        return acl_index(reader)
+
+
+def ordered_by_secret(reader: Reader, tokens: Iterable[Token]) -> Iterator[Token]:
+    """Yield the stored form of the tokens. A heap spreads the work of sorting over the rows."""
+    heap: list[tuple[str, str]] = []
+    for token in tokens:
+        heappush(heap, (token.secret_id, token.accessor_id))
+    while heap:
+        if found := find_token(reader, heappop(heap)[1]):
+            yield found
 
 
 def _service_names(token: Token) -> list[str]:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import cache
 from math import isfinite
 from types import UnionType
-from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -30,6 +30,12 @@ _YEAR_1970_S: Final = 62_135_596_800
 _YEAR_9999_S: Final = 315_506_361_600
 
 _SCOPES: Final = ("Namespace", "Partition")
+
+
+class GoTime(NamedTuple):
+    ms: int = 0  # since 1970; 0 only if the time is not set
+    rest_ns: int = 0  # of the millisecond
+    zone_s: int = 0
 
 
 class Fields:
@@ -72,19 +78,18 @@ class Fields:
         """The items of a list, as they were decoded."""
         return list(_scalar(list)(self.pop(name), name, self))
 
-    def time(self, name: str) -> tuple[int, int]:
-        """Milliseconds since 1970, and the zone in seconds. 0 only if the time is not set."""
+    def time(self, name: str) -> GoTime:
         if not (raw := self.take(name, bytes)):
-            return 0, 0
+            return GoTime()
         if len(raw) not in (_TIME.size, _TIME.size + 1):  # version 2 adds the seconds of the zone
             raise BadRecord(f"{name} is not a time")
         _, seconds, nanoseconds, zone = _TIME.unpack_from(raw)
         if not (0 <= seconds < _YEAR_9999_S and nanoseconds < 10**9 and abs(zone) < 24 * 60):
             raise BadRecord(f"{name} is out of range")
         if not seconds and not nanoseconds:
-            return 0, 0
+            return GoTime()
         time_ms = (seconds - _YEAR_1970_S) * 1000 + nanoseconds // 10**6
-        return max(1, time_ms), 0 if zone == _UTC else zone * 60
+        return GoTime(max(1, time_ms), nanoseconds % 10**6, 0 if zone == _UTC else zone * 60)
 
     def build(self, kind: type[_Struct], /, **stated: Any) -> _Struct:
         """Read all remaining fields into a record. `stated` are values that it gets as they are."""

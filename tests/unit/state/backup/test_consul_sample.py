@@ -8,24 +8,24 @@ from __future__ import annotations
 import asyncio
 import io
 import json
-import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from registry.agent.snapshot_file import read_archive, write_archive
 from registry.app.snapshot_records import read_rows, read_state
 from registry.features.acl.http.views import token_view
 from registry.runtime.background import Unthrottled
 from registry.state.acl.setup import BUILTIN_RULES
-from registry.state.acl.tables import TOKENS
+from registry.state.acl.tables import TOKENS, content_hash
 from registry.state.authority import AUTHORITY_KEY, AgentAuthority, CreateAuthority
 from registry.state.backup.dump import StateDump, read_dump
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from registry.values.acl import MANAGEMENT_POLICY_ID, READ_ONLY_POLICY_ID
+from registry.values.acl import HIDDEN, MANAGEMENT_POLICY_ID, READ_ONLY_POLICY_ID
 from support.consul_archives import key, write_records, write_state
 from support.state import Replica
 
@@ -66,20 +66,8 @@ def is_compared(item: Any) -> bool:
     )
 
 
-def comparable(value: Any) -> Any:
-    """Without the documented differences: hashes, microseconds, the built-in policy's rules."""
-    if isinstance(value, list):
-        return [comparable(item) for item in value if is_compared(item)]
-    if not isinstance(value, dict):
-        return value
-    found = {name: comparable(part) for name, part in value.items()}
-    if "Hash" in found:
-        found["Hash"] = len(found["Hash"])
-    for name in found.keys() & {"CreateTime", "ExpirationTime"}:
-        found[name] = re.sub(r"(\.\d{1,3})\d*Z", lambda time: time[1].rstrip("0"), found[name])
-    if found.get("ID") == MANAGEMENT_POLICY_ID and "ModifyIndex" in found:
-        found |= {"ModifyIndex": None, "Rules": None}
-    return found
+def without_own(body: Any) -> Any:
+    return list(filter(is_compared, body)) if isinstance(body, list) else body
 
 
 async def test_each_recorded_body_is_answered_equally(agent: InProcessAgent) -> None:
@@ -93,14 +81,44 @@ async def test_each_recorded_body_is_answered_equally(agent: InProcessAgent) -> 
             assert int(answer.headers["X-Consul-Index"]) > 54, path
         if answer.status_code == 404:
             continue
-        ours, theirs = comparable(answer.json()), comparable(recorded["body"])
-        if path in ("/v1/acl/tokens", "/v1/acl/list"):  # Consul orders tokens by their secrets
-            ours, theirs = (sorted(each, key=lambda t: t["CreateIndex"]) for each in (ours, theirs))
+        ours, theirs = without_own(answer.json()), without_own(recorded["body"])
         if path == "/v1/acl/tokens":  # like today's Consul, we list the secrets
             ours = [{name: each[name] for name in each.keys() - {"SecretID"}} for each in ours]
+        if path == f"/v1/acl/policy/{MANAGEMENT_POLICY_ID}":  # it covers our own resources too
+            theirs = theirs | {"Rules": BUILTIN_RULES[MANAGEMENT_POLICY_ID]}
         assert ours == theirs, path
-    policy = await agent.http.get(f"/v1/acl/policy/{MANAGEMENT_POLICY_ID}")
-    assert policy.json()["Rules"] == BUILTIN_RULES[MANAGEMENT_POLICY_ID]
+
+
+async def test_a_change_replaces_consuls_hash_and_keeps_the_times(agent: InProcessAgent) -> None:
+    await restore(agent)
+    http = agent.http
+    http.headers["X-Consul-Token"] = THEIR_TOKEN
+    for path in (
+        "/v1/acl/policy/1d0e8cff-43ea-a63d-c043-1e43500fd83b",
+        "/v1/acl/role/2d72cc4c-3c5f-e619-aa76-53299c97ef9c",
+        "/v1/acl/token/508cbeca-0131-abe7-b823-214942d2fec9",
+    ):
+        before = (await http.get(path)).json()
+        if "/token/" in path:
+            assert (await http.put(f"{path}/clone", json={})).json()["Hash"] != before["Hash"]
+        after = (await http.put(path, json=before | {"Description": "new"})).json()
+        assert after["Hash"] != before["Hash"]
+        assert after.get("CreateTime") == before.get("CreateTime")
+    legacy = "/v1/acl/token/5b17f7bb-eac0-de39-19e4-e2d367398f15"
+    before = (await http.get(legacy)).json()
+    await http.put("/v1/acl/update", json={"ID": before["SecretID"], "Type": "client"})
+    assert (await http.get(legacy)).json()["Hash"] != before["Hash"]
+
+
+async def test_the_order_of_tokens_tells_a_reader_nothing_of_secrets(agent: InProcessAgent) -> None:
+    await restore(agent)
+    http = agent.http
+    http.headers["X-Consul-Token"] = THEIR_TOKEN
+    reader = await http.put("/v1/acl/token", json={"Policies": [{"ID": READ_ONLY_POLICY_ID}]})
+    listed = await http.get("/v1/acl/tokens", headers={"X-Consul-Token": reader.json()["SecretID"]})
+    accessors = [each["AccessorID"] for each in listed.json()]
+    assert accessors == sorted(accessors)
+    assert {each["SecretID"] for each in listed.json()} == {HIDDEN}
 
 
 def test_the_token_with_an_end_is_converted_on_any_date(tmp_path: Path) -> None:
@@ -109,7 +127,9 @@ def test_the_token_with_an_end_is_converted_on_any_date(tmp_path: Path) -> None:
         rows = [row for row in read_rows([state.read()]) if row.type == "ACLToken"]
     (token,) = (TOKENS.decode(row.value) for row in rows if EXPIRING in row.name)
     shown = json.loads(msgspec.json.encode(token_view(token)))
-    assert comparable(shown) == comparable(ANSWERS[f"/v1/acl/token/{EXPIRING}"]["body"])
+    assert shown == ANSWERS[f"/v1/acl/token/{EXPIRING}"]["body"]
+    # Replication compares this hash with that of a datacenter whose version drops the two fields.
+    assert content_hash(token) == content_hash(replace(token, consul_hash=b"", time_details=None))
 
 
 async def test_restored_records_work(agent: InProcessAgent) -> None:
