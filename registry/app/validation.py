@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from registry import builtins
 from registry.agent.local.preparing import service_checks
 from registry.agent.process.startup import load_plugins, start_errors
+from registry.agent.takeover.directory import preview
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, read_paths
 from registry.config.findings import Finding, Verdict
@@ -55,12 +56,13 @@ def validate_paths(
                 flags = replace(flags, values=_REST)
             examination = examine_flags(flags, plugins)
             _add_start_errors(examination, plugins)
+            takeover = _previewed_takeover(examination, plugins)
     except ConfigError as error:  # mostly of a plugin that cannot be loaded
         if error.field == "config-format":
             raise
         return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
     loaded, sources, errors, _ = examination
-    findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources)]
+    findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources), *takeover]
     findings += _invalid_filters(loaded)
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     return Validation(
@@ -97,6 +99,16 @@ def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
             errors.add(ConfigError(error.reason, file=places[error.field], field=error.field))
         else:
             errors.add(located(sources, error))
+
+
+def _previewed_takeover(examination: Examination, plugins: Plugins) -> list[Finding]:
+    """Return the findings for the data directory of a Consul client. Failures become errors."""
+    loaded, _, errors, is_finalized = examination
+    findings = preview(loaded, plugins) if is_finalized else []
+    for each in findings:
+        if each.verdict is Verdict.FAILS:
+            errors.add(ConfigError(each.reason, file=each.place))
+    return [each for each in findings if each.verdict is not Verdict.FAILS]
 
 
 def _invalid_filters(loaded: LoadedConfig) -> Iterator[Finding]:

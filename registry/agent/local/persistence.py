@@ -50,7 +50,7 @@ class StoredService(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class StoredCheck(msgspec.Struct, frozen=True, kw_only=True):
-    """`type` is "maintenance" for maintenance mode, else "" (it follows from the definition)."""
+    """`type` is "maintenance" or "unusable" if the check is always critical, else ""."""
 
     check: CheckDefinition
     type: str = ""

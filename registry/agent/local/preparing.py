@@ -98,6 +98,24 @@ def complete_check(definition: CheckDefinition, config: AgentConfig) -> CheckDef
     return complete
 
 
+def cannot_run_text(error: Exception) -> str:
+    return f"This agent cannot run the check, so it counts as critical: {error}"
+
+
+def stand_in(check: CheckDefinition, error: Exception) -> CheckDefinition:
+    """Return the definition of an `UNUSABLE` check, whose notes say why `check` cannot run.
+
+    Without it, the service would count as healthy. It never deregisters the service.
+    """
+    return CheckDefinition(
+        id=check.id,
+        name=check.name,
+        notes=cannot_run_text(error),
+        service_id=check.service_id,
+        token=check.token,
+    )
+
+
 def prepare_check(
     definition: CheckDefinition, source: str, config: AgentConfig, find_type: FindCheckType
 ) -> LocalCheck:

@@ -15,6 +15,9 @@ from registry.values.catalog import CRITICAL
 #: The source of a record.
 FROM_API, FROM_FILE, FROM_PLUGIN = "api", "file", "plugin"
 
+#: The type of a check that stands in for a stored one that cannot run. It is always critical.
+UNUSABLE = "unusable"
+
 
 class Listing(msgspec.Struct, frozen=True):
     """A service as the service source of a plugin lists it."""
@@ -55,7 +58,7 @@ class LocalCheck:
     definition: CheckDefinition  # complete
     type_name: str
     source: str
-    runner: CheckRunner | None = None  # None: maintenance, or the status of a `Listing`
+    runner: CheckRunner | None = None  # None: maintenance, `UNUSABLE`, or the status of a `Listing`
     status: str = CRITICAL
     output: str = ""
     service_name: str = ""

@@ -39,12 +39,14 @@ from registry.agent.local.preparing import (
     complete_service,
     prepare_check,
     service_checks,
+    stand_in,
 )
 from registry.agent.local.reaper import reap
 from registry.agent.local.records import (
     FROM_API,
     FROM_FILE,
     FROM_PLUGIN,
+    UNUSABLE,
     Listing,
     LocalCheck,
     LocalService,
@@ -224,21 +226,24 @@ class LocalState:
     def _restore_check(self, stored: StoredCheck) -> None:
         """Install a stored check. Without a stored state, it is critical until its first run."""
         definition = stored.check
+        unknown = CheckState(check_id=definition.id, status="unknown")
         if not stored.type:
-            unknown = CheckState(check_id=definition.id, status="unknown")
             self._stored_states.setdefault(definition.id, unknown)
-        try:
-            self.validate_owner(definition.service_id)
-            if stored.type:
-                self._put_check(LocalCheck(definition, stored.type, FROM_API))
-            else:
-                self._put_check(prepare_check(definition, FROM_API, self.config, self._check_types))
-        except (Rejected, DefinitionRefused) as error:
-            logger.error(
-                "cannot restore a check, it is skipped and kept on disk: check=%s error=%s",
-                definition.id,
-                error,
-            )
+        if definition.service_id and self.service(definition.service_id) is None:
+            text = "the service of a stored check is missing, so it is skipped: check=%s service=%s"
+            logger.error(text, definition.id, definition.service_id)
+            return
+        check = LocalCheck(definition, stored.type, FROM_API)
+        if not stored.type:
+            try:
+                check = prepare_check(definition, FROM_API, self.config, self._check_types)
+            except (Rejected, DefinitionRefused) as error:  # it stays on disk, for a later start
+                check = LocalCheck(stand_in(definition, error), UNUSABLE, FROM_API)
+        if check.type_name == UNUSABLE:
+            logger.error("%s: check=%s", check.definition.notes, definition.id)
+            check.output = check.definition.notes
+            self._stored_states[definition.id] = unknown
+        self._put_check(check)
 
     async def run(self) -> None:
         """Run checks, store their states and remove critical services, until cancelled."""

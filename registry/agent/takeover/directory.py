@@ -13,52 +13,66 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import os
 import time
-import uuid
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from registry.agent import identity
-from registry.agent.access import tokens
 from registry.agent.gossip import cluster_file
 from registry.agent.local.check_states import IN_CATALOG, CheckState, store_states
 from registry.agent.local.persistence import StoredCheck, encode_change, store_change
-from registry.agent.local.preparing import complete_check, service_checks
-from registry.agent.local.records import FROM_API, LocalCheck
-from registry.agent.takeover.formats import (
-    CHECKS,
-    PROXIES,
-    SERVICES,
-    STATES,
-    Dropped,
-    TtlState,
-    read_check_file,
-    read_service_file,
-    read_state_file,
+from registry.agent.local.preparing import (
+    cannot_run_text,
+    complete_check,
+    prepare_check,
+    service_checks,
 )
-from registry.config.data_dir import MEMBERS_FILE
+from registry.agent.local.records import FROM_API, LocalCheck
+from registry.agent.takeover.formats import TtlState
+from registry.agent.takeover.reading import ConsulFiles, read_files
+from registry.config.data_dir import MEMBERS_FILE, own_directory
 from registry.config.definitions import CheckDefinition
+from registry.config.findings import Finding, Verdict
 from registry.config.loading import LoadedConfig
-from registry.errors import ConfigError, StorageError
+from registry.errors import ConfigError, Rejected, StorageError
 from registry.hooks import CheckType
-from registry.membership.shell.files import parse_keyring
+from registry.plugins import Plugins
 from registry.runtime.checksummed_files import crc_path, read_checksummed, write_checksummed
 from registry.runtime.private_files import make_private_directory, replace_private_file
 from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-T = TypeVar("T")
-
 _RECORD = "taken-over"
-_KEYRING = "serf/local.keyring"
 _REMEDY = "then start the agent: Consul's registrations replace those that were made since"
+
+
+class _Pending(NamedTuple):
+    """What Consul's directory has that was not taken yet."""
+
+    changed: dict[str, bytes]
+    #: Whether Consul has run since. Its registrations then replace ours.
+    has_run: bool
+    #: The files whose registrations are taken.
+    files: dict[str, bytes]
+    #: The next content of the record.
+    digests: dict[str, str]
+
+
+def _pending(source: Path, own: Path) -> _Pending | None:
+    files = read_files(source)
+    digests = {name: hashlib.sha256(raw).hexdigest() for name, raw in files.items()}
+    before = read_checksummed(own / _RECORD, msgspec.json.Decoder(dict[str, str]).decode, _REMEDY)
+    if before is None:
+        return _Pending(files, True, files, digests)
+    changed = {name: raw for name, raw in files.items() if before.get(name) != digests[name]}
+    if not changed:
+        return None
+    has_run = MEMBERS_FILE in changed
+    return _Pending(changed, has_run, files if has_run else changed, before | digests)
 
 
 def take_over(source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]) -> None:
@@ -68,118 +82,103 @@ def take_over(source: Path, own: Path, loaded: LoadedConfig, types: Sequence[Che
     used, and `ConfigError` if gossip would lose its only key.
     """
     try:
-        files = dict(_read_files(source))
-        digests = {name: hashlib.sha256(raw).hexdigest() for name, raw in files.items()}
-        decode = msgspec.json.Decoder(dict[str, str]).decode
-        before = read_checksummed(own / _RECORD, decode, _REMEDY)
-        changed = {name: files[name] for name in files if (before or {}).get(name) != digests[name]}
-        if before is not None and not changed:
+        if (pending := _pending(source, own)) is None:
             return
-        has_run = before is None or MEMBERS_FILE in changed
-        takeover = _Takeover(source, own, loaded, types)
-        takeover.copy(changed)
-        takeover.convert(files if has_run else changed, replaces=has_run)
-        write_checksummed(own / _RECORD, msgspec.json.encode((before or {}) | digests))
-    except OSError as error:
-        raise StorageError(
-            f"cannot take over Consul's data directory: {error.filename or own}: {error.strerror}"
-            + "; run the agent as the user that ran Consul" * isinstance(error, PermissionError)
-        ) from error
-
-
-def _read_files(source: Path) -> Iterator[tuple[str, bytes]]:
-    names = [identity.FILE_NAME, tokens.FILE_NAME, _KEYRING, MEMBERS_FILE]
-    for folder in (SERVICES, CHECKS, STATES, PROXIES):
-        if (source / folder).is_dir():
-            names += (f"{folder}/{name}" for name in sorted(os.listdir(source / folder)))
-    for name in names:
-        # Consul writes a temporary file first, and acknowledges a change after the rename.
-        if not name.endswith("tmp") and (source / name).is_file():
-            yield name, (source / name).read_bytes()
-
-
-class _Takeover:
-    """One conversion. `files` are the contents of Consul's files, by their path in `source`."""
-
-    def __init__(
-        self, source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]
-    ) -> None:
-        self._source, self._own, self._loaded, self._types = source, own, loaded, types
-
-    def copy(self, files: Mapping[str, bytes]) -> None:
-        """Copy the files whose format is also ours."""
-        parsers: dict[str, Callable[[bytes], object]] = {
-            identity.FILE_NAME: lambda raw: uuid.UUID(raw.decode().strip()),
-            tokens.FILE_NAME: tokens.parse_tokens,
-            _KEYRING: lambda raw: parse_keyring(raw, self._source / _KEYRING),
-        }
-        config = self._loaded.config
-        if _KEYRING in files and not config.encrypt and not config.disable_keyring_file:
-            parsers[_KEYRING](files[_KEYRING])  # without it, gossip would not be encrypted
-        make_private_directory((self._own / MEMBERS_FILE).parent)
-        for name in filter(files.__contains__, parsers):
-            with self._skipping(name):
-                parsers[name](files[name])
-                write_checksummed(self._own / name, files[name])
-        if MEMBERS_FILE in files:
-            # Consul may have moved to other servers. It knows no cluster ids.
-            cluster = self._own / cluster_file.FILE_NAME
-            crc_path(cluster).unlink(missing_ok=True)
-            cluster.unlink(missing_ok=True)
-            replace_private_file(self._own / MEMBERS_FILE, files[MEMBERS_FILE])
-
-    def convert(self, files: Mapping[str, bytes], *, replaces: bool) -> None:
-        """Store the services and checks. With `replaces`, ours are removed with their states."""
-        config, types = self._loaded.config, self._types
-        found = self._each(files, SERVICES, lambda raw, to: read_service_file(raw, types, to))
-        services = {each.service.id: each for each in found}
+        changed = ConsulFiles(source, pending.changed, types)
+        consul = ConsulFiles(source, pending.files, types)
+        _store_copies(own, changed.copies(loaded.config), pending.changed.get(MEMBERS_FILE))
+        services = consul.services()
         checks = {
-            each.check.id: replace(each, check=complete_check(each.check, config))
-            for each in self._each(files, CHECKS, lambda raw, to: read_check_file(raw, types, to))
+            key: replace(each, check=complete_check(each.check, loaded.config))
+            for key, each in consul.checks().items()
         }
-        for name in _names_in(PROXIES, files):
-            with self._skipping(name):
-                raise ValueError("managed proxies belong to the service mesh")
-        store_change(self._own, encode_change(services, checks), replaces=replaces)
-        if replaces:
-            reports = self._each(files, STATES, lambda raw, _: read_state_file(raw))
-            by_id = {each.check_id: each for each in reports}
-            running = self._running_checks(checks)
-            store_states(self._own, [_first_state(each, by_id.get(each.id)) for each in running])
-        text = "took over from Consul, whose files stay as they are: services=%d checks=%d into=%s"
-        logger.info(text, len(services), len(checks), self._own)
+        store_change(own, encode_change(services, checks), replaces=pending.has_run)
+        if pending.has_run:
+            reports, running = consul.reports(), _running_checks(loaded, checks)
+            store_states(own, [_first_state(each, reports.get(each.id)) for each in running])
+        write_checksummed(own / _RECORD, msgspec.json.encode(pending.digests))
+    except OSError as error:
+        raise StorageError(_error_text(error, own)) from error
+    for each in changed.findings + consul.findings:
+        logger.warning("%s: %s", each.place, each.reason)
+    text = "took over from Consul, whose files stay as they are: services=%d checks=%d into=%s"
+    logger.info(text, len(services), len(checks), own)
 
-    def _running_checks(self, stored: Mapping[str, StoredCheck]) -> list[CheckDefinition]:
-        """Return the checks that Consul ran. Those from configuration files win."""
-        loaded = self._loaded
-        filed = (*(one for each in loaded.services for one in service_checks(each)), *loaded.checks)
-        checks = {key: each.check for key, each in stored.items() if not each.type}
-        for each in filed:
-            checks[each.id or each.name] = replace(each, id=each.id or each.name)
-        return list(checks.values())
 
-    def _each(
-        self, files: Mapping[str, bytes], folder: str, read: Callable[[bytes, Dropped], T]
-    ) -> Iterator[T]:
-        for name in _names_in(folder, files):
-            dropped: list[str] = []
-            with self._skipping(name):
-                yield read(files[name], dropped.append)
-            if dropped:
-                text = "settings in a file of Consul have no effect here: file=%s settings=%s"
-                logger.warning(text, self._source / name, ",".join(dropped))
+def preview(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
+    """Return what the next start would take from Consul, and what not. Consul may still run.
 
-    @contextmanager
-    def _skipping(self, name: str) -> Iterator[None]:
+    The verdict is `FAILS` for a service that would be lost, and for a check that would not run.
+    """
+    source, own = Path(loaded.config.data_dir), own_directory(loaded.config.data_dir)
+    if not loaded.config.data_dir or loaded.config.dev_mode or own == source:
+        return []
+    try:
+        if (pending := _pending(source, own)) is None:
+            return []
+        changed = ConsulFiles(source, pending.changed, plugins.check_types())
+        changed.copies(loaded.config)
+    except OSError as error:
+        return [Finding(Verdict.FAILS_HERE, "data_dir", _error_text(error, own), str(source))]
+    except (ConfigError, StorageError) as error:
+        return [Finding(Verdict.FAILS, "data_dir", str(error), str(source))]
+    consul = ConsulFiles(source, pending.files, plugins.check_types())
+    services, checks = consul.services(), consul.checks()
+    consul.reports()
+    counts = f"takeover from Consul (services: {len(services)}, checks: {len(checks)})"
+    return [
+        Finding(Verdict.WORKS, counts, place=str(source)),
+        *changed.findings,
+        *consul.findings,
+        *_refused_checks(loaded, plugins, checks),
+    ]
+
+
+def _refused_checks(
+    loaded: LoadedConfig, plugins: Plugins, checks: Mapping[str, StoredCheck]
+) -> Iterator[Finding]:
+    """Yield a finding for each valid check that this configuration does not let run."""
+    config, filed = loaded.config, _filed_checks(loaded)
+    for key, each in checks.items():
+        if each.type or key in filed:
+            continue
         try:
-            yield
-        except (ValueError, RecursionError, ConfigError) as error:
-            text = "a file of Consul is damaged or not supported, and is skipped: file=%s error=%s"
-            logger.warning(text, self._source / name, error)
+            prepare_check(complete_check(each.check, config), FROM_API, config, plugins.check_type)
+        except (Rejected, ConfigError) as error:
+            text = f"check {key}: {cannot_run_text(error)}"
+            yield Finding(Verdict.FAILS, f"check {key}", text, config.data_dir)
 
 
-def _names_in(folder: str, files: Mapping[str, bytes]) -> list[str]:
-    return [name for name in files if name.rpartition("/")[0] == folder]
+def _error_text(error: OSError, own: Path) -> str:
+    text = f"cannot take over Consul's data directory: {error.filename or own}: {error.strerror}"
+    if isinstance(error, PermissionError):
+        return f"{text}; run this as the user that runs Consul"
+    return text
+
+
+def _store_copies(own: Path, copies: Mapping[str, bytes], members: bytes | None) -> None:
+    make_private_directory((own / MEMBERS_FILE).parent)
+    for name, content in copies.items():
+        write_checksummed(own / name, content)
+    if members is not None:
+        # Consul may have moved to other servers. It knows no cluster ids.
+        cluster = own / cluster_file.FILE_NAME
+        crc_path(cluster).unlink(missing_ok=True)
+        cluster.unlink(missing_ok=True)
+        replace_private_file(own / MEMBERS_FILE, members)
+
+
+def _filed_checks(loaded: LoadedConfig) -> dict[str, CheckDefinition]:
+    filed = (*(one for each in loaded.services for one in service_checks(each)), *loaded.checks)
+    return {each.id or each.name: replace(each, id=each.id or each.name) for each in filed}
+
+
+def _running_checks(
+    loaded: LoadedConfig, stored: Mapping[str, StoredCheck]
+) -> list[CheckDefinition]:
+    """Return the checks that Consul ran. Those from configuration files win."""
+    checks = {key: each.check for key, each in stored.items() if not each.type}
+    return list((checks | _filed_checks(loaded)).values())
 
 
 def _first_state(check: CheckDefinition, report: TtlState | None) -> CheckState:

@@ -16,10 +16,12 @@ from msgspec.structs import replace
 
 from registry.agent.local.maintenance import MAINTENANCE, is_maintenance_id, maintenance_check
 from registry.agent.local.persistence import StoredCheck, StoredService
-from registry.agent.local.preparing import complete_service
+from registry.agent.local.preparing import complete_service, stand_in
+from registry.agent.local.records import UNUSABLE
 from registry.config.decoding import ListKind, ObjectKind, ValueKind, read_value
 from registry.config.definition_reader import check_kind, service_kind
 from registry.config.definition_rules import validate_check, validate_service
+from registry.config.definitions import CheckDefinition
 from registry.errors import ConfigError
 from registry.hooks import CheckType
 from registry.values.absent_features import is_absent, is_empty
@@ -74,6 +76,7 @@ def read_service_file(raw: bytes, types: Sequence[CheckType], dropped: Dropped) 
 
 
 def read_check_file(raw: bytes, types: Sequence[CheckType], dropped: Dropped) -> StoredCheck:
+    """A check that is not supported, but has an id and an owner, becomes an `UNUSABLE` one."""
     file = msgspec.json.decode(raw, type=_CheckFile)
     check = file.check
     _validate_scope(check.namespace, check.partition)
@@ -82,8 +85,14 @@ def read_check_file(raw: bytes, types: Sequence[CheckType], dropped: Dropped) ->
         return StoredCheck(check=definition, type=MAINTENANCE)
     body = {name: value for name, value in (file.chk_type or {}).items() if name != "CheckID"}
     body |= {"ID": check.id, "Name": check.name, "Notes": check.notes, "Status": ""}
-    definition = _read(check_kind(tuple(types)), body, dropped)
-    validate_check(definition)
+    try:
+        definition = _read(check_kind(tuple(types)), body, dropped)
+        validate_check(definition)
+    except (ValueError, ConfigError) as error:
+        known = CheckDefinition(
+            id=check.id, name=check.name, service_id=check.service_id, token=file.token
+        )
+        return StoredCheck(check=stand_in(known, error), type=UNUSABLE)
     return StoredCheck(check=replace(definition, service_id=check.service_id, token=file.token))
 
 

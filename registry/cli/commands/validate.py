@@ -26,7 +26,8 @@ def validate(call: Invocation) -> int:
     It lists what works, what is translated, what has no effect and what will fail. In a pipe, a
     configuration in which everything works gives only the last line. Files, addresses and users
     that this host lacks are named, but do not make the configuration invalid. Files that only add
-    definitions or some keys to an agent need no data_dir.
+    definitions or some keys to an agent need no data_dir. If data_dir is that of a Consul client,
+    it also says what the agent would take over, and fails if a service or a check would be lost.
     """
 
     if not call.arguments:

@@ -147,7 +147,7 @@ async def test_a_check_that_may_no_longer_run_is_kept_on_disk(
         CheckDefinition(id="s", name="s", args=("true",), interval_ns=1_000_000_000)
     )
     second = await restarted(clock, tmp_path, enable_script_checks=False)
-    assert not second.checks
+    assert (second.checks["s"].status, second.checks["s"].runner) == ("critical", None)
     assert "Scripts are disabled" in caplog.text
     third = await restarted(clock, tmp_path)
     assert list(third.checks) == ["s"]

@@ -23,6 +23,7 @@ from registry.agent.data_directory import validate_consul_stopped
 from registry.agent.local.state import LocalState
 from registry.agent.process.startup import read_startup
 from registry.agent.takeover import directory
+from registry.app.validation import validate_paths
 from registry.errors import ConfigError, StorageError
 from registry.membership.shell.files import load_keyring, write_keyring
 from registry.state.base import ReadOptions
@@ -64,11 +65,14 @@ class Client:
             if not path.is_relative_to(self.path / "registry")
         }
 
-    @asynccontextmanager
-    async def agent(self) -> AsyncIterator[LocalState]:
+    def write_config(self) -> Path:
         keys = {"node_name": "n1", "bind_addr": "127.0.0.1", "data_dir": str(self.path)}
         self._config_file.write_text(json.dumps(keys | self.config))
-        startup = read_startup([f"-config-file={self._config_file}"], builtins.load())
+        return self._config_file
+
+    @asynccontextmanager
+    async def agent(self) -> AsyncIterator[LocalState]:
+        startup = read_startup([f"-config-file={self.write_config()}"], builtins.load())
         self.resources, loaded = Resources(startup), startup.loaded
         local = LocalState(loaded.config, KINDS.get, None, self.resources.data_dir, self.clock)
         await local.start(loaded.services, loaded.checks)
@@ -132,7 +136,8 @@ async def test_the_files_of_other_versions_are_read(
         h2 = local.checks["h2"]
         assert (h2.type_name, h2.definition.h2ping_use_tls) == ("h2ping", False)
     (warning,) = (each for each in caplog.messages if "no effect" in each)
-    assert warning.endswith("services/b settings=MutualTLSMode")
+    assert warning.startswith(f"{client.path}/services/b: ")
+    assert warning.endswith(": MutualTLSMode")
 
 
 @pytest.mark.parametrize(("left_s", "status"), [(100, "warning"), (-100, "critical")])
@@ -151,13 +156,72 @@ async def test_a_ttl_goes_on(client: Client, check_id: str, left_s: int, status:
             assert check.progress.ran_at == pytest.approx(ran_at, abs=1)
 
 
-async def test_a_forbidden_script_is_named(
-    client: Client, caplog: pytest.LogCaptureFixture
+def write_check(client: Client, **kind: object) -> None:
+    check = {"CheckID": "x", "Name": "x", "ServiceID": "web1", "Status": "passing"}
+    times = {"Interval": 3600 * SECOND, "DeregisterCriticalServiceAfter": 60 * SECOND}
+    client.write("checks/x", {"Check": check, "ChkType": kind | times})
+
+
+@pytest.mark.parametrize(
+    ("kind", "reason"),
+    [({"ScriptArgs": ["true"]}, "'enable_script_checks'"), ({"Future": "x"}, "cannot run")],
+)
+async def test_a_check_that_cannot_run_is_critical(
+    client: Client, kind: dict[str, Any], reason: str
 ) -> None:
     client.config = {"enable_local_script_checks": True}
+    write_check(client, **kind)
+    catalog = Catalog()
+    passing = Check(check_id="x", name="x", status="passing", service_id="web1")
+    await catalog.write(replace(NODE, service=Service(id="web1", name="web"), checks=(passing,)))
+    for _ in range(2):
+        async with client.agent() as local:
+            await make_sync(local, catalog).sync_full()
+            assert (await catalog.statuses())["x"] == "critical"
+            assert reason in local.checks["x"].output
+            assert not local.checks["x"].definition.deregister_critical_service_after_ns
+
+
+async def test_a_script_runs_when_it_is_allowed_and_is_critical_when_no_longer(
+    client: Client,
+) -> None:
+    for path in (client.path / "checks").glob("?" * 32):
+        path.unlink()
+    write_check(client, ScriptArgs=["true"])
+    client.config = {}
+    await client.services()
+    client.config = {"enable_script_checks": True}
     async with client.agent() as local:
-        assert local.checks.keys().isdisjoint({"script", "docker"})
-    assert "check=script error=Scripts are disabled" in caplog.text
+        assert local.checks["x"].definition.args == ("true",)
+        await client.clock.advance(3)
+        await until(lambda: local.checks["x"].status == "passing")
+    client.config = {}
+    async with client.agent() as local:
+        assert (local.checks["x"].status, local.has_lost_states) == ("critical", True)
+
+
+def test_validate_previews_the_takeover(client: Client) -> None:
+    before = client.consul_files()
+    findings, errors = validate_paths([client.write_config()])
+    assert not errors.found
+    assert "takeover from Consul (services: 3, checks: 9)" in [each.subject for each in findings]
+    assert client.consul_files() == before
+    assert not (client.path / "registry").exists()
+
+    client.config = {"check": {"id": "docker", "name": "the file wins", "ttl": "1h"}}
+    client.write("services/y", "{")
+    write_check(client, Future="x")
+    service, unknown, script = map(str, validate_paths([client.write_config()]).errors.found)
+    assert f"{client.path}/services/y: skipped" in service
+    assert "check x: " in unknown
+    assert "check script: " in script
+    assert "'enable_script_checks'" in script
+
+
+async def test_validate_is_silent_after_the_takeover(client: Client) -> None:
+    await client.services()
+    findings, _ = validate_paths([client.write_config()])
+    assert not any("Consul" in each.subject for each in findings)
 
 
 @pytest.mark.parametrize(
@@ -166,7 +230,7 @@ async def test_a_forbidden_script_is_named(
         ("services/x", '{"Token":"","Serv'),
         ("services/x", {"Service": {"Service": "x", "Port": "80"}}),
         ("services/x", {"Service": {"Service": "x", "Namespace": "team"}}),
-        ("checks/x", {"Check": {"CheckID": "x", "Name": "x"}, "ChkType": None}),
+        ("checks/x", {"Check": {"Name": "x"}, "ChkType": None}),
         ("checks/state/x", ""),
         ("proxies/x", {"Proxy": {}}),
         ("node-id", "x"),
@@ -181,7 +245,7 @@ async def test_an_unusable_file_is_named(
     client.config |= {"encrypt": KEY, "acl": ACLS}
     client.write(name, content)
     assert await client.services() == SERVICES
-    assert f"is skipped: file={client.path / name} " in caplog.text
+    assert f"{client.path / name}: skipped" in caplog.text
 
 
 async def test_gossip_does_not_lose_its_only_key(client: Client) -> None:
