@@ -35,6 +35,9 @@ WORKERS: Final = 4
 #: Items between two checks of the clock. Most take a few microseconds.
 _ITEMS_PER_LOOK: Final = 32
 
+#: Less CPU time of other threads is only the error of reading two clocks in turn.
+_NOTICED_S: Final = 0.00002
+
 _workers = ThreadPoolExecutor(WORKERS, thread_name_prefix="background")
 _throttles: set[Throttle] = set()
 
@@ -63,10 +66,13 @@ class Throttle:
         """Sleep if the slice is over. Call this each 100 µs. Raises `ComputationCancelled`."""
         worked_s = time.thread_time() - self._began_s
         if worked_s >= SLICE_S:
-            time.sleep(worked_s * (1.5 * len(_throttles) - 1))
+            self._pause(worked_s)
             self.begin()
         if self.is_given_up:
             raise ComputationCancelled
+
+    def _pause(self, worked_s: float) -> None:
+        time.sleep(worked_s * (1.5 * len(_throttles) - 1))
 
     def through(self, items: Iterable[T], *, items_per_look: int = _ITEMS_PER_LOOK) -> Iterator[T]:
         """Yield `items`, and call `step` after every `items_per_look` of them."""
@@ -74,6 +80,25 @@ class Throttle:
             yield item
             if not number % items_per_look:
                 self.step()
+
+
+class UrgentThrottle(Throttle):
+    """Sleeps only if another thread has run since the last slice, so an idle process loses no time.
+
+    An event loop that wakes up gets the interpreter after `SWITCH_INTERVAL_S`, and the usual pauses
+    from then on.
+    """
+
+    __slots__ = ("_others_s",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._others_s = 0.0  # the CPU time of all other threads
+
+    def _pause(self, worked_s: float) -> None:
+        before_s, self._others_s = self._others_s, time.process_time() - time.thread_time()
+        if self._others_s - before_s >= _NOTICED_S:
+            super()._pause(worked_s)
 
 
 class Unthrottled(Throttle):
@@ -85,13 +110,14 @@ class Unthrottled(Throttle):
         """Never sleeps."""
 
 
-async def in_background(compute: Callable[[Throttle], T]) -> T:
+async def in_background(compute: Callable[[Throttle], T], *, is_urgent: bool = False) -> T:
     """Run `compute(throttle)` in a thread and return its result. It must call `Throttle.step`
     regularly.
 
-    If the caller is cancelled, the thread stops at its next step.
+    If the caller is cancelled, the thread stops at its next step. `is_urgent` is for work that
+    a whole cluster waits for (`UrgentThrottle`).
     """
-    throttle = Throttle()
+    throttle = UrgentThrottle() if is_urgent else Throttle()
 
     def run() -> T:
         _throttles.add(throttle)

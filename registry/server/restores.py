@@ -73,7 +73,7 @@ async def prepare_restore(
         return CONFLICT
     began = time.monotonic()
     try:
-        await in_background(read_all)
+        await in_background(read_all, is_urgent=True)
     except (BadRow, BadDump) as error:
         return Refused(f"the snapshot cannot be restored: {error}", "bad-request")
     validate_level(rows.needed_level)

@@ -55,7 +55,6 @@ from registry.values.acl import (
     TimeDetails,
     Token,
 )
-from registry.values.bounds import Unsigned
 from registry.values.consul_report import add_finding
 from registry.values.quote import quote
 from registry.values.uuids import strict_uuid_error
@@ -273,11 +272,11 @@ def _table_index(importer: Importer, record: Any) -> None:
     """Only the index of the bootstrap counts: without it, a reset file would need another one."""
     fields = Fields(record)
     if fields.take("Key", str) == "acl-token-bootstrap":
-        _close_bootstrap(importer, fields.take("Value", Unsigned))
+        _close_bootstrap(importer, fields.unsigned("Value"))
 
 
 def _old_bootstrap(importer: Importer, record: Any) -> None:
-    _close_bootstrap(importer, Fields(record).take("ModifyIndex", Unsigned))
+    _close_bootstrap(importer, Fields(record).unsigned("ModifyIndex"))
 
 
 def _close_bootstrap(importer: Importer, index: int) -> None:

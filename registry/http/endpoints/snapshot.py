@@ -77,7 +77,9 @@ async def restore(request: ApiRequest) -> None:
     archive, convert = spool(), converter_of(request.agent)
     try:
         await _receive(request, archive)
-        state = await in_background(lambda throttle: read_archive(archive, throttle, convert))
+        state = await in_background(
+            lambda throttle: read_archive(archive, throttle, convert), is_urgent=True
+        )
     except (BadRow, SnapshotRefused) as error:
         raise _BAD_ROW.error(error) from error
     except Corrupt as error:

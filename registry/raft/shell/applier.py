@@ -70,7 +70,7 @@ class Applier:
 
     async def _prepare(self, entry: Entry) -> None:
         if (work := self._machine.preparation(entry)) is not None:
-            await in_background(work)
+            await in_background(work, is_urgent=True)
         self._inbox.submit(self._apply_held_back)
 
     def _apply_held_back(self) -> None:

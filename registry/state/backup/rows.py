@@ -59,19 +59,23 @@ class RowReader:
         for key, value in pairs:
             end = key.find(b"\x00\x00") + 2
             read = self._tables.get(key[:end])
-            name = key[len(STATE) : end - 2].decode("utf-8", "backslashreplace")
             if read is None:
-                raise BadRow(name, key[end:], "this version has no such table")
+                raise _bad_row(key, end, "this version has no such table")
             try:
                 index = read(key[end:], value)
             except (ValueError, msgspec.MsgspecError) as error:
-                raise BadRow(name, key[end:], str(error)) from error
+                raise _bad_row(key, end, str(error)) from error
             if not 0 <= index <= INDEX_MAX:
-                raise BadRow(name, key[end:], f"{index} is not a valid index")
+                raise _bad_row(key, end, f"{index} is not a valid index")
             self.highest_index = max(self.highest_index, index)
             if key == LEVEL_KEY:
                 self.needed_level = decode_u64(value)
             yield key, value
+
+
+def _bad_row(key: bytes, table_end: int, reason: str) -> BadRow:
+    table = key[len(STATE) : table_end - 2].decode("utf-8", "backslashreplace")
+    return BadRow(table, key[table_end:], reason)
 
 
 def _record_reader(table: Table[Any]) -> ReadRow:

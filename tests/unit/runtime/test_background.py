@@ -9,7 +9,12 @@ import time
 import pytest
 
 from registry.runtime import background
-from registry.runtime.background import ComputationCancelled, Throttle, in_background
+from registry.runtime.background import (
+    ComputationCancelled,
+    Throttle,
+    UrgentThrottle,
+    in_background,
+)
 
 
 async def test_the_result_and_the_error_reach_the_caller() -> None:
@@ -49,3 +54,17 @@ def test_more_computations_sleep_longer(monkeypatch: pytest.MonkeyPatch) -> None
         throttle.step()
     throttle.step()  # no pause: the slice has just begun
     assert slept == pytest.approx([0.002 * 0.5, 0.002 * 5])
+
+
+def test_urgent_work_sleeps_only_for_other_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    slept: list[float] = []
+    own_s = others_s = 0.0
+    monkeypatch.setattr(time, "thread_time", lambda: own_s)
+    monkeypatch.setattr(time, "process_time", lambda: own_s + others_s)
+    monkeypatch.setattr(time, "sleep", slept.append)
+    throttle = UrgentThrottle()
+    monkeypatch.setattr(background, "_throttles", {throttle})
+    for of_others_s, pauses in ((0, 0), (0.0001, 1), (0, 1)):
+        own_s, others_s = own_s + 0.002, others_s + of_others_s
+        throttle.step()
+        assert len(slept) == pauses

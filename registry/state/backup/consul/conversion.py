@@ -14,11 +14,13 @@ from registry.state.backup.consul.importer import Destination, Importer, ImportT
 from registry.state.backup.consul.scratch import ScratchStore
 from registry.state.backup.consul.stream import BadRecord, RecordStream
 from registry.state.backup.rows import INDEX_MAX
-from registry.values.bounds import Unsigned
 from registry.values.consul_report import ConsulReport, add_finding
 
 #: The changes of records with this size are written together. They take many times the memory.
 _BATCH_BYTES: Final = 128 << 10
+
+#: Looking at the clock takes a tenth of the time of a key.
+_RECORDS_PER_LOOK: Final = 4
 
 #: After a restore no answer has a lower index than the restore, so tombstones have no effect.
 _NOT_NEEDED: Final = {
@@ -69,7 +71,8 @@ def convert_state(
     # The index of a restore rises above that of each row.
     importer.tx.mark_changed("consul-snapshot")
     written = 0
-    for number, kind in enumerate(iter(stream.next_type, None), 1):
+    kinds = throttle.through(iter(stream.next_type, None), items_per_look=_RECORDS_PER_LOOK)
+    for number, kind in enumerate(kinds, 1):
         try:
             if convert := converters.get(kind):
                 convert(importer, stream.value())
@@ -81,7 +84,7 @@ def convert_state(
         if stream.position - written >= _BATCH_BYTES:
             store.write(importer.tx.batch())
             importer.tx, written = ImportTransaction(store, index, now_ms), stream.position
-        throttle.step()
+            throttle.step()
     for module in modules:
         if hasattr(module, "after_consul_records"):
             module.after_consul_records(importer, throttle)
@@ -91,7 +94,7 @@ def convert_state(
 
 def _last_index(stream: RecordStream) -> int:
     try:
-        return int(Fields(stream.value()).take("LastIndex", Unsigned))
+        return Fields(stream.value()).unsigned("LastIndex")
     except BadRecord as error:
         raise Corrupt(f"the header of state.bin: {error}") from None
 

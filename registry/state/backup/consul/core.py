@@ -28,7 +28,7 @@ from registry.state.operator import AutopilotSettings, SetAutopilot
 from registry.values.catalog import Check, Locality, Node, Service, ServicePort, Weights
 from registry.values.consul_report import add_finding
 from registry.values.durations import parse_duration
-from registry.values.limits import KEY, validate_sizes
+from registry.values.limits import KEY, LIST, NAME, validate_sizes
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.session import RELEASE, Session
 from registry.values.uuids import strict_uuid_error
@@ -104,7 +104,7 @@ def _node(importer: Importer, name: str, fields: Fields) -> None:
             node=name,
             datacenter=fields.take("Datacenter", str) or importer.destination.datacenter,
             meta=fields.take("NodeMeta", dict[str, str] | None),
-            locality=fields.take("Locality", Locality) or None,
+            locality=fields.take("Locality", Locality | None) or None,
         )
         refuse_on(node_refusal(name, node.id))
         refuse_on(get_node(importer.tx, name) and _DUPLICATE)
@@ -126,7 +126,7 @@ def _service(importer: Importer, node: str, fields: Fields) -> None:
             name=fields.take("Service", str),
             node=node,
             ports=fields.take("Ports", tuple[ServicePort, ...]) or None,
-            locality=fields.take("Locality", Locality) or None,
+            locality=fields.take("Locality", Locality | None) or None,
             weights=fields.take("Weights", Weights | None) or Weights(),
             proxy=_mesh_settings(fields, "Proxy"),
             connect=_mesh_settings(fields, "Connect"),
@@ -158,6 +158,8 @@ def _check(importer: Importer, node: str, fields: Fields) -> None:
 
 
 def _warn_of_sizes(importer: Importer, kind: str, name: str, record: msgspec.Struct) -> None:
+    if len(msgspec.msgpack.encode(record)) <= min(NAME.maximum, LIST.maximum):
+        return  # no part of it can be too large, and this is ten times as quick
     try:
         validate_sizes(record)
     except TooLarge as error:

@@ -44,12 +44,11 @@ class Fields:
     Names are those of our records, or Consul's. Objects within this one share its sets.
     """
 
-    __slots__ = ("_left", "_names", "scopes", "unknown")
+    __slots__ = ("_given", "_left", "scopes", "unknown")
 
     def __init__(self, value: Any, outer: Fields | None = None) -> None:
-        given: dict[bytes, Any] = _typed({} if value is None else value, dict, "an object")
-        self._names = {name.lower(): name for name in given}
-        self._left = given
+        self._given: dict[bytes, Any] = {} if value is None else _typed(value, dict, "an object")
+        self._left = {name.lower(): each for name, each in self._given.items() if each is not None}
         #: The fields that have a value, although our records lack them.
         self.unknown: set[str] = outer.unknown if outer else set()
         #: The namespaces and partitions that the record names. Only Consul Enterprise has any.
@@ -57,11 +56,11 @@ class Fields:
 
     def peek(self, name: str) -> Any:
         """The value as it was decoded, or None."""
-        return self._left.get(self._names.get(_spelling(name), b""))
+        return self._left.get(_spelling(name))
 
     def pop(self, name: str) -> Any:
         """Like `peek`, and the field counts as read."""
-        return self._left.pop(self._names.get(_spelling(name), b""), None)
+        return self._left.pop(_spelling(name), None)
 
     def ignore(self, *names: str) -> None:
         for name in names:
@@ -70,6 +69,10 @@ class Fields:
     def take(self, name: str, hint: Any) -> Any:
         """The value of a field as this type."""
         return _reader(hint)(self.pop(name), name, self)
+
+    def unsigned(self, name: str) -> int:
+        """Like `take` with `Unsigned`, whose lookup takes longer than the reading."""
+        return _read_unsigned(self.pop(name), name, self)
 
     def inner(self, name: str) -> Fields:
         return Fields(self.pop(name), self)
@@ -93,10 +96,11 @@ class Fields:
 
     def build(self, kind: type[_Struct], /, **stated: Any) -> _Struct:
         """Read all remaining fields into a record. `stated` are values that it gets as they are."""
-        for name, read, default in _readers(kind):
+        for name, spelling, read, default in _readers(kind):
             if name in stated:
                 continue
-            if (raw := self.pop(name)) is None and default is not msgspec.NODEFAULT:
+            raw = self._left.pop(spelling, None)
+            if (raw is None and default is not msgspec.NODEFAULT) or (raw == b"" and default == ""):
                 continue
             if (value := read(raw, name, self)) != default:  # only the default itself is not stored
                 stated[name] = value
@@ -107,6 +111,8 @@ class Fields:
         """Read all remaining fields as mesh settings, without those that are not set."""
         found = {}
         for field in table:
+            if not self._left:
+                break
             if (value := self.pop(field.name)) is None:
                 continue
             value = self._setting(field, value)
@@ -127,8 +133,11 @@ class Fields:
 
     def finish(self) -> None:
         """Note the fields that were not read."""
-        for raw, value in self._left.items():
-            if _is_empty(value):
+        left, self._left = self._left, {}
+        if not any(left.values()):
+            return
+        for raw, value in self._given.items():
+            if raw.lower() not in left or _is_empty(value):
                 continue
             name = _text(raw)
             if name == "EnterpriseMeta":
@@ -137,7 +146,6 @@ class Fields:
                 self.scopes.add(_text(_typed(value, bytes, name)))
             elif not (name.endswith(_SCOPES) and value == DEFAULT_SCOPE.encode()):
                 self.unknown.add(name)
-        self._left = {}
 
 
 @cache
@@ -183,6 +191,10 @@ def plain(value: Any, levels: int = NESTING_MAX) -> Any:
 _Read = Callable[[Any, str, Fields], Any]
 
 
+def _read_text(value: Any, name: str, _: Fields) -> str:
+    return "" if value is None else _text(_typed(value, bytes, name))
+
+
 def _read_unsigned(value: Any, name: str, _: Fields) -> int:
     number: int = 0 if value is None else _typed(value, int, name)
     if number < 0:
@@ -195,18 +207,21 @@ def _scalar(kind: type) -> _Read:
 
 
 _LEAVES: Final[dict[Any, _Read]] = {
-    str: lambda value, name, _: "" if value is None else _text(_typed(value, bytes, name)),
+    str: _read_text,
     Unsigned: _read_unsigned,
     **{kind: _scalar(kind) for kind in (bytes, int, float, bool)},
 }
 
 
 @cache
-def _readers(kind: type[msgspec.Struct]) -> tuple[tuple[str, _Read, Any], ...]:
-    """The name, reader and default of each field."""
+def _readers(kind: type[msgspec.Struct]) -> tuple[tuple[str, bytes, _Read, Any], ...]:
+    """The name, its spelling for `Fields`, the reader and the default of each field."""
     hints = get_type_hints(kind, include_extras=True)
     fields = msgspec.structs.fields(kind)
-    return tuple((each.name, _reader(hints[each.name]), each.default) for each in fields)
+    return tuple(
+        (each.name, _spelling(each.name), _reader(hints[each.name]), each.default)
+        for each in fields
+    )
 
 
 @cache

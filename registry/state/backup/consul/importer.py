@@ -17,7 +17,6 @@ from registry.state.backup.rows import INDEX_MAX
 from registry.state.base import Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.absent_features import DEFAULT_SCOPE
-from registry.values.bounds import Unsigned
 from registry.values.consul_report import ConsulReport, add_finding
 from registry.values.quote import quote
 
@@ -84,7 +83,7 @@ class Importer:
         """
         report = self.report
         self.tx.record_indexes = self.indexes(
-            fields.take("CreateIndex", Unsigned), fields.take("ModifyIndex", Unsigned)
+            fields.unsigned("CreateIndex"), fields.unsigned("ModifyIndex")
         )
         try:
             try:
