@@ -120,6 +120,7 @@ class Reads:
                     is_newer = not access.hides_all(query, token)
                 if is_newer or left <= 0 or restored:
                     return result
+                del result  # it may be large, and thousands of reads may sleep
                 has_slept = True
                 self.blocking += 1
                 try:

@@ -1,5 +1,7 @@
 """When a server may answer from its own state."""
 
+import asyncio
+import weakref
 from unittest.mock import AsyncMock, patch
 
 import pytest
@@ -13,6 +15,21 @@ from registry.state.kv import KvGet
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.testing.consensus import AlwaysLeader
+from support.waiting import until
+
+
+def reads_of_a_leader() -> tuple[Reads, AlwaysLeader]:
+    machine = StateMachine(MemoryStore(), report=log_failure)
+    consensus = AlwaysLeader(machine)
+    reads = Reads(
+        machine,
+        consensus,
+        hold_timeout_s=1.0,
+        access=None,
+        acl_mode_check=None,
+        has_own_checks=None,
+    )
+    return reads, consensus
 
 
 @pytest.mark.parametrize(
@@ -31,16 +48,7 @@ async def test_reads_and_the_cache_follow_the_same_rules(
     options: ReadOptions, has_lease: bool, contact_ms: int, may_answer: bool, barrier: bool | None
 ) -> None:
     """`barrier` is the argument of the barrier that the read must pass, or None."""
-    machine = StateMachine(MemoryStore(), report=log_failure)
-    consensus = AlwaysLeader(machine)
-    reads = Reads(
-        machine,
-        consensus,
-        hold_timeout_s=1.0,
-        access=None,
-        acl_mode_check=None,
-        has_own_checks=None,
-    )
+    reads, consensus = reads_of_a_leader()
     read_barrier = AsyncMock(side_effect=NotLeader(None))
     with patch.multiple(
         consensus,
@@ -55,3 +63,20 @@ async def test_reads_and_the_cache_follow_the_same_rules(
             with pytest.raises(NotLeader):
                 await reads.read(KvGet(key=b"a"), options)
             read_barrier.assert_awaited_once_with(barrier)
+
+
+async def test_a_sleeping_read_keeps_no_result() -> None:
+    reads, _ = reads_of_a_leader()
+    results = weakref.WeakSet[frozenset[int]]()
+
+    def run(query: KvGet, reader: object) -> tuple[int, frozenset[int]]:
+        results.add(value := frozenset(range(3)))
+        return 1, value
+
+    with patch.object(KvGet, "run", run):
+        async with asyncio.TaskGroup() as tasks:
+            options = ReadOptions(min_index=9, wait_ms=600_000)
+            reading = tasks.create_task(reads.read(KvGet(key=b"a"), options))
+            await until(lambda: reads.blocking)
+            assert not results
+            reading.cancel()
