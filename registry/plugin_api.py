@@ -482,6 +482,7 @@ class HttpRelay(Protocol):
     middleware and the audit log apply as on the HTTP port, and errors are responses. The routes of
     plugins are not served. Cancelling a call is like closing a connection. The plugin must limit
     the number of requests that its clients make at once, and the responses that they leave unread.
+    The requests of one `client` share a few milliseconds in each iteration of the agent's loop.
     """
 
     async def send(self, request: RelayedRequest) -> RelayedResponse:

@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from urllib.parse import urlencode
+from weakref import WeakValueDictionary
 
 from starlette.types import Message
 
@@ -24,6 +25,7 @@ from registry.http.formatting import encode_head
 from registry.http.memory import FREE_BYTES
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.plugin_api import RelayedRequest, RelayedResponse
+from registry.runtime.pacing import Pacer
 from registry.runtime.shares import Budget, caller_at, current_caller
 from registry.runtime.tasks import run_on
 from registry.values import limits
@@ -40,6 +42,8 @@ class PipelineRelay:
     #: The memory of large requests, which the HTTP port uses too.
     _budget: Budget
     _loop: asyncio.AbstractEventLoop
+    #: By the address of a client. No limit of connections bounds its requests here.
+    _pacers: WeakValueDictionary[str, Pacer] = field(default_factory=WeakValueDictionary)
 
     async def send(self, request: RelayedRequest) -> RelayedResponse:
         return await run_on(self._collect(request, asyncio.get_running_loop()), self._loop)
@@ -98,11 +102,19 @@ class PipelineRelay:
     async def _respond(
         self, request: RelayedRequest, home: asyncio.AbstractEventLoop
     ) -> ApiResponse:
+        pacer = self._pacers.setdefault(request.client, Pacer())
+        return await pacer.run(self._respond_within_limits(request, home))
+
+    async def _respond_within_limits(
+        self, request: RelayedRequest, home: asyncio.AbstractEventLoop
+    ) -> ApiResponse:
         incoming = self._incoming(request, home)
         url_bytes = len(incoming.raw_path) + len(incoming.query)
         if url_bytes > limits.URL.maximum:
             return _finished(text_response(str(limits.URL.error()), 414))
-        size = url_bytes + len(request.token) + len(incoming.body or b"")
+        if (head_bytes := url_bytes + len(request.token)) > limits.HEAD.maximum:
+            return _finished(text_response(str(limits.HEAD.error()), 431))
+        size = head_bytes + len(incoming.body or b"")
         respond = partial(self._pipeline.respond, incoming)
         current_caller.set(caller := caller_at(request.client))
         try:

@@ -15,6 +15,7 @@ from registry.hooks import HttpCall, HttpMiddleware, HttpResponse, hookimpl
 from registry.http.api import ApiResponse
 from registry.http.formatting import format_body
 from registry.plugin_api import RelayedRequest, RelayedResponse
+from registry.runtime import pacing
 from registry.testing.in_process import agent_in_process
 from registry.values.acl import ANONYMOUS_ACCESSOR
 from support.plugin_context import ContextKeeper
@@ -83,9 +84,27 @@ async def test_limits_and_middleware_apply() -> None:
             (418, RelayedRequest("GET", "/v1/kv/a", client=CLIENT, is_from_agent=True)),
             (413, RelayedRequest("PUT", "/v1/kv/a", body=bytes(600_000))),
             (414, RelayedRequest("GET", "/v1/kv/" + "a" * 70_000)),
+            (431, RelayedRequest("GET", "/v1/kv/a", token="a" * 140_000)),
             (404, RelayedRequest("GET", "/v1/unknown")),
         ):
             assert (await guard.context.http.send(request)).status == status
+
+
+async def test_the_requests_of_a_client_share_a_slice_of_each_iteration(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(pacing, "SLICE_S", 1e-9)
+    keeper = ContextKeeper()
+    async with agent_in_process({"keeper": keeper}), asyncio.TaskGroup() as tasks:
+
+        def send(client: str) -> asyncio.Task[RelayedResponse]:
+            request = RelayedRequest("GET", "/v1/unknown", client=client)
+            return tasks.create_task(keeper.context.http.send(request))
+
+        flood, other = [send(CLIENT) for _ in range(20)], send("192.0.2.8")
+        await other
+        assert not flood[-1].done()
+        assert {each.status for each in await asyncio.gather(*flood)} == {404}
 
 
 async def test_leaving_a_stream_ends_its_request() -> None:

@@ -1,0 +1,81 @@
+"""Spreads the work of many coroutines over the iterations of their event loop.
+
+One caller can have thousands of blocking reads, and one change wakes them all. In a single
+iteration they would stop Raft for seconds, and fill the memory before any response is counted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import itertools
+import time
+import types
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import closing
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
+
+#: When the coroutines have run for this time in one iteration, the others wait for a later one.
+SLICE_S: Final = 0.003
+
+#: The waiting coroutines that are woken in one iteration. About as many short steps fill a slice.
+_WOKEN_MAX: Final = 64
+
+
+class Pacer:
+    """The coroutines of one caller. The oldest goes first, so that few are half done."""
+
+    def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
+        self._clock = clock
+        self._used_s = 0.0
+        self._is_refill_due = False
+        self._ranks = itertools.count()
+        #: A heap. The second number keeps a turn from being compared with a cancelled one.
+        self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []
+
+    @types.coroutine
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+        """Like `await coroutine`, but each of its steps waits until the slice has room."""
+        rank = next(self._ranks)
+        error: BaseException | None = None  # for the next step
+        with closing(coroutine):
+            while True:
+                while self._used_s >= SLICE_S:
+                    try:
+                        yield from self._turn(rank)
+                    except asyncio.CancelledError as cancellation:
+                        error = cancellation  # it waits too: after a timeout, a read goes on
+                began_s = self._clock()
+                try:
+                    awaited = coroutine.send(None) if error is None else coroutine.throw(error)
+                except StopIteration as end:
+                    result: T = end.value
+                    return result
+                finally:
+                    error = None
+                    self._used_s += self._clock() - began_s
+                    self._schedule_refill()
+                try:
+                    yield awaited
+                except (Exception, asyncio.CancelledError) as thrown:
+                    error = thrown
+
+    def _turn(self, rank: int) -> asyncio.Future[None]:
+        turn = asyncio.get_running_loop().create_future()
+        heapq.heappush(self._waiting, (rank, next(self._ranks), turn))
+        return turn
+
+    def _schedule_refill(self) -> None:
+        if not self._is_refill_due:
+            self._is_refill_due = True
+            asyncio.get_running_loop().call_soon(self._refill)
+
+    def _refill(self) -> None:
+        self._used_s, self._is_refill_due = 0.0, False
+        for _ in range(min(_WOKEN_MAX, len(self._waiting))):
+            if not (turn := heapq.heappop(self._waiting)[-1]).done():
+                turn.set_result(None)
+        if self._waiting:
+            self._schedule_refill()
