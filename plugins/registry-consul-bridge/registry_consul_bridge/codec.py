@@ -16,7 +16,7 @@ import re
 import struct
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -32,6 +32,7 @@ _FRACTION: Final = re.compile(r"\.(\d+)")
 
 def decode(data: bytes) -> Any:
     """Return the one value in `data`. Raises `ValueError` if it is invalid or too large."""
+    _validate_whole(data)
     room = limits.CALL_VALUES.maximum
 
     def counted(collection: Any) -> Any:
@@ -47,7 +48,24 @@ def decode(data: bytes) -> Any:
         object_hook=counted,
         max_array_len=room,
         max_map_len=room,
+        ext_hook=_refuse_extension,
+        max_ext_len=0,  # for timestamps, which do not reach the hook
     )
+
+
+def _validate_whole(data: bytes) -> None:
+    """The decoder allocates each list at its declared length: half a MiB for three bytes."""
+    scanner = msgpack.Unpacker(max_buffer_size=len(data))
+    scanner.feed(data)
+    try:
+        scanner.skip()
+    except msgpack.OutOfData:
+        raise ValueError("a value is cut off") from None
+
+
+def _refuse_extension(code: int, data: bytes) -> NoReturn:
+    """The old MessagePack has none. They decode slowly, and many fit in before a list ends."""
+    raise ValueError("an extension type")
 
 
 def decode_with_kind(data: bytes) -> Any:

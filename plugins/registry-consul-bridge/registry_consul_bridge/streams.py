@@ -25,6 +25,9 @@ UNANSWERED_PINGS_MAX: Final = 3
 #: The time in which a request must arrive, once it has begun.
 REQUEST_S_MAX = 30.0
 
+#: One read can hold thousands of calls. After this many events, other connections get a turn.
+EVENTS_PER_STEP: Final = 16
+
 
 @dataclass(slots=True, eq=False)
 class _Stream:
@@ -75,8 +78,11 @@ class Streams:
     async def _read(self, received: bytes) -> None:
         data = received or await self._connection.read()
         while True:
-            for event in self._multiplexer.receive(data):
+            for number, event in enumerate(self._multiplexer.receive(data), 1):
                 self._handle(event)
+                if not number % EVENTS_PER_STEP:
+                    self._note_change()
+                    await asyncio.sleep(0)
             self._note_change()
             if not data:
                 return

@@ -203,6 +203,19 @@ def test_text_and_bytes_are_raw() -> None:
     assert codec.encode(["a" * 40, b"\xff"]) == b"\x92\xda\x00\x28" + b"a" * 40 + b"\xa1\xff"
 
 
+@pytest.mark.parametrize(
+    ("data", "error"),
+    [
+        pytest.param(b"\xdc\xff\xff" * 500, "cut off", id="lists that declare 256 MiB"),
+        pytest.param(b"\x91\xc7\x00\x01", "extension type", id="empty extension"),
+        pytest.param(b"\x91\xd6\xff\x00\x00\x00\x01", "max_ext_len", id="timestamp"),
+    ],
+)
+def test_values_that_are_costly_to_decode_are_refused(data: bytes, error: str) -> None:
+    with pytest.raises(ValueError, match=error):
+        codec.decode(data)
+
+
 def test_times() -> None:
     raw = bytes.fromhex("010000000e7791f70000000005ffff")  # 5 ns after the start of Unix time
     assert codec.encode_time("1970-01-01T01:00:00.000000005+01:00") == raw

@@ -181,6 +181,17 @@ async def test_a_bad_request_ends_only_its_stream(parts: list[bytes], warning: s
         assert peer.held[0] < 1000
 
 
+async def test_a_flood_of_streams_leaves_turns_to_other_connections() -> None:
+    async with serving() as (peer, _):
+        peer.incoming.put_nowait(
+            b"".join(HEAD.pack(0, DATA, SYN, n, 1) + b"\xc1" for n in range(1, 1000, 2))
+        )
+        while not peer.warnings:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        assert len(peer.warnings) == streams.EVENTS_PER_STEP
+        await until(lambda: len(peer.flagged(RST)) == 500)
+
+
 async def test_a_refused_call_gets_an_error() -> None:
     async with serving() as (peer, _):
         peer.is_full = True
