@@ -9,6 +9,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,14 @@ from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster, Host
 from registry.testing.process import AgentProcess
 from support.campaign import IS_CAMPAIGN
-from support.consul import MASTER_TOKEN, ConsulCluster, FleetSecurity, joining, use_token
+from support.consul import (
+    MASTER_TOKEN,
+    ConsulCluster,
+    FleetSecurity,
+    joining,
+    the_consul,
+    use_token,
+)
 from support.fleet_load import FleetLoad, HeldLock, eventually, resolve
 
 APP_TOKEN = "aaaaaaaa-2222-3333-4444-555555555555"
@@ -42,7 +50,7 @@ SERVICES = ("web", "api", "jobs")
 #: slowly must not count as failed, nor must a lock give up.
 _TIMING: dict[str, Any] = {"performance": {"raft_multiplier": 5}}
 if not IS_CAMPAIGN:
-    _TIMING["gossip_lan"] = {"suspicion_mult": 20}
+    _TIMING["gossip_lan"] = {"suspicion_mult": 200}
 _LOCK_OPTIONS = () if IS_CAMPAIGN else ("-monitor-retry=120",)
 
 
@@ -129,7 +137,8 @@ class Fleet:
         load = FleetLoad(self.clients, APP_TOKEN, dict.fromkeys(SERVICES, self.addresses))
         lock = HeldLock(self.clients[-1], APP_TOKEN, self._root / "lock.log", *_LOCK_OPTIONS)
         # `consul lock` stops renewing its session after a pause of 7.5 s.
-        with lock, load.running(self.kill, *(() if IS_CAMPAIGN else (lock.renew,))):
+        renewals = [] if IS_CAMPAIGN else [partial(lock.renew, each) for each in self.clients]
+        with lock, load.running(self.kill, *renewals):
             load.wait_until_served()
             yield load, lock
 
@@ -141,7 +150,14 @@ class Fleet:
         for server in self.old.servers:
             assert server.process is not None
             (pids / server.name).write_text(str(server.process.pid))
-        stop = f"kill $(cat {shlex.quote(str(pids))}/{{name}})"
+        stop = f"cd {shlex.quote(str(pids))} && kill -KILL $(cat {{name}})"
+        if not IS_CAMPAIGN:
+            # The run waits until gossip has dropped the first server, which would take minutes.
+            leave = shlex.join([*the_consul().command, "force-leave", f"-token={MASTER_TOKEN}"])
+            tries = (
+                f"{leave} -http-addr={each.http_address} {{name}}" for each in self.old.servers
+            )
+            stop += f" && if mkdir first 2>/dev/null; then {' || '.join(tries)}; fi"
         command = [sys.executable, "-m", "registry", "from-consul", "run"]
         command += [f"-http-addr={self.new.servers[0].http_address}", f"-token={MASTER_TOKEN}"]
         command += [f"-source-token={MASTER_TOKEN}", f"-stop-command={stop}"]

@@ -232,10 +232,10 @@ class HeldLock:
         self._process.kill()
         self._process.communicate()
 
-    def renew(self) -> None:
-        """Renew the session, if a server answers."""
+    def renew(self, agent: AgentProcess) -> None:
+        """Renew the session through this agent, if it answers."""
         with suppress(AgentUnreachable, ApiError):
-            self._client.put(f"/v1/session/renew/{self._held[0]}", timeout=REQUEST_TIMEOUT_S)
+            agent.client.put(f"/v1/session/renew/{self._held[0]}", timeout=REQUEST_TIMEOUT_S)
 
     def failures(self) -> list[str]:
         """Return nothing if the lock has had one holder all the time, who knows it."""
