@@ -38,6 +38,14 @@ def _shown_index(
     return table_index(reader) if may_hide_all else prefix_index(reader, prefix, highest)
 
 
+def _rows_after(reader: Reader, folder: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """The keys after all those that start with `folder`, each with its encoded entry."""
+    start = prefix_stop(ENTRIES + folder)
+    assert start is not None
+    for stored, raw in reader.scan(start, prefix_stop(ENTRIES)):
+        yield stored[len(ENTRIES) :], raw
+
+
 class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     """All entries whose key starts with `prefix`, with their keys, in key order."""
 
@@ -130,10 +138,15 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[bytes, None, int]:
         last: bytes | None = None
         highest, reads_all = 0, permissions.allows_all("key", "read")
-        for key, raw in rows_under(reader, ENTRIES, self.prefix):
+        rows = rows_under(reader, ENTRIES, self.prefix)
+        while row := next(rows, None):
+            key, raw = row
             highest = max(highest, _decode_entry_index(raw).modify_index)
             name = self._cut(key)
-            if (reads_all or permissions.allows("key", key, "read")) and name != last:
+            if name == last:
+                if not self.prefix:  # the index of the root does not depend on its entries
+                    rows = _rows_after(reader, name)
+            elif reads_all or permissions.allows("key", key, "read"):
                 yield name
                 last = name
         return _shown_index(

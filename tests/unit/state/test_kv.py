@@ -177,6 +177,17 @@ def test_keys_are_cut_at_the_separator(
     assert replica.ask(KvKeys(prefix=prefix, separator=separator)) == names
 
 
+def test_the_folders_of_the_root_are_listed_without_reading_their_keys(
+    replica: Replica, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put(replica, b"a", b"a0", b"\xff/1", b"\xff/2", *(b"a/%d" % number for number in range(50)))
+    read, cut = [], KvKeys._cut
+    monkeypatch.setattr(KvKeys, "_cut", lambda self, key: read.append(key) or cut(self, key))
+    index, names = KvKeys(separator=b"/").run(replica.machine.reader)
+    assert (index, names) == (replica.index, [b"a", b"a/", b"a0", b"\xff/"])
+    assert read == [b"a", b"a/0", b"a/1", b"a0", b"\xff/1", b"\xff/2"]
+
+
 def test_a_listing_is_in_key_order_with_values(replica: Replica) -> None:
     put(replica, b"r/b", b"r/a", b"rest", b"r\xff")
     listed = replica.ask(KvList(prefix=b"r"))
