@@ -285,12 +285,6 @@ def is_consul_server_node(reader: Reader, node: Node) -> bool:
     return service is not None and (not service.meta or "version" in service.meta)
 
 
-def has_restored_client(reader: Reader, members: Sequence[Member], restore_index: int) -> bool:
-    """Whether the agent of a client node from the restored snapshot is in the pool."""
-    nodes = (get_node(reader, member.name) for member in members if is_client(member.tags))
-    return any(node is not None and node.create_index < restore_index for node in nodes)
-
-
 def orphan_member(node: Node, facts: LocalServerFacts) -> Member:
     """The member that an orphaned node once was, so that it is removed from the catalog like one.
 
@@ -410,17 +404,18 @@ class Reconciler:
 
         A new leader's pool may not have found the other members yet, and their sessions and locks
         must survive that. After the restore of a Consul snapshot, the clients are in Consul's pool
-        until this cluster joins it, however long that takes. Then Consul's servers go at once.
+        until this cluster joins it, however long that takes. Any client ends that wait, because the
+        snapshot may be that of another fleet. Then Consul's servers go at once.
         """
-        members, restore_index = self.pool.members(), self.machine.index_floor
+        members = self.pool.members()
 
-        def read(reader: Reader) -> tuple[list[Node], list[Node], bool]:
+        def read(reader: Reader) -> tuple[list[Node], list[Node]]:
             unknown = orphans(reader, members)
-            old = [node for node in unknown if is_consul_server_node(reader, node)]
-            return unknown, old, bool(old) and has_restored_client(reader, members, restore_index)
+            return unknown, [node for node in unknown if is_consul_server_node(reader, node)]
 
         # In the background, because it reads every node of the catalog.
-        unknown, old_servers, has_switched = await read_on_snapshot(self.machine.snapshot(), read)
+        unknown, old_servers = await read_on_snapshot(self.machine.snapshot(), read)
+        has_switched = any(is_client(member.tags) for member in members)
         self._awaits_switch = not has_switched and 0 < len(old_servers) < len(unknown)
         if self._awaits_switch:
             self._orphans.clear()

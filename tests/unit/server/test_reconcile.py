@@ -582,22 +582,23 @@ class TestAfterConsul:
         await restored.reconciler(FakePool(FACTS.as_member(), old)).handle(old)
         assert (restored.changes, restored.nodes()) == ([], ["c", "d"])
 
+    @pytest.mark.parametrize("client", ["c", "of-another-fleet"])
     async def test_the_nodes_wait_for_the_switch_and_then_the_old_servers_go(
-        self, restored: Cluster
+        self, restored: Cluster, client: str
     ) -> None:
         clock = [0.0]
-        pool = FakePool(FACTS.as_member(), client_member("new"))
+        pool = FakePool(FACTS.as_member())
         reconciler = restored.reconciler(pool, monotonic=lambda: clock[0], interval_s=3600)
         for clock[0] in (0.0, 100 * ORPHAN_GRACE_S):
             await reconciler.pass_over_all()
-        assert restored.nodes() == ["a", "c", "d", "new", "old"]
+        assert restored.nodes() == ["a", "c", "d", "old"]
         async with asyncio.TaskGroup() as group:
             barriers, running = restored.barriers, group.create_task(reconciler.run())
             await until(lambda: restored.barriers > barriers)
-            reconciler.member_changed(pool.put(client_member("c")))
+            reconciler.member_changed(pool.put(client_member(client)))
             await until(lambda: "old" not in restored.nodes())
             running.cancel()
-        assert restored.nodes() == ["a", "c", "d", "new"]
+        assert restored.nodes() == sorted({"a", "c", "d", client})
         clock[0] += ORPHAN_GRACE_S
         await reconciler.pass_over_all()
-        assert restored.nodes() == ["a", "c", "new"]
+        assert restored.nodes() == ["a", client]
