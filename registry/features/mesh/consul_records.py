@@ -29,6 +29,8 @@ def _entry(importer: Importer, record: Any) -> None:
     fields = Fields(given)
     with importer.record("configuration entries", f"{kind}/{plain(fields.peek('Name'))}", fields):
         fields.ignore("Hash")
+        if kind == "proxy-defaults":
+            fields.ignore("Protocol")  # Consul derives it from `Config`
         try:
             entry = read_entry({**fields.settings(SETTINGS[kind]), "Kind": kind})
         except ValueError as error:

@@ -146,6 +146,7 @@ def test_odd_records_of_the_core_are_taken(convert: Convert) -> None:
             (29, {"ChunkMap": {1: None}}),
             (99, [1]),
             entry("service-intentions"),
+            entry("proxy-defaults", Name="global", Config={"protocol": "http"}, Protocol="http"),
             entry("service-defaults", Protocol="http", RateLimits={"Rate": 1}, Hash=2**63),
         ]
     )
