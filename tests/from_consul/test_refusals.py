@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import shlex
+from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +21,7 @@ from registry.cli.main import main
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.command_line import Outcome
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
+from support.authorities import OTHER_KEY
 from support.consul import MASTER_TOKEN, ConsulCluster, FleetSecurity, use_token
 
 pytestmark = pytest.mark.slow
@@ -163,6 +165,64 @@ def test_a_copy_is_made_again_after_consul_has_gone_on(
         assert [entry["Key"] for entry in fleet.new.client.kv_list("")] == ["early", "late"]
         nodes = fleet.new.client.get("/v1/catalog/nodes").json()
         assert {node["Node"] for node in nodes} <= {fleet.new.name}
+
+
+def test_the_clients_know_whether_consul_has_gone_on_between_two_runs(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    key = {"encrypt": b64encode(OTHER_KEY).decode()}
+    config = key | {"performance": {"raft_multiplier": 3}}
+    old = ConsulCluster(tmp_path, servers=2, clients=1, config=config)
+    bridge = {"plugins": {"settings": {"consul-bridge": {"enabled": True}}}}
+    with old, AgentCluster(tmp_path, servers=1, config=key | bridge) as new:
+        fleet, client = Fleet(old, new.servers[0], capfd), old.clients[0]
+
+        def event_time(agent: AgentProcess) -> int:
+            return int(agent.client.get("/v1/agent/self").json()["Stats"]["serf_lan"]["event_time"])
+
+        def write_and_spread(name: str, since: int) -> None:
+            wait_until(lambda: writes(old.leader(), name), "a write", seconds=START_LIMIT_S)
+            wait_until(
+                lambda: since < event_time(client) == event_time(old.leader()),
+                "the event of the new leader",
+                seconds=START_LIMIT_S,
+            )
+
+        def start_and_write(name: str) -> None:
+            before = event_time(client)
+            old.start()
+            write_and_spread(name, before)
+
+        def run(*flags: str) -> Outcome:
+            words = (f"-http-addr={fleet.new.http_address}", "-accept-warnings", *flags)
+            capfd.readouterr()
+            status = main(["from-consul", "run", *words, url])
+            return Outcome(status, *capfd.readouterr())
+
+        def stop_all() -> None:
+            for server in old.servers:
+                server.kill()
+
+        def copy_and_stop(name: str) -> None:
+            once = f"mkdir {shlex.quote(str(tmp_path / name))} && {killing(old)}"
+            outcome = run(f"-stop-command={once}")
+            assert "Stopping the last" in outcome.out, outcome
+            stop_all()
+
+        write_and_spread("early", 0)
+        url = old.leader().http_address
+        copy_and_stop("first")
+        start_and_write("late")
+        stop_all()
+        refused = run()
+        assert (refused.status, "-trust-copy" in refused.err) == (1, True), refused
+
+        start_and_write("last")
+        url = old.leader().http_address
+        copy_and_stop("second")
+        resumed = run()
+        assert resumed.status == 0, resumed
+        assert [entry["Key"] for entry in fleet.new.client.kv_list("")] == ["early", "last", "late"]
 
 
 def killing(old: ConsulCluster) -> str:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import base64
 import io
-from collections.abc import Mapping, Sequence
+import queue
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -15,11 +17,13 @@ import msgspec
 from registry.cli.command import CommandError
 from registry.cli.from_consul.steps import PLAN_KEY, Leader, OldServer, Plan
 from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
-from registry.errors import RemoteProtocolError
+from registry.errors import RegistryError, RemoteProtocolError
 from registry.membership.addresses import format_address, parse_address
 from registry.membership.agent_tags import is_consul
 from registry.runtime.private_files import open_private
 from registry.values.members import Member
+
+T = TypeVar("T")
 
 #: Consul holds a request for 7 s while it has no leader.
 TIMEOUT_S = 15.0
@@ -65,6 +69,26 @@ def peers_of(client: Client) -> tuple[OldServer, ...]:
         name = entry["Address"] if entry["Node"] == "(unknown)" else entry["Node"]
         peers.append(OldServer(name, host, port, entry["Voter"]))
     return tuple(sorted(peers, key=lambda peer: peer.name))
+
+
+def gossip_keys_of(client: Client) -> frozenset[str] | None:
+    """Return the keys of the LAN pool, or None if a member has not answered."""
+    with suppress(RegistryError):
+        pools = read(client, "/v1/operator/keyring", **{"local-only": "true"})
+        return frozenset(key for pool in pools if not pool["WAN"] for key in pool["Keys"])
+    return None
+
+
+def as_answered(ask: Callable[[str], T], addresses: Sequence[str]) -> Iterator[T]:
+    """Ask all addresses at once, and yield the results as they come. `ask` must not raise.
+
+    The caller may stop early: the threads do not keep the process from ending.
+    """
+    results: queue.SimpleQueue[T] = queue.SimpleQueue()
+    for address in addresses:
+        threading.Thread(target=lambda to=address: results.put(ask(to)), daemon=True).start()
+    for _ in addresses:
+        yield results.get()
 
 
 def runs_consul(facts: Mapping[str, Any]) -> bool:
@@ -159,6 +183,7 @@ class Source:
             last_log_term=int(raft["last_log_term"]),
             commit_index=int(raft["commit_index"]),
             applied_index=int(raft["applied_index"]) if is_idle else None,
+            event_time=int(facts["Stats"]["serf_lan"]["event_time"]),
             peers=peers_of(client),
             plan=_read_plan(answer)[0],
         )

@@ -99,6 +99,7 @@ def check(call: Invocation) -> int:
     ),
     switch("accept-warnings", "Begin although `from-consul check` has warnings."),
     switch("ignore-differences", "Switch although the new servers answer differently."),
+    switch("trust-copy", "Confirm that no old server was started since an earlier run's copy."),
     *SOURCE_FLAGS,
     http="client",
     flags_anywhere=True,
@@ -130,6 +131,7 @@ def run(call: Invocation) -> None:
             OldServers(call["stop-command"]),
             validate=validate,
             ignores_differences=call["ignore-differences"],
+            trusts_copy=call["trust-copy"],
             snapshot=snapshot,
         )
         try:

@@ -18,6 +18,10 @@ a write of that term. A server is copied only if its own state has a plan with i
 ends in that term: it was the last leader, and has not restarted. The copy counts only if the server
 has stepped down since, and has applied nothing more.
 
+**The copy is still current at the join.** Stopped servers cannot say whether they have run again.
+So a run joins only if it has itself seen the frozen leader stop, if the client agents confirm that
+Consul has elected no leader since the copy (`witnesses.py`), or if the operator says so.
+
 **The clusters never both take writes.** The target joins only while no old server accepts
 connections. Once it has joined, nothing is restored.
 
@@ -43,7 +47,7 @@ PLAN_KEY = "registry-from-consul"
 #: An older copy is made again if possible. The target expires sessions meanwhile.
 COPY_FRESH_S = 60
 
-#: An older copy is not used at all: Consul may have run again in the meantime.
+#: An older copy needs the operator's word: its sessions expire, and the witnesses may be new ones.
 COPY_USABLE_S = 300
 
 
@@ -67,12 +71,13 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     servers: tuple[OldServer, ...]
     #: Gossip addresses of some client agents, through which the target joins.
     seeds: tuple[str, ...] = ()
-    #: Only in the target: the leader's applied index of a verified copy, and its Unix time.
+    #: Only in the target: the leader's applied index, event clock and Unix time of a verified copy.
     copied_index: int = 0
+    copied_event_time: int = 0
     copied_at: float = 0.0
 
     def without_copy(self) -> Plan:
-        return msgspec.structs.replace(self, copied_index=0, copied_at=0.0)
+        return msgspec.structs.replace(self, copied_index=0, copied_event_time=0, copied_at=0.0)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -86,6 +91,8 @@ class Leader:
     commit_index: int
     #: None while it applies entries.
     applied_index: int | None
+    #: The Lamport clock of user events in the LAN pool.
+    event_time: int
     peers: tuple[OldServer, ...]
     #: The plan in this server's own state.
     plan: Plan | None
@@ -107,6 +114,10 @@ class Observation:
     plan_index: int
     #: Whether the target's pool has other members than its own servers.
     has_joined: bool
+    #: Whether this run or the client agents have seen that Consul had no leader since the copy.
+    is_copy_witnessed: bool
+    #: Whether the operator has said so.
+    is_copy_trusted: bool
     now: float
 
 
@@ -213,13 +224,15 @@ def _without_leader(seen: Observation) -> Step:
         return Step(Action.WAIT, reason=reason)
     if seen.running:
         return Step(Action.WAIT, reason=f"Consul runs on {plan.leader}. Stop it there.")
-    if seen.now - plan.copied_at > COPY_USABLE_S:
-        reason = (
-            f"The copy is {(seen.now - plan.copied_at) / 60:.0f} minutes old. If you are sure that "
-            "no Consul server has run since, `registry join` a client agent and run this again."
-        )
-        return Step(Action.REFUSE, reason=reason)
-    return Step(Action.JOIN)
+    age_s = seen.now - plan.copied_at
+    if seen.is_copy_trusted or (seen.is_copy_witnessed and age_s <= COPY_USABLE_S):
+        return Step(Action.JOIN)
+    reason = (
+        f"Consul may have taken writes since the copy, which was made {age_s:.0f} s ago. Start all "
+        "old servers, wait for their leader, and run this again. If you are sure that none has "
+        "been started since the copy, add -trust-copy instead."
+    )
+    return Step(Action.REFUSE, reason=reason)
 
 
 def _after_join(seen: Observation) -> Step:
@@ -229,6 +242,13 @@ def _after_join(seen: Observation) -> Step:
             f"{_listed(seen.running)}. If the switch has happened, stop Consul there at once and "
             "disable its service. If not, start the new servers again with empty data directories, "
             "joined only to each other."
+        )
+        return Step(Action.REFUSE, reason=reason)
+    if seen.plan is not None and not seen.plan.copied_index:
+        reason = (
+            "Other agents have joined the new servers before these had a verified copy. Stop the "
+            "new servers, and start all old ones. Then start the new servers again with empty data "
+            "directories, joined only to each other."
         )
         return Step(Action.REFUSE, reason=reason)
     return Step(Action.FINISH)

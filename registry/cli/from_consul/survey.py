@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +11,7 @@ from registry.cli.from_consul.clusters import (
     Source,
     Target,
     facts_of,
+    gossip_keys_of,
     members_of,
     peers_of,
     read,
@@ -21,7 +21,6 @@ from registry.cli.from_consul.findings import AgentSettings, SourceSurvey, Targe
 from registry.cli.from_consul.server_port import greet
 from registry.cli.from_consul.stopping import OldServers
 from registry.client import AgentUnreachable, ApiError, Client
-from registry.errors import RegistryError
 from registry.membership.addresses import parse_address
 from registry.membership.agent_tags import read_server
 from registry.values.members import MemberStatus
@@ -63,7 +62,7 @@ def survey_source(source: Source, snapshot: Path) -> SourceSurvey:
                 if each.get("Kind") or each.get("ConnectNative")
             ],
             on_servers={peer.name: _residents(client, peer.name) for peer in peers},
-            gossip_keys=_gossip_keys(client) if settings.is_encrypted else frozenset(),
+            gossip_keys=gossip_keys_of(client) if settings.is_encrypted else frozenset(),
             trial=_try_snapshot(source, snapshot),
         )
     except ApiError as error:
@@ -95,14 +94,6 @@ def _residents(client: Client, node: str) -> list[str]:
         *(f"service {name}" for name in services if name != "consul"),
         *(f"session {each['Name'] or each['ID']}" for each in sessions),
     ]
-
-
-def _gossip_keys(client: Client) -> frozenset[str] | None:
-    """Return the keys of the LAN pool, or None if a member has not answered."""
-    with suppress(RegistryError):
-        pools = read(client, "/v1/operator/keyring", **{"local-only": "true"})
-        return frozenset(key for pool in pools if not pool["WAN"] for key in pool["Keys"])
-    return None
 
 
 def _try_snapshot(source: Source, path: Path) -> Trial:
@@ -157,7 +148,7 @@ def survey_target(target: Target) -> TargetSurvey:
         },
         trusts_old_roots=bool((plugins.get(BRIDGE) or {}).get("client_ca_file")),
         token=read(target, "/v1/acl/token/self") if settings.has_acls and has_leader else None,
-        gossip_keys=_gossip_keys(target) if settings.is_encrypted else frozenset(),
+        gossip_keys=gossip_keys_of(target) if settings.is_encrypted else frozenset(),
         content=_content(target) if has_leader else "",
     )
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import queue
-import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -20,7 +18,9 @@ from registry.cli.from_consul.clusters import (
     AnotherRun,
     Source,
     Target,
+    as_answered,
     facts_of,
+    gossip_keys_of,
     members_of,
 )
 from registry.cli.from_consul.steps import (
@@ -33,6 +33,7 @@ from registry.cli.from_consul.steps import (
     next_step,
 )
 from registry.cli.from_consul.stopping import HOW_TO_STOP, OldServers, polls
+from registry.cli.from_consul.witnesses import confirm_event_time
 from registry.cli.output import say_now, say_outline, warn
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
@@ -74,12 +75,15 @@ class Switch:
         *,
         validate: Callable[[], None],
         ignores_differences: bool,
+        trusts_copy: bool,
         snapshot: Path,
     ) -> None:
         """`validate` raises `CommandError` if the switch must not begin. `snapshot` is scratch."""
         self._source, self._target, self._validate = source, target, validate
         self._old, self._ignores_differences = old, ignores_differences
-        self._snapshot = snapshot
+        self._snapshot, self._trusts_copy = snapshot, trusts_copy
+        #: The plan with which this run has seen the frozen leader stop.
+        self._witnessed: Plan | None = None
         self._paused_at: float | None = None
         #: Whether an error leaves stopped Consul servers, and a target that no client has used.
         self.has_way_back = False
@@ -138,14 +142,32 @@ class Switch:
         plan, plan_index = self._target.plan()  # after the source: see "Two runs" in steps.py
         has_joined = not all(read_server(member.tags) for member in members_of(self._target))
         self.has_way_back = not has_joined and not running >= {server.name for server in servers}
+        is_about_to_join = not (running or has_joined or self._trusts_copy)
         return Observation(
             leader=leader,
             running=running,
             plan=plan,
             plan_index=plan_index,
             has_joined=has_joined,
+            is_copy_witnessed=is_about_to_join and self._is_witnessed(plan),
+            is_copy_trusted=self._trusts_copy,
             now=time.time(),
         )
+
+    def _is_witnessed(self, plan: Plan | None) -> bool:
+        if plan is None or not plan.copied_index:
+            return False
+        return plan == self._witnessed or confirm_event_time(
+            plan.seeds, self._gossip_keys(), plan.copied_event_time
+        )
+
+    def _gossip_keys(self) -> frozenset[str]:
+        """The query for the keys fails if one server answers late."""
+        if facts_of(self._target)["Stats"]["serf_lan"]["encrypted"] == "true":
+            for _ in polls(PATIENCE_S, interval_s=0.5):
+                if keys := gossip_keys_of(self._target):
+                    return keys
+        return frozenset()
 
     def _announce(self, seen: Observation) -> None:
         leader, direct = _leader(seen), self._source.direct
@@ -185,7 +207,9 @@ class Switch:
         assert seen.plan is not None
         say_outline(f"Stopping the last Consul server, {seen.plan.leader}")
         followers = [server for server in seen.plan.servers if server not in leaders]
-        if not self._old.stop(leaders, watched=followers):
+        if self._old.stop(leaders, watched=followers):
+            self._witnessed = seen.plan
+        else:
             self._discard(seen)
 
     def _await_gossip(self, seen: Observation) -> bool:
@@ -232,27 +256,32 @@ class Switch:
                 question.noun, old, comparison.ask(self._target, question)
             )
         ]
-        if not self._stays_frozen(leader):
+        if (frozen := self._await_step_down(leader)) is None:
             return
         self._report(list(dict.fromkeys(found)))
-        verified = {"copied_index": leader.applied_index, "copied_at": time.time()}
-        self._target.replace_plan(msgspec.structs.replace(leader.plan, **verified), index)
+        verified = msgspec.structs.replace(
+            leader.plan,
+            copied_index=leader.applied_index,
+            copied_event_time=frozen.event_time,
+            copied_at=time.time(),
+        )
+        self._target.replace_plan(verified, index)
 
     def _discard(self, seen: Observation) -> None:
         assert seen.plan is not None
         say_outline("Discarding the copy, because a Consul server was started again")
         self._target.replace_plan(seen.plan.without_copy(), seen.plan_index)
 
-    def _stays_frozen(self, before: Leader) -> bool:
-        """Wait until the leader has stepped down. Returns whether it has applied nothing more."""
+    def _await_step_down(self, before: Leader) -> Leader | None:
+        """Return the leader when it has stepped down, or None if it has not stayed frozen."""
         for _ in polls(PATIENCE_S):
             now = self._source.leader(before.plan)
             if now is None or not now.is_last_leader or now.applied_index != before.applied_index:
-                return False
+                return None
             if self._old.running(now.peers) - {now.name}:
-                return False
+                return None
             if not now.is_leading:
-                return True
+                return now
         raise CommandError(f"{before.name} still leads, so one of its followers must be running.")
 
     def _report(self, differences: Sequence[str]) -> None:
@@ -284,20 +313,16 @@ class Switch:
 
     def _join_error(self, seeds: Sequence[str]) -> str:
         """Join through all seeds at once. Returns "" as soon as one has answered."""
-        errors: queue.SimpleQueue[str] = queue.SimpleQueue()
 
-        def join(seed: str) -> None:
+        def join(seed: str) -> str:
             try:
                 self._target.put(key_path("/v1/agent/join", seed), timeout=PATIENCE_S)
             except RegistryError as error:
-                errors.put(str(error))
-            else:
-                errors.put("")
+                return str(error)
+            return ""
 
-        for seed in seeds:
-            threading.Thread(target=join, args=(seed,), daemon=True).start()
-        for _ in seeds:
-            if not (error := errors.get()):
+        for error in as_answered(join, seeds):
+            if not error:
                 break
         return error
 

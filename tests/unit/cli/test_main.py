@@ -146,7 +146,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "force-leave": ("partition prune wan", CLIENT_FLAGS),
     "from-consul check": (f"format {SOURCE_FLAGS}", CLIENT_FLAGS),
     "from-consul run": (
-        f"accept-warnings ignore-differences stop-command {SOURCE_FLAGS}",
+        f"accept-warnings ignore-differences trust-copy stop-command {SOURCE_FLAGS}",
         CLIENT_FLAGS,
     ),
     "from-consul status": ("format", CLIENT_FLAGS),

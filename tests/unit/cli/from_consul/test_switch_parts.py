@@ -35,7 +35,11 @@ def test_a_node_name_cannot_inject_a_command() -> None:
 
 
 def test_the_port_decides_whether_a_server_has_stopped() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as closed:
+    # Nothing accepts, so each poll stays in the backlog.
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=4096) as listener,
+        socket.socket() as closed,
+    ):
         closed.bind(("127.0.0.1", 0))
         up, down = (
             OldServer("up", *listener.getsockname()),

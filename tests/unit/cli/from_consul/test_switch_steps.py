@@ -43,6 +43,7 @@ def leading(names: str = "abc", **changes: Any) -> Leader:
         last_log_term=4,
         commit_index=90,
         applied_index=90,
+        event_time=2,
         peers=servers(names),
         plan=plan_of(names),
     )
@@ -54,7 +55,8 @@ def frozen(names: str = "abc", **changes: Any) -> Leader:
 
 
 def seen(leader: Leader | None, running: str, plan: Plan | None = PLAN, **more: Any) -> Observation:
-    given = {"has_joined": False, "now": NOW} | more
+    given: dict[str, Any] = {"has_joined": False, "is_copy_witnessed": True}
+    given |= {"is_copy_trusted": False, "now": NOW} | more
     return Observation(leader=leader, running=frozenset(running), plan=plan, plan_index=7, **given)
 
 
@@ -100,6 +102,13 @@ CASES = {
     "copied, and the leader is shutting down": (seen(None, "a", COPIED), "WAIT"),
     "all have stopped": (seen(None, "", COPIED), "JOIN"),
     "all have stopped long ago": (seen(None, "", COPIED, now=NOW + COPY_USABLE_S + 1), "REFUSE"),
+    "all have stopped unobserved": (seen(None, "", COPIED, is_copy_witnessed=False), "REFUSE"),
+    "the operator trusts the copy": (
+        seen(None, "", COPIED, is_copy_witnessed=False, is_copy_trusted=True, now=2 * NOW),
+        "JOIN",
+    ),
+    "the operator trusts a copy that is missing": (seen(None, "", is_copy_trusted=True), "WAIT"),
+    "a client has joined before the copy": (seen(None, "", has_joined=True), "REFUSE"),
     "joined": (seen(None, "", COPIED, has_joined=True), "FINISH"),
     "finished": (seen(None, "", None, has_joined=True), "FINISH"),
     "joined, and Consul is back": (seen(leading(), "abc", COPIED, has_joined=True), "REFUSE"),
