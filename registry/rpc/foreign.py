@@ -263,9 +263,8 @@ class ForeignConnection:
     async def _receive(self) -> bytes:
         data, self._received = self._received, b""
         if not data:
-            await asyncio.sleep(
-                0
-            )  # `sock_recv` never yields to others while a caller keeps sending
+            # `sock_recv` never yields to others while a caller keeps sending.
+            await asyncio.sleep(0)
             try:
                 data = await asyncio.get_running_loop().sock_recv(self._socket, _CHUNK_BYTES)
             except OSError as error:

@@ -17,6 +17,11 @@ _SCANNER_BYTES: Final = 48 << 10
 
 _EMPTY_STRUCT: Final = b"\x80"
 
+#: A client agent searches an error for these texts. After the first it sends the call to another
+#: server, even a write. For the second it responds with 429.
+NO_LEADER: Final = "No cluster leader"
+RATE_LIMITED: Final = "RPC rate limit exceeded"
+
 
 class Values:
     """Splits a stream of bytes into encoded values. Its methods raise `RemoteProtocolError`."""

@@ -14,7 +14,7 @@ from registry.errors import Overloaded, RemoteProtocolError
 from registry.hooks import ServerConnection
 
 from .memory import Memory
-from .messages import Request, Requests
+from .messages import NO_LEADER, RATE_LIMITED, Request, Requests
 from .single_stream import SingleStream
 from .yamux import End, Event, Yamux
 
@@ -28,6 +28,9 @@ REQUEST_S_MAX = 30.0
 #: One read can hold thousands of calls. After this many events, other connections get a turn.
 EVENTS_PER_STEP: Final = 16
 
+#: Old clients do not repeat a call whose connection just ends, but they do after this.
+ENDING: Final = f"{NO_LEADER} on this connection, which the server is ending"
+
 
 @dataclass(slots=True, eq=False)
 class _Stream:
@@ -38,7 +41,7 @@ class _Stream:
     held_bytes: int = 0
     deadline: float = math.inf
     call: asyncio.Task[None] | None = None
-    blocks: bool = False
+    query: Request | None = None  # the request of `call`, if it blocks
     is_closed: bool = False  # by the client
 
 
@@ -59,6 +62,7 @@ class Streams:
         self._answer = answer
         self._streams: dict[int, _Stream] = {}
         self._held_bytes = 0
+        self._refuses_calls = False
         self._changed = asyncio.Event()
         self._tasks = asyncio.TaskGroup()
 
@@ -98,12 +102,11 @@ class Streams:
                 await asyncio.sleep(0)  # a write does not wait while the client reads fast
 
     def _is_finished(self) -> bool:
-        """Blocking queries do not delay the end: the client sends them to another server."""
         return (
             self._multiplexer.is_ending
             and not self._changed.is_set()
             and not self._multiplexer.unsent_bytes
-            and all(each.blocks or each.call is None for each in self._streams.values())
+            and all(each.call is None for each in self._streams.values())
         )
 
     async def _watch(self) -> None:
@@ -120,6 +123,11 @@ class Streams:
     async def _end_when_asked(self) -> None:
         await self._connection.ending()
         self._multiplexer.go_away()
+        self._refuses_calls = True
+        for stream in list(self._streams.values()):
+            if stream.call is not None and stream.query is not None:
+                stream.call.cancel()
+                self._reply(stream, stream.query.reply(error=ENDING))
         self._note_change()
 
     def _note_change(self) -> None:
@@ -157,7 +165,7 @@ class Streams:
         self._held_bytes += stream.requests.held_bytes - stream.held_bytes
         stream.held_bytes = stream.requests.held_bytes
         # A client closes a stream to cancel its query. Other calls are short, and get their reply.
-        if stream.is_closed and (stream.call is None or stream.blocks):
+        if stream.is_closed and (stream.call is None or stream.query is not None):
             self._drop(stream)
             self._multiplexer.close(stream.id)
         elif stream.call is None:
@@ -168,19 +176,23 @@ class Streams:
                 self._drop(stream)
 
     def _start_call(self, stream: _Stream, request: Request) -> None:
-        stream.deadline, stream.blocks = math.inf, request.blocks()
+        stream.deadline, stream.query = math.inf, request if request.blocks() else None
         stream.call = self._tasks.create_task(self._call(stream, request))
 
     async def _call(self, stream: _Stream, request: Request) -> None:
-        size, work = (
-            len(request.head.method) + len(request.arguments),
-            partial(self._answer, request),
-        )
+        if self._refuses_calls:
+            self._reply(stream, request.reply(error=ENDING))
+            return
+        size = len(request.head.method) + len(request.arguments)
+        work = partial(self._answer, request)
         try:
-            reply = await self._connection.call(size, work, blocks=stream.blocks)
+            reply = await self._connection.call(size, work, blocks=stream.query is not None)
         except Overloaded as error:
-            reply = request.reply(error=str(error))
-        stream.call = None
+            reply = request.reply(error=f"{RATE_LIMITED}: {error}")
+        self._reply(stream, reply)
+
+    def _reply(self, stream: _Stream, reply: bytes) -> None:
+        stream.call = stream.query = None
         self._multiplexer.send(stream.id, reply)
         self._advance(stream)
         self._note_change()

@@ -13,7 +13,7 @@ from registry_consul_bridge import codec, streams
 from registry_consul_bridge.memory import CONVERSIONS_MAX, Memory
 from registry_consul_bridge.messages import Request
 from registry_consul_bridge.single_stream import SingleStream
-from registry_consul_bridge.yamux import DATA, FIN, GO_AWAY, HEAD, PING, RST, SYN, Yamux
+from registry_consul_bridge.yamux import ACK, DATA, FIN, GO_AWAY, HEAD, PING, RST, SYN, Yamux
 
 from registry.errors import Overloaded
 from registry.plugin_api import RelayedResponse
@@ -142,21 +142,27 @@ async def test_a_closed_connection_cancels_its_calls() -> None:
         assert not peer.working
 
 
-async def test_an_ending_server_finishes_writes_but_not_queries() -> None:
+async def test_an_ending_server_finishes_writes_and_sends_other_calls_elsewhere() -> None:
+    def elsewhere(method: str) -> bytes:
+        return reply(method, b"\x80", streams.ENDING)
+
     async with serving() as (peer, task):
         peer.send(1, request("query", MinQueryIndex=5))
         await until(lambda: peer.working)
         peer.is_ending.set()
         assert await task == []
-        assert (peer.frames()[-1][0], peer.working) == (GO_AWAY, set())
+        assert (peer.replies(), peer.working) == ({1: elsewhere("query")}, set())
     async with serving() as (peer, task):
         peer.send(1, request("write"))
-        await until(lambda: peer.working)
+        peer.send(3)  # clients keep idle streams for later calls
+        await until(lambda: peer.working and peer.flagged(ACK) == {1, 3})
         peer.is_ending.set()
         await until(lambda: peer.frames()[-1][0] == GO_AWAY)
+        peer.send(3, request("late write"), flags=0)
+        await until(peer.replies)
         peer.release.set()
         assert await task == []
-        assert peer.replies() == {1: reply("write")}
+        assert peer.replies() == {1: reply("write"), 3: elsewhere("late write")}
 
 
 @pytest.mark.parametrize(
@@ -196,7 +202,8 @@ async def test_a_refused_call_gets_an_error() -> None:
     async with serving() as (peer, _):
         peer.is_full = True
         peer.send(1, request("any"))
-        await until(lambda: peer.replies() == {1: reply("any", b"\x80", "too many")})
+        refusal = reply("any", b"\x80", "RPC rate limit exceeded: too many")
+        await until(lambda: peer.replies() == {1: refusal})
 
 
 async def test_a_late_request_and_a_silent_client_are_dropped(

@@ -18,6 +18,7 @@ from registry.plugin_api import RelayedRequest, RelayedResponse
 
 from .. import codec
 from ..caller import Caller
+from ..messages import RATE_LIMITED
 from .rows import Change, Rows, encode_rows, rows_of, unchanged
 
 T = TypeVar("T")
@@ -41,7 +42,7 @@ _SCOPES: Final = {
 #: response has none of them, the first one is added.
 _ERROR_MARKS: Final = {
     403: ("Permission denied", "ACL not found"),
-    429: ("RPC rate limit exceeded",),
+    429: (RATE_LIMITED,),
 }
 
 

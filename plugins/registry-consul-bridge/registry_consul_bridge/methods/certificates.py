@@ -99,7 +99,7 @@ async def _issue(call: Call) -> tuple[str, AgentCertificate]:
         raise CallError("the certificate signing request has an invalid signature")
     identities = names.get_values_for_type(x509.UniformResourceIdentifier)
     if len(identities) != 1 or not (identity := _AGENT_ID.fullmatch(identities[0])):
-        raise CallError("only agents get certificates: the service mesh is not supported")
+        raise CallError(f"only agents get certificates: {NO_MESH}")
     datacenter, node = map(unquote, identity.groups())
     if datacenter != call.context.datacenter:
         raise CallError(f"only agents of {call.context.datacenter} get certificates here")
