@@ -115,8 +115,9 @@ class Switch:
                 case Action.STOP_LEADER:
                     self._stop_leader(seen, step.servers)
                 case Action.JOIN:
-                    self._join(seen)
-                    return self._finish()
+                    assert seen.plan is not None
+                    if self._join(seen.plan):
+                        return self._finish()
                 case Action.FINISH:
                     return self._finish()
                 case _:
@@ -293,19 +294,22 @@ class Switch:
                 "-ignore-differences accepts that."
             )
 
-    def _join(self, seen: Observation) -> None:
-        assert seen.plan is not None
-        if not seen.plan.seeds:
+    def _join(self, plan: Plan) -> bool:
+        """Returns False if an old server runs again while the join fails."""
+        if not plan.seeds:
             # Consul had no client agents, so no pool tells the target that these have left.
-            for server in seen.plan.servers:
+            for server in plan.servers:
                 node = {"Node": server.name}
                 self._target.put("/v1/catalog/deregister", json_body=node, timeout=TIMEOUT_S)
-            return
+            return True
         say_outline("Joining the pool of the client agents")
         self.has_way_back = False
         for _ in polls(PATIENCE_S, interval_s=0.2):
-            if not (error := self._join_error(seen.plan.seeds)):
-                return
+            if not (error := self._join_error(plan.seeds)):
+                return True
+            if self._old.running(plan.servers):
+                self._witnessed = None
+                return False
         raise CommandError(
             f"The new servers cannot join: {error.strip()}\nRemove the cause and run this command "
             "again. If `registry members` lists no client agent, you can also start Consul again."

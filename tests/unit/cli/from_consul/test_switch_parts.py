@@ -8,9 +8,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from registry.cli.command import CommandError
-from registry.cli.from_consul.clusters import PLAN_PATH, AnotherRun, Target
+from registry.cli.from_consul.clusters import PLAN_PATH, AnotherRun, Source, Target
 from registry.cli.from_consul.comparison import (
     Question,
     details_of,
@@ -22,6 +23,7 @@ from registry.cli.from_consul.comparison import (
 from registry.cli.from_consul.server_port import Greeting, greet
 from registry.cli.from_consul.steps import OldServer, Plan
 from registry.cli.from_consul.stopping import OldServers, command_line
+from registry.cli.from_consul.switch import Switch
 from registry.client import ApiError
 from registry.testing.process import AgentProcess
 
@@ -94,6 +96,24 @@ def test_a_claim_keeps_another_run_from_writing_and_restoring(
     target.restore(snapshot, second)
     assert target.plan()[0] != PLAN
     assert target.written_key() == ""
+
+
+def test_a_join_is_not_repeated_while_an_old_server_runs_again(
+    target: Target, tmp_path: Path
+) -> None:
+    switch = Switch(
+        Source(target.settings),
+        target,
+        OldServers(),
+        validate=lambda: None,
+        ignores_differences=False,
+        trusts_copy=False,
+        snapshot=tmp_path / "a.snap",
+    )
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        seed, back = f"127.0.0.1:{closed.getsockname()[1]}", OldServer("b", *listener.getsockname())
+        assert not switch._join(replace(PLAN, servers=(back,), seeds=(seed,)))
 
 
 def test_a_restore_with_half_a_condition_is_refused(target: Target) -> None:
