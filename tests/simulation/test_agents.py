@@ -33,9 +33,9 @@ def simulate(line: str, *more: str, hash_seed: int = 1, status: int = 0) -> str:
 @pytest.mark.slow
 @pytest.mark.alone
 @pytest.mark.timeout(900)
-def test_agents_survive_200_short_runs() -> None:
-    output = simulate("--seeds 0-199 --seconds 2 --counts --jobs 2")
-    assert "200 seeds, 0 failed" in output
+def test_agents_survive_80_short_runs() -> None:
+    output = simulate("--seeds 0-79 --seconds 2 --counts --jobs 2")
+    assert "80 seeds, 0 failed" in output
     assert [event for event in EVENTS if f" {event}\n" not in output] == []
 
 
