@@ -143,10 +143,10 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
             key, raw = row
             highest = max(highest, _decode_entry_index(raw).modify_index)
             name = self._cut(key)
-            if name == last:
-                if not self.prefix:  # the index of the root does not depend on its entries
-                    rows = _rows_after(reader, name)
-            elif reads_all or permissions.allows("key", key, "read"):
+            # The index of the root does not depend on its entries, and no key is hidden.
+            if name == last and reads_all and not self.prefix:
+                rows = _rows_after(reader, name)
+            elif (reads_all or permissions.allows("key", key, "read")) and name != last:
                 yield name
                 last = name
         return _shown_index(
