@@ -27,6 +27,9 @@ class _InPieces(gzip.GzipFile):
 
 @contextmanager
 def open_tar(file: IO[bytes]) -> Iterator[tarfile.TarFile]:
-    """Open the archive in a file. The block may raise `TAR_ERRORS`."""
+    """Open the archive in a file. The block must read all members, and may raise `TAR_ERRORS`."""
     with _InPieces(fileobj=file, mode="rb") as plain, tarfile.open(fileobj=plain, mode="r:") as tar:
         yield tar
+        # `gzip` verifies its checksum and length only at the end of the file.
+        if len(plain.read(READ_BYTES_MAX)) == READ_BYTES_MAX:
+            raise ValueError("data follows the end of the archive")
