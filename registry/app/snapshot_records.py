@@ -10,7 +10,6 @@ import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
 from functools import cache
-from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
 import msgspec
@@ -73,15 +72,14 @@ class SnapshotRow(NamedTuple):
             raise Corrupt(f"cannot read a row of the type {self.type}: {error}") from error
 
 
-def read_state(path: Path, state: IO[bytes]) -> ConsulReport | None:
+def read_state(archive: IO[bytes], state: IO[bytes]) -> ConsulReport | None:
     """Write the state in a snapshot file to the empty file `state`, as a dump, and rewind it.
 
     A snapshot of Consul is converted, and the result is its report; otherwise None. Raises
     `Corrupt`, `StorageError` and `OSError`.
     """
     throttle = Unthrottled()
-    with path.open("rb") as archive:
-        meta = unpack_archive(archive, state, throttle)
+    meta = unpack_archive(archive, state, throttle)
     if not is_consul_state(state):
         return None
     register_state()
@@ -97,14 +95,14 @@ def read_state(path: Path, state: IO[bytes]) -> ConsulReport | None:
     return report
 
 
-def consul_report(path: Path) -> ConsulReport:
+def consul_report(archive: IO[bytes]) -> ConsulReport:
     """What a restore would do with the records in a snapshot file of Consul.
 
     It blocks, and must not run in the thread of an event loop. Auth methods may have the types of
     the installed plugins. Raises `Corrupt`, `StorageError` and `OSError`.
     """
     with spool() as state:
-        report = read_state(path, state)
+        report = read_state(archive, state)
     if report is None:
         raise Corrupt("this is not a snapshot of Consul")
     return report

@@ -114,8 +114,8 @@ def _verified(path: str) -> dict[str, Any]:
 def _state(path: str) -> Iterator[tuple[Iterator[SnapshotRow], ConsulReport | None]]:
     """The rows that a restore would write, and the report if it is a snapshot of Consul."""
     with tempfile.TemporaryFile() as state:
-        with file_fails_as(_UNREADABLE, path):
-            report = read_state(Path(path), state)
+        with file_fails_as(_UNREADABLE, path), open(path, "rb") as archive:
+            report = read_state(archive, state)
         yield read_rows(iter(partial(state.read, PIECE_BYTES), b"")), report
 
 

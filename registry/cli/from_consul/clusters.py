@@ -6,10 +6,9 @@ import base64
 import io
 import queue
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, BinaryIO, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -19,8 +18,7 @@ from registry.cli.from_consul.steps import PLAN_KEY, Leader, OldServer, Plan
 from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
 from registry.errors import RegistryError, RemoteProtocolError
 from registry.membership.addresses import format_address, parse_address
-from registry.membership.agent_tags import is_consul
-from registry.runtime.private_files import open_private
+from registry.membership.agent_tags import is_consul, read_any_server
 from registry.values.members import Member
 
 T = TypeVar("T")
@@ -66,9 +64,27 @@ def peers_of(client: Client) -> tuple[OldServer, ...]:
     peers = []
     for entry in read(client, "/v1/operator/raft/configuration", stale=True)["Servers"]:
         host, port = parse_address(entry["Address"])
-        name = entry["Address"] if entry["Node"] == "(unknown)" else entry["Node"]
+        name = format_address((host, port)) if entry["Node"] == "(unknown)" else entry["Node"]
         peers.append(OldServer(name, host, port, entry["Voter"]))
     return tuple(sorted(peers, key=lambda peer: peer.name))
+
+
+def servers_in(members: Iterable[Member], *, of_consul: bool) -> list[OldServer]:
+    """Return Consul's servers in a pool, or ours, unless they have left."""
+    return [
+        OldServer(member.name, member.address, server.port)
+        for member in members
+        if not member.status.is_gone
+        and is_consul(member.tags) == of_consul
+        and (server := read_any_server(member.tags))
+    ]
+
+
+def is_in_use(client: Client) -> bool:
+    """Whether the token can see a key or a service, and no switch is under way."""
+    keys = read(client, "/v1/kv/", keys=True, separator="/") or ()
+    services = read(client, "/v1/catalog/services").keys() - {"consul"}
+    return PLAN_KEY not in keys and bool(keys or services)
 
 
 def gossip_keys_of(client: Client) -> frozenset[str] | None:
@@ -191,11 +207,13 @@ class Source:
     def write_plan(self, plan: Plan) -> None:
         self.direct.put(PLAN_PATH, body=msgspec.json.encode(plan), timeout=TIMEOUT_S)
 
-    def save(self, path: Path) -> None:
-        """Write a snapshot of the server's own state, which needs no leader."""
+    def save(self, file: BinaryIO) -> None:
+        """Fill the file with a snapshot of the server's own state, which needs no leader."""
         pieces = self.direct.stream("/v1/snapshot", {"stale": True}, timeout=SNAPSHOT_TIMEOUT_S)
-        with open(path, "wb", opener=open_private) as file:
-            file.writelines(pieces)
+        file.seek(0)
+        file.truncate()
+        file.writelines(pieces)
+        file.flush()
 
 
 class Target(Client):
@@ -258,9 +276,9 @@ class Target(Client):
             raise AnotherRun
         return int(answer.json()["Results"][0]["KV"]["ModifyIndex"])
 
-    def restore(self, path: Path, plan_index: int) -> None:
+    def restore(self, file: BinaryIO, plan_index: int) -> None:
         """Restore a snapshot, unless the plan has changed."""
-        with path.open("rb") as file:
-            condition = {"key": PLAN_KEY, "cas": plan_index}
-            if self.put("/v1/snapshot", condition, body=file, accept=(200, 409)).status == 409:
-                raise AnotherRun
+        file.seek(0)
+        condition = {"key": PLAN_KEY, "cas": plan_index}
+        if self.put("/v1/snapshot", condition, body=file, accept=(200, 409)).status == 409:
+            raise AnotherRun

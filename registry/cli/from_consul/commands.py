@@ -5,11 +5,9 @@ from __future__ import annotations
 import os
 import tempfile
 import textwrap
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from functools import cache
-from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import msgspec
 
@@ -20,6 +18,7 @@ from registry.cli.from_consul.clusters import (
     Source,
     Target,
     facts_of,
+    is_in_use,
     members_of,
     runs_consul,
 )
@@ -113,7 +112,8 @@ def run(call: Invocation) -> None:
     from-consul` first.
 
     $ registry from-consul run -http-addr=new1:8500 \\
-    $     -stop-command='ssh {address} sudo systemctl stop consul' http://consul1:8500
+    $     -stop-command='ssh {address} sudo systemctl disable --now consul' \\
+    $     http://consul1:8500
     """
     source, target = _clusters(call)
     _validate_target(target)
@@ -140,9 +140,13 @@ def run(call: Invocation) -> None:
             if isinstance(error, AnotherRun) or not switching.has_way_back:
                 raise
             raise CommandError(f"{str(error) or 'Interrupted.'}\n{WAY_BACK}") from error
+    say_now("The switch is complete.\n")
+    say_styled("Now make sure that Consul's servers never start again.", "1;33")
     say_now(
-        "The switch is complete. Disable Consul's service on the old servers: they must not start\n"
-        "again. Next: registry from-consul status"
+        "If they do, clients may write to them, and those writes are lost. On each old server:\n"
+        "  1. systemctl disable --now consul\n"
+        "  2. Rename the directory raft in Consul's data directory. Keep it for the way back.\n"
+        "Next: registry from-consul status"
     )
 
 
@@ -151,13 +155,13 @@ def status(call: Invocation) -> int:
     """Shows which agents of the pool still run Consul, and what to do next. The token needs to
     read all nodes.
 
-    The exit status is 0 if no agent runs Consul, 2 if some do, 3 if a Consul server is alive
-    beside the new servers, and 1 if the command itself failed.
+    The exit status is 0 if no agent runs Consul, 2 if some do or the switch has not happened,
+    3 if a Consul server is alive beside the new servers, and 1 if the command itself failed.
     """
     call.validate_argument_count(0)
     with fails_as("Error retrieving members"):
         members = members_of(call.client)
-    agents, stage = agents_of(members), stage_of(members)
+        agents, stage = agents_of(members), stage_of(members, lambda: is_in_use(call.client))
     if call["format"] == "json":
         _print_json({"Stage": stage, "Next": ADVICE[stage], "Agents": agents})
     else:
@@ -165,9 +169,10 @@ def status(call: Invocation) -> int:
         rows = [(each.name, each.address, each.role, each.version, each.status) for each in old]
         if rows:
             print(table([("Node", "Address", "Type", "Consul", "Status"), *rows]), end="\n\n")
-        print(f"{len(old)} of {len(agents)} agents run Consul.")
+        if stage is not Stage.NOT_JOINED:
+            print(f"{len(old)} of {len(agents)} agents run Consul.")
         print(textwrap.fill(ADVICE[stage], _WIDTH))
-    return {Stage.DONE: 0, Stage.NOT_JOINED: 0, Stage.SPLIT: 3}.get(stage, 2)
+    return {Stage.DONE: 0, Stage.SPLIT: 3}.get(stage, 2)
 
 
 def _clusters(call: Invocation) -> tuple[Source, Target]:
@@ -191,13 +196,12 @@ def _validate_target(target: Target) -> None:
         raise CommandError(f"{target.url} is not one of the new servers. Name one with -http-addr.")
 
 
-@contextmanager
-def _scratch_file() -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="registry-from-consul-") as directory:
-        yield Path(directory, "consul.snap")
+def _scratch_file() -> BinaryIO:
+    """A snapshot has all tokens. A file without a name is gone even after SIGKILL."""
+    return tempfile.TemporaryFile()
 
 
-def _findings(source: Source, target: Target | None, snapshot: Path) -> list[Finding]:
+def _findings(source: Source, target: Target | None, snapshot: BinaryIO) -> list[Finding]:
     with fails_as("Error reading Consul"):
         old = survey_source(source, snapshot)
     with fails_as("Error reading the new servers"):

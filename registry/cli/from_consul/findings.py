@@ -92,6 +92,8 @@ class SourceSurvey:
     #: The answers of `/v1/acl/token/self` and `/v1/acl/replication`.
     token: Mapping[str, Any] | None = None
     replication: Mapping[str, Any] = field(default_factory=dict)
+    #: Which of the tokens "agent" and "default" the leader uses.
+    own_tokens: Collection[str] = ()
     datacenters: Sequence[str] = ()
     peerings: Sequence[str] = ()
     namespaces: Sequence[str] = ()
@@ -113,6 +115,8 @@ class TargetSurvey:
     #: Whether the bridge has a `client_ca_file`.
     trusts_old_roots: bool = False
     token: Mapping[str, Any] | None = None
+    #: Which of the tokens "agent" and "default" its configuration has.
+    own_tokens: Collection[str] = ()
     has_leader: bool = True
     gossip_keys: frozenset[str] | None = field(default=frozenset(), repr=False)
     #: Something that the restore would destroy, or "".
@@ -126,11 +130,16 @@ def findings_of(source: SourceSurvey, target: TargetSurvey | None) -> list[Findi
         found.append(
             Finding(Level.NOTE, "new-servers", "The new servers were not checked.", remedy)
         )
+        if source.settings.signs_certificates:
+            text = "The clients may get their certificates by auto_encrypt. The bridge serves that."
+            remedy = "Give the new servers auto_encrypt.allow_tls, and the bridge a client_ca_file."
+            found.append(Finding(Level.NOTE, "auto-encrypt", text, remedy))
     else:
         found += [
             *_new_servers(source, target),
             *_bridges(source, target),
             *_settings(source, target),
+            *_own_tokens(source, target),
         ]
     return sorted(found, key=lambda finding: list(Level).index(finding.level))
 
@@ -223,10 +232,6 @@ def _clients(source: SourceSurvey) -> Iterator[Finding]:
             f"Network segments are not supported: {_some(segments)}.",
             "Move their agents to the default segment.",
         )
-    if source.settings.signs_certificates:
-        text = "The clients may get their certificates by auto_encrypt. The bridge serves that."
-        remedy = "Give the new servers auto_encrypt.allow_tls, and the bridge a client_ca_file."
-        yield Finding(Level.NOTE, "auto-encrypt", text, remedy)
     if source.settings.has_auto_config:
         yield Finding(
             Level.WARNING,
@@ -413,6 +418,25 @@ def _settings(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
             "The new servers do not have the same gossip keys as Consul.",
             "Use `registry keyring` until it lists the keys of `consul keyring -list`.",
         )
+
+
+def _own_tokens(source: SourceSurvey, target: TargetSurvey) -> Iterator[Finding]:
+    """A token that was set over HTTP is not in the configuration that the new servers have got."""
+    effects = {
+        "default": "DNS and other requests without a token would be denied there",
+        "agent": "the new servers could not update their own nodes",
+    }
+    for kind, effect in effects.items():
+        # The default token also serves as the agent token.
+        if kind in source.own_tokens and {kind, "default"}.isdisjoint(target.own_tokens):
+            yield Finding(
+                Level.WARNING,
+                f"{kind}-token",
+                f"{source.settings.name} has the token acl.tokens.{kind}, but the configuration "
+                f"of {target.settings.name} does not, so {effect}.",
+                "Set it on all new servers. After `consul acl set-agent-token` with persistence, "
+                "it is in acl-tokens.json in Consul's data directory.",
+            )
 
 
 def _is_management(token: Mapping[str, Any] | None) -> bool:

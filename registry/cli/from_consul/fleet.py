@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
+from registry.cli.from_consul.steps import LOST_WRITES
 from registry.membership.agent_tags import is_consul, is_server
 from registry.values.members import Member, MemberStatus
 
@@ -32,12 +33,11 @@ class Stage(enum.Enum):
 ADVICE = {
     Stage.BEFORE: "The servers run Consul. Next: registry from-consul check URL",
     Stage.NOT_JOINED: (
-        "This pool has had no Consul agent lately. If these servers are waiting for the switch, "
-        "next: registry from-consul run URL"
+        "These servers have not taken over from Consul: they are alone in their pool, and have no "
+        "data of a complete switch. Next: registry from-consul run URL"
     ),
     Stage.SPLIT: (
-        "A Consul server is alive in this pool, and Consul's clients may read old data from it. "
-        "Stop it, disable its service, and run: registry force-leave NAME"
+        f"A Consul server is alive in this pool. {LOST_WRITES} Then run: registry force-leave NAME"
     ),
     Stage.CLIENTS: (
         "Next: replace Consul's clients, one at a time (registry docs from-consul). Leave the "
@@ -66,7 +66,8 @@ def agents_of(members: Sequence[Member]) -> list[Agent]:
     return sorted(agents, key=lambda agent: (agent.program, agent.role != "server", agent.name))
 
 
-def stage_of(members: Sequence[Member]) -> Stage:
+def stage_of(members: Sequence[Member], is_in_use: Callable[[], bool]) -> Stage:
+    """`is_in_use` decides about a pool of only our servers, which may never have had clients."""
     old = [member for member in members if is_consul(member.tags)]
     new = [member for member in members if not is_consul(member.tags)]
     if not any(is_server(member.tags) for member in new):
@@ -76,6 +77,6 @@ def stage_of(members: Sequence[Member]) -> Stage:
     # A failed client may return, and then needs the bridge.
     if any(not is_server(member.tags) and not member.status.is_gone for member in old):
         return Stage.CLIENTS
-    if not old and all(is_server(member.tags) for member in new):
+    if not old and all(is_server(member.tags) for member in new) and not is_in_use():
         return Stage.NOT_JOINED
     return Stage.DONE

@@ -41,6 +41,8 @@ from dataclasses import dataclass
 
 import msgspec
 
+from registry.membership.addresses import Address, format_address
+
 #: The key of the `Plan`, in both clusters.
 PLAN_KEY = "registry-from-consul"
 
@@ -52,12 +54,36 @@ COPY_USABLE_S = 300
 
 
 class OldServer(msgspec.Struct, frozen=True):
-    """A server in Consul's Raft configuration. `port` is its RPC port."""
+    """A server in Consul's Raft configuration. `port` is its RPC port.
+
+    If gossip does not know the server, its name is its address.
+    """
 
     name: str
     host: str
     port: int
     is_voter: bool = True
+
+    @property
+    def address(self) -> Address:
+        return self.host, self.port
+
+
+def with_names(servers: Iterable[OldServer], known: Iterable[OldServer]) -> tuple[OldServer, ...]:
+    """Give each server that gossip has forgotten the name of the known one at its address."""
+    names = {each.address: each.name for each in known}
+    return tuple(
+        msgspec.structs.replace(each, name=names.get(each.address, each.name))
+        if each.name == format_address(each.address)
+        else each
+        for each in servers
+    )
+
+
+def merged(earlier: Iterable[OldServer], current: Iterable[OldServer]) -> tuple[OldServer, ...]:
+    """Return both, with each address and each name once."""
+    by_address = {each.address: each for each in (*earlier, *current)}
+    return tuple({each.name: each for each in by_address.values()}.values())
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -153,6 +179,13 @@ SECOND_VOTER = (
 )
 
 
+LOST_WRITES = (
+    "Consul's clients may use it, and what they write there is lost to the new servers. Stop it at "
+    'once, and disable its service. To rescue those writes, first read "If an old server '
+    'returns" in `registry docs from-consul`.'
+)
+
+
 def next_step(seen: Observation) -> Step:
     if seen.has_joined:
         return _after_join(seen)
@@ -235,15 +268,18 @@ def _without_leader(seen: Observation) -> Step:
     return Step(Action.REFUSE, reason=reason)
 
 
+def split_text(running: Iterable[str]) -> str:
+    return (
+        f"The new servers are in a pool with other agents, and Consul runs on {_listed(running)}.\n"
+        f"If the switch has happened: {LOST_WRITES}\n"
+        "If not, start the new servers again with empty data directories, joined only to each "
+        "other."
+    )
+
+
 def _after_join(seen: Observation) -> Step:
     if seen.running:
-        reason = (
-            f"The new servers are in a pool with other agents, and Consul runs on "
-            f"{_listed(seen.running)}. If the switch has happened, stop Consul there at once and "
-            "disable its service. If not, start the new servers again with empty data directories, "
-            "joined only to each other."
-        )
-        return Step(Action.REFUSE, reason=reason)
+        return Step(Action.REFUSE, reason=split_text(seen.running))
     if seen.plan is not None and not seen.plan.copied_index:
         reason = (
             "Other agents have joined the new servers before these had a verified copy. Stop the "

@@ -5,17 +5,18 @@ from __future__ import annotations
 import math
 import shlex
 import socket
-import subprocess
+import threading
 import time
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from itertools import compress
 
 from registry.cli.command import CommandError
 from registry.cli.from_consul.steps import OldServer
 from registry.cli.output import say_now
 from registry.cli.processes import exit_text
+from registry.programs.program import Program
 
 #: Consul has no blocking read for the state of a process or of Raft.
 POLL_S = 0.05
@@ -27,6 +28,9 @@ CONNECT_TIMEOUT_S = 1.5
 SILENT_TIMEOUT_S = 0.2
 
 STOP_TIMEOUT_S = 60.0
+
+#: From SIGTERM to SIGKILL for a stop command. `sudo` can pass on only the former.
+GRACE_S = 0.5
 
 HOW_TO_STOP = (
     "Send SIGKILL, or SIGTERM unless leave_on_terminate is set, and see that nothing starts it\n"
@@ -40,7 +44,7 @@ class OldServers:
     def __init__(self, stop_command: str = "") -> None:
         """Without a command, the operator stops them."""
         self.stop_command = stop_command
-        self._stopped: set[OldServer] = set()
+        self._stopped: set[str] = set()
         self._silent: set[OldServer] = set()
 
     def running(self, servers: Iterable[OldServer]) -> frozenset[str]:
@@ -67,17 +71,22 @@ class OldServers:
 
         Raises `CommandError` if a server does not stop, or was stopped before and is back.
         """
-        if again := sorted(server.name for server in servers if server in self._stopped):
-            raise CommandError(
-                f"Consul was started again on {', '.join(again)}. Stop it so that its "
-                "supervisor does not restart it, such as with `systemctl stop`."
-            )
+        names = [server.name for server in servers]
+        self.validate_not_back(names)
         stopping = self._stop_by_command if self.stop_command else self._stop_by_hand
         with closing(stopping(servers)) as waits:
             if any(self.running(watched) for _ in waits):
                 return False
-        self._stopped.update(servers)
+        self._stopped.update(names)
         return True
+
+    def validate_not_back(self, running: Iterable[str]) -> None:
+        """Raise `CommandError` if one of the servers with these names was stopped before."""
+        if again := sorted(self._stopped.intersection(running)):
+            raise CommandError(
+                f"Consul was started again on {', '.join(again)}. Stop it so that its "
+                "supervisor does not restart it, such as with `systemctl disable --now`."
+            )
 
     def _stop_by_hand(self, servers: Sequence[OldServer]) -> Generator[None, None, None]:
         """Yields while a server still runs."""
@@ -93,20 +102,20 @@ class OldServers:
 
         A command's status counts only while its server runs: `ssh HOST poweroff` fails.
         """
-        commands = {
-            server.name: subprocess.Popen(
-                command_line(self.stop_command, server), shell=True, stdin=subprocess.DEVNULL
-            )
-            for server in servers
-        }
-        try:
+        with ExitStack() as stack:
+            commands = {
+                server.name: stack.enter_context(
+                    closing(_Command(command_line(self.stop_command, server)))
+                )
+                for server in servers
+            }
             for _ in polls(STOP_TIMEOUT_S):
-                statuses = {name: command.poll() for name, command in commands.items()}
+                statuses = {name: command.status() for name, command in commands.items()}
                 left = sorted(self.running(servers))
                 if not left and None not in statuses.values():
                     return
                 if failed := next((name for name in left if statuses[name]), None):
-                    reason = exit_text(commands[failed].returncode)
+                    reason = exit_text(statuses[failed] or 0)
                     raise CommandError(f"The stop command for {failed} failed: {reason}.")
                 yield
             raise CommandError(
@@ -115,10 +124,28 @@ class OldServers:
                 if left
                 else f"The stop command has not ended within {STOP_TIMEOUT_S:.0f} s."
             )
-        finally:
-            for command in commands.values():
-                command.kill()
-                command.wait()
+
+
+class _Command:
+    """A shell command that ends with its step. Later, it could stop a server that leads by then."""
+
+    def __init__(self, line: str) -> None:
+        self._ended = threading.Event()
+        self._program = Program(
+            ["/bin/sh", "-c", line],
+            shares_terminal=True,  # ssh and sudo may ask for a password
+            keeps_background=True,
+            grace_s=GRACE_S,
+            on_end=self._ended.set,
+        )
+
+    def status(self) -> int | None:
+        """Return the exit status, or None while the command runs."""
+        return self._program.wait() if self._ended.is_set() else None
+
+    def close(self) -> None:
+        self._program.stop()
+        self._ended.wait()
 
 
 def command_line(template: str, server: OldServer) -> str:

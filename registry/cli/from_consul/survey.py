@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from pathlib import Path
-from typing import Any
+from contextlib import suppress
+from typing import Any, BinaryIO
 
 from registry.cli.command import CommandError
 from registry.cli.from_consul.clusters import (
+    TIMEOUT_S,
     Source,
     Target,
     facts_of,
@@ -23,12 +24,16 @@ from registry.cli.from_consul.stopping import OldServers
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.membership.addresses import parse_address
 from registry.membership.agent_tags import read_server
+from registry.values.acl import ANONYMOUS_ACCESSOR
 from registry.values.members import MemberStatus
 
 BRIDGE = "consul-bridge"
 
+#: The tokens of an agent, and their names in `DebugConfig`. Ours show "" for one that is not set.
+_OWN_TOKENS = {"agent": "ACLAgentToken", "default": "ACLToken"}
 
-def survey_source(source: Source, snapshot: Path) -> SourceSurvey:
+
+def survey_source(source: Source, snapshot: BinaryIO) -> SourceSurvey:
     """`snapshot` is a scratch file. Raises `CommandError` if the source cannot be read at all."""
     entry = source.client
     try:
@@ -50,6 +55,7 @@ def survey_source(source: Source, snapshot: Path) -> SourceSurvey:
             greeting=greet(*parse_address(leader_address), has_tls=settings.has_tls),
             is_leader_readable=leader is not None,
             token=read(client, "/v1/acl/token/self") if settings.has_acls else None,
+            own_tokens=_tokens_in_use(client, settings),
             datacenters=read(client, "/v1/catalog/datacenters"),
             replication=_optional(client, "/v1/acl/replication") or {},
             peerings=[each["Name"] for each in _optional(client, "/v1/peerings") or ()],
@@ -73,7 +79,29 @@ def survey_source(source: Source, snapshot: Path) -> SourceSurvey:
             "policy global-management."
         ) from error
     except AgentUnreachable as error:
-        raise CommandError(f"Consul cannot be reached: {error}") from error
+        text = f"Consul cannot be reached: {error}"
+        if "mismatch" in text:
+            text += (
+                "\nGive a name of its certificate. That of `consul tls cert create -server` needs "
+                "-source-tls-server-name=server.DATACENTER.consul."
+            )
+        raise CommandError(text) from error
+
+
+def _tokens_in_use(client: Client, settings: AgentSettings) -> frozenset[str]:
+    """Tell from their effects which tokens a server has. Consul does not show which are set."""
+    if not settings.has_acls:
+        return frozenset()
+    kinds = set()
+    with suppress(ApiError):
+        own = client.get("/v1/acl/token/self", headers={"X-Consul-Token": ""}, timeout=TIMEOUT_S)
+        if own.json()["AccessorID"] != ANONYMOUS_ACCESSOR:
+            kinds.add("default")
+    # The leader registers a node without these. The agent adds them, which needs node:write.
+    node = (read(client, f"/v1/catalog/node/{settings.name}") or {}).get("Node") or {}
+    if settings.default_policy == "deny" and node.get("TaggedAddresses"):
+        kinds.add("agent")
+    return frozenset(kinds)
 
 
 def _optional(client: Client, path: str) -> Any:
@@ -96,13 +124,14 @@ def _residents(client: Client, node: str) -> list[str]:
     ]
 
 
-def _try_snapshot(source: Source, path: Path) -> Trial:
+def _try_snapshot(source: Source, file: BinaryIO) -> Trial:
     # Late: it loads most of the agent, which a resumed run cannot wait for.
     from registry.app.snapshot_records import consul_report
 
-    source.save(path)
-    report = consul_report(path)
-    return Trial(size_bytes=path.stat().st_size, report=report)
+    source.save(file)
+    size_bytes = file.tell()
+    file.seek(0)
+    return Trial(size_bytes=size_bytes, report=consul_report(file))
 
 
 def settings_of(facts: Mapping[str, Any]) -> AgentSettings:
@@ -134,7 +163,8 @@ def settings_of(facts: Mapping[str, Any]) -> AgentSettings:
 
 
 def survey_target(target: Target) -> TargetSurvey:
-    settings, members = settings_of(facts_of(target)), members_of(target)
+    facts, members = facts_of(target), members_of(target)
+    settings = settings_of(facts)
     has_leader = bool(read(target, "/v1/status/leader"))
     plugins = {each["Name"]: each["Settings"] for each in read(target, "/v1/agent/plugins")}
     return TargetSurvey(
@@ -146,6 +176,7 @@ def survey_target(target: Target) -> TargetSurvey:
             for member in members
             if member.status is MemberStatus.ALIVE and (server := read_server(member.tags))
         },
+        own_tokens={kind for kind, name in _OWN_TOKENS.items() if facts["DebugConfig"][name]},
         trusts_old_roots=bool((plugins.get(BRIDGE) or {}).get("client_ca_file")),
         token=read(target, "/v1/acl/token/self") if settings.has_acls and has_leader else None,
         gossip_keys=gossip_keys_of(target) if settings.is_encrypted else frozenset(),

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import dataclasses
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
-from typing import TypeVar
+from typing import BinaryIO, TypeVar
 
 import msgspec
 
@@ -22,6 +22,7 @@ from registry.cli.from_consul.clusters import (
     facts_of,
     gossip_keys_of,
     members_of,
+    servers_in,
 )
 from registry.cli.from_consul.steps import (
     Action,
@@ -30,7 +31,10 @@ from registry.cli.from_consul.steps import (
     OldServer,
     Plan,
     Step,
+    merged,
     next_step,
+    split_text,
+    with_names,
 )
 from registry.cli.from_consul.stopping import HOW_TO_STOP, OldServers, polls
 from registry.cli.from_consul.witnesses import confirm_event_time
@@ -50,6 +54,9 @@ from registry.values.members import MemberStatus
 #: How long a state may last that should pass by itself. Consul's elections take up to 10 s, and
 #: gossip needs as long to find a stopped member.
 PATIENCE_S = 45.0
+
+#: A longer wait is explained. Writes may be paused meanwhile.
+SILENCE_S = 2.0
 
 #: How many client agents the plan lists.
 SEEDS_MAX = 8
@@ -76,7 +83,7 @@ class Switch:
         validate: Callable[[], None],
         ignores_differences: bool,
         trusts_copy: bool,
-        snapshot: Path,
+        snapshot: BinaryIO,
     ) -> None:
         """`validate` raises `CommandError` if the switch must not begin. `snapshot` is scratch."""
         self._source, self._target, self._validate = source, target, validate
@@ -96,6 +103,8 @@ class Switch:
             self._validate()  # it explains better than the steps why a first run cannot begin
         while True:
             seen, step = self._await_step()
+            if step.action in (Action.ANNOUNCE, Action.STOP_SPARE, Action.PAUSE):
+                self._old.validate_not_back(seen.running)  # now, while Consul takes writes
             match step.action:
                 case Action.ANNOUNCE:
                     self._announce(seen)
@@ -124,19 +133,22 @@ class Switch:
                     raise CommandError(step.reason)
 
     def _await_step(self) -> tuple[Observation, Step]:
-        reason = ""
+        reason, began, said = "", time.monotonic(), set[str]()
         for _ in polls(PATIENCE_S):
             seen = _patiently(self._observe)
             step = next_step(seen)
             if step.action is not Action.WAIT:
                 return seen, step
             reason = step.reason
+            if reason not in said and time.monotonic() - began >= SILENCE_S:
+                said.add(reason)
+                say_now(f"    Waiting: {reason}")
         raise CommandError(reason)
 
     def _observe(self) -> Observation:
         known = self._target.plan()[0]
         is_over = known is not None and known.copied_index and not self._old.running(known.servers)
-        leader = None if is_over else self._source.leader(known)  # a request could only time out
+        leader = None if is_over else self._source_leader(known)  # a request could only time out
         plans = (known, leader.plan if leader else None)
         servers = [server for plan in plans if plan for server in plan.servers]
         running = self._old.running([*servers, *(leader.peers if leader else ())])
@@ -154,6 +166,16 @@ class Switch:
             is_copy_trusted=self._trusts_copy,
             now=time.time(),
         )
+
+    def _source_leader(self, plan: Plan | None) -> Leader | None:
+        """Consul adds each server of its pool to Raft, so it may list ours among its peers."""
+        if (leader := self._source.leader(plan)) is None:
+            return None
+        members = _patiently(lambda: members_of(self._target))
+        ours = {server.address for server in servers_in(members, of_consul=False)}
+        known = [server for each in (leader.plan, plan) if each for server in each.servers]
+        peers = [peer for peer in leader.peers if peer.address not in ours]
+        return dataclasses.replace(leader, peers=with_names(peers, known))
 
     def _is_witnessed(self, plan: Plan | None) -> bool:
         if plan is None or not plan.copied_index:
@@ -185,7 +207,7 @@ class Switch:
             leader_url=direct.settings.address,
             leader_tls_name=direct.settings.tls_server_name,
             term=leader.last_log_term,
-            servers=tuple({each.name: each for each in (*earlier, *leader.peers)}.values()),
+            servers=merged(earlier, leader.peers),
             seeds=tuple(comparison.sample(clients, SEEDS_MAX)),
         )
         self._target.replace_plan(plan, seen.plan_index)
@@ -276,7 +298,7 @@ class Switch:
     def _await_step_down(self, before: Leader) -> Leader | None:
         """Return the leader when it has stepped down, or None if it has not stayed frozen."""
         for _ in polls(PATIENCE_S):
-            now = self._source.leader(before.plan)
+            now = self._source_leader(before.plan)
             if now is None or not now.is_last_leader or now.applied_index != before.applied_index:
                 return None
             if self._old.running(now.peers) - {now.name}:
@@ -334,8 +356,11 @@ class Switch:
         self.has_way_back = False
         if self._paused_at is not None:
             say_now(f"    Writes were paused for {time.monotonic() - self._paused_at:.1f} s.")
+        members = members_of(self._target)
+        if running := self._old.running(servers_in(members, of_consul=True)):
+            raise CommandError(split_text(running))
         say_outline("Removing the old servers from the pool")
-        for member in members_of(self._target):
+        for member in members:
             if is_consul_server(member.tags) and not member.status.is_gone:
                 self._target.put(key_path("/v1/agent/force-leave", member.name), timeout=TIMEOUT_S)
         self._target.delete(PLAN_PATH, timeout=TIMEOUT_S)

@@ -81,8 +81,9 @@ class ConsulServers:
             return
         if has_server(self._live.running.serf.members):
             self._live.log.error(
-                "a Consul server runs in this pool, and Consul's agents may get old data from it; "
-                "stop it, disable its service, and run `registry force-leave %s`: address=%s",
+                "a Consul server runs in this pool, and what Consul's agents write to it is lost "
+                "(to rescue that, see `registry docs from-consul`); stop it, disable its service, "
+                "and run `registry force-leave %s`: address=%s",
                 server.name,
                 server.address,
             )

@@ -144,6 +144,24 @@ def test_clients_of_auto_encrypt_need_their_old_roots() -> None:
     source, target = replace(SOURCE, settings=settings), replace(TARGET, settings=settings)
     assert problems(source, target) == ["blocker auto-encrypt"]
     assert problems(source, replace(target, trusts_old_roots=True)) == []
+    for ready, has_note in ((None, True), (replace(target, trusts_old_roots=True), False)):
+        assert any(each.topic == "auto-encrypt" for each in findings_of(source, ready)) is has_note
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours", "expected"),
+    [
+        ({"agent", "default"}, set(), ["warning default-token", "warning agent-token"]),
+        ({"agent", "default"}, {"agent"}, ["warning default-token"]),
+        ({"agent", "default"}, {"default"}, []),
+        ({"agent"}, {"agent"}, []),
+    ],
+)
+def test_the_new_servers_need_the_tokens_of_the_old_ones(
+    theirs: set[str], ours: set[str], expected: list[str]
+) -> None:
+    source, target = replace(SOURCE, own_tokens=theirs), replace(TARGET, own_tokens=ours)
+    assert problems(source, target) == expected
 
 
 @pytest.mark.parametrize(
@@ -182,7 +200,11 @@ def test_settings_are_found_where_each_version_has_them(config: dict[str, Any]) 
     ],
 )
 def test_the_stage_of_a_pool(members: list[Member], stage: Stage) -> None:
-    assert stage_of(members) is stage
+    assert stage_of(members, lambda: False) is stage
+
+
+def test_servers_without_clients_are_done_when_they_are_in_use() -> None:
+    assert stage_of([new("s9")], lambda: True) is Stage.DONE
 
 
 def test_agents_are_listed_with_their_program_and_version() -> None:

@@ -2,16 +2,28 @@
 
 from __future__ import annotations
 
+import io
+import os
 import shlex
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import BinaryIO
 
 import pytest
 from msgspec.structs import replace
 
 from registry.cli.command import CommandError
-from registry.cli.from_consul.clusters import PLAN_PATH, AnotherRun, Source, Target
+from registry.cli.from_consul.clusters import (
+    PLAN_PATH,
+    AnotherRun,
+    Source,
+    Target,
+    is_in_use,
+    members_of,
+)
+from registry.cli.from_consul.commands import _scratch_file
 from registry.cli.from_consul.comparison import (
     Question,
     details_of,
@@ -21,11 +33,12 @@ from registry.cli.from_consul.comparison import (
     sample,
 )
 from registry.cli.from_consul.server_port import Greeting, greet
-from registry.cli.from_consul.steps import OldServer, Plan
+from registry.cli.from_consul.steps import Leader, OldServer, Plan
 from registry.cli.from_consul.stopping import OldServers, command_line
 from registry.cli.from_consul.switch import Switch
-from registry.client import ApiError
+from registry.client import ApiError, Settings
 from registry.testing.process import AgentProcess
+from registry.values.members import Member, MemberStatus
 
 PLAN = Plan(leader="a", leader_url="a:8500", term=4, servers=())
 
@@ -81,11 +94,21 @@ def target(agent: AgentProcess) -> Iterator[Target]:
     target.delete(PLAN_PATH)
 
 
+@pytest.fixture
+def snapshot() -> Iterator[BinaryIO]:
+    with _scratch_file() as file:
+        yield file
+
+
+def test_the_snapshot_has_no_name_that_a_crash_could_leave(snapshot: BinaryIO) -> None:
+    assert os.fstat(snapshot.fileno()).st_nlink == 0
+
+
 def test_a_claim_keeps_another_run_from_writing_and_restoring(
-    target: Target, tmp_path: Path
+    target: Target, snapshot: BinaryIO
 ) -> None:
-    snapshot = tmp_path / "a.snap"
-    snapshot.write_bytes(b"".join(target.stream("/v1/snapshot")))
+    snapshot.write(bytes(1 << 20))  # an earlier, longer one
+    Source(target.settings).save(snapshot)
     first = target.replace_plan(PLAN, target.plan()[1])
     second = target.replace_plan(PLAN, first)
     with pytest.raises(AnotherRun):
@@ -98,18 +121,114 @@ def test_a_claim_keeps_another_run_from_writing_and_restoring(
     assert target.written_key() == ""
 
 
-def test_a_join_is_not_repeated_while_an_old_server_runs_again(
-    target: Target, tmp_path: Path
-) -> None:
-    switch = Switch(
-        Source(target.settings),
+class Answering(Source):
+    """A Consul whose leader gives these answers, the last one for ever."""
+
+    def __init__(self, *leaders: Leader | None) -> None:
+        super().__init__(Settings("127.0.0.1:1"))
+        self._leaders = list(leaders)
+
+    def leader(self, plan: Plan | None) -> Leader | None:
+        return self._leaders.pop(0) if len(self._leaders) > 1 else self._leaders[0]
+
+
+def leader_of(*peers: OldServer, plan: Plan | None = None) -> Leader:
+    return Leader(
+        name=peers[0].name,
+        is_leading=True,
+        last_log_term=4,
+        commit_index=9,
+        applied_index=9,
+        event_time=1,
+        peers=peers,
+        plan=plan,
+    )
+
+
+def switch_of(source: Source, target: Target, old: OldServers | None = None) -> Switch:
+    return Switch(
+        source,
         target,
-        OldServers(),
+        old or OldServers(),
         validate=lambda: None,
         ignores_differences=False,
         trusts_copy=False,
-        snapshot=tmp_path / "a.snap",
+        snapshot=io.BytesIO(),
     )
+
+
+@pytest.fixture
+def running() -> Iterator[list[OldServer]]:
+    """The servers a and b. Nothing accepts, so each poll stays in the backlog."""
+    with ExitStack() as stack:
+        ports = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in "ab"]
+        yield [OldServer(name, *port.getsockname()) for name, port in zip("ab", ports, strict=True)]
+
+
+def test_the_peers_of_consul_are_neither_ours_nor_nameless(
+    agent: AgentProcess, target: Target, running: list[OldServer]
+) -> None:
+    a, b = running
+    ours = OldServer(agent.name, agent.address, agent.ports["server"], is_voter=False)
+    nameless = replace(b, name=f"{b.host}:{b.port}")
+    source = Answering(leader_of(a, nameless, ours, plan=replace(PLAN, servers=(a, b))))
+    assert switch_of(source, target)._observe().running == {"a", "b"}
+
+
+def test_a_server_that_is_back_ends_the_run_before_the_next_pause(
+    target: Target, running: list[OldServer]
+) -> None:
+    old = OldServers("true")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        old.stop([OldServer("a", *closed.getsockname())])
+    before = target.plan()
+    with pytest.raises(CommandError, match="was started again on a"):
+        switch_of(Answering(leader_of(*running)), target, old).run()
+    assert target.plan() == before
+
+
+def test_a_long_wait_is_explained_once(
+    target: Target,
+    running: list[OldServer],
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.setattr("registry.cli.from_consul.switch.SILENCE_S", 0)
+    switch_of(Answering(None, None, leader_of(*running)), target)._await_step()
+    assert capfd.readouterr().out.count("Waiting: No Consul server that answers") == 1
+
+
+def test_the_switch_is_not_complete_while_a_consul_server_runs_in_the_pool(
+    target: Target, running: list[OldServer], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (member,) = members_of(target)
+    tags = {"role": "consul", "dc": "dc1", "vsn": "2", "build": "1.7.3:abc"}
+    back = Member("a", "127.0.0.1", 8301, tags | {"port": str(running[0].port)}, MemberStatus.ALIVE)
+    monkeypatch.setattr("registry.cli.from_consul.switch.members_of", lambda _: [member, back])
+    target.delete(PLAN_PATH)
+    with pytest.raises(CommandError, match=r"Consul runs on a\.\n.* is lost"):
+        switch_of(Answering(None), target).run()
+
+
+def test_servers_are_not_in_use_until_the_switch_is_complete(target: Target) -> None:
+    target.kv_put("restored", b"1")
+    assert not is_in_use(target)
+    target.delete(PLAN_PATH)
+    assert is_in_use(target)
+
+
+def test_a_stop_command_ends_with_its_step(tmp_path: Path, running: list[OldServer]) -> None:
+    written = tmp_path / "pid"
+    line = f"sleep 600 & echo $! > {shlex.quote(str(written))}; wait"
+    with closing(OldServers(line)._stop_by_command(running[:1])) as waits:
+        next(None for _ in waits if written.exists() and written.read_text())
+    with pytest.raises(ProcessLookupError):
+        os.kill(int(written.read_text()), 0)
+
+
+def test_a_join_is_not_repeated_while_an_old_server_runs_again(target: Target) -> None:
+    switch = switch_of(Source(target.settings), target)
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         seed, back = f"127.0.0.1:{closed.getsockname()[1]}", OldServer("b", *listener.getsockname())

@@ -17,7 +17,9 @@ from registry.cli.from_consul.steps import (
     Observation,
     OldServer,
     Plan,
+    merged,
     next_step,
+    with_names,
 )
 
 NOW = 1_000_000.0
@@ -121,6 +123,15 @@ def test_next_step(observation: Observation, expected: str) -> None:
     names = "".join(server.name for server in step.servers)
     assert f"{step.action.name} {names}".strip() == expected
     assert bool(step.reason) == (step.action in (Action.WAIT, Action.REFUSE))
+
+
+def test_a_server_is_known_by_its_address() -> None:
+    named, nameless = (OldServer(name, "10.0.0.3", 8300) for name in ("c", "10.0.0.3:8300"))
+    assert with_names([nameless], [named]) == with_names([named], [nameless]) == (named,)
+    assert with_names([nameless], []) == (nameless,)
+    assert merged([nameless], [named]) == (named,)
+    moved = replace(named, host="10.0.0.4")
+    assert merged([named], [moved]) == (moved,)
 
 
 def test_no_state_leads_to_a_step_that_could_lose_a_write() -> None:

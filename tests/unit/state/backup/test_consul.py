@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from registry.app.snapshot_records import consul_report, read_state
+from registry.cli.commands.snapshot import verify
 from registry.errors import Corrupt, StorageError
 from registry.features.acl.state.login import find_rule
 from registry.features.mesh.entries import ENTRIES
@@ -48,12 +49,18 @@ SECRET = "the-secret"
 Convert = Callable[[Iterable[Record]], tuple[Replica, ConsulReport]]
 
 
+def report_of(path: Path) -> ConsulReport:
+    with path.open("rb") as archive:
+        return consul_report(archive)
+
+
 @pytest.fixture
 def convert(tmp_path: Path) -> Convert:
     def converted(records: Iterable[Record]) -> tuple[Replica, ConsulReport]:
         replica = Replica()
-        with (tmp_path / "state").open("w+b") as state:
-            report = read_state(write_records(tmp_path / "a.snap", records), state)
+        path = write_records(tmp_path / "a.snap", records)
+        with path.open("rb") as archive, (tmp_path / "state").open("w+b") as state:
+            report = read_state(archive, state)
             assert report is not None
             assert replica.restore(state.read()) is None
         return replica, report
@@ -276,7 +283,7 @@ def test_details_of_access_control(convert: Convert) -> None:
 def test_what_cannot_be_taken_is_refused_by_name(
     tmp_path: Path, records: list[Record], text: str
 ) -> None:
-    refusal = consul_report(write_records(tmp_path / "a", records)).refusal()
+    refusal = report_of(write_records(tmp_path / "a", records)).refusal()
     assert text in refusal
     assert SECRET not in refusal
     assert "\n" not in refusal
@@ -284,7 +291,7 @@ def test_what_cannot_be_taken_is_refused_by_name(
 
 def test_a_report_is_bounded(tmp_path: Path) -> None:
     records = [token(Type=f"type-{number}") for number in range(3 * FINDINGS_MAX)]
-    refused = consul_report(write_records(tmp_path / "a", records)).refused
+    refused = report_of(write_records(tmp_path / "a", records)).refused
     assert (len(refused), sum(each.count for each in refused)) == (FINDINGS_MAX + 1, len(records))
 
 
@@ -320,7 +327,17 @@ def deep(levels: int) -> Any:
 )
 def test_damaged_records(tmp_path: Path, tail: bytes, text: str) -> None:
     with pytest.raises(Corrupt, match=rf"^record 2 of state\.bin \(type \d+\): .*{text}"):
-        consul_report(write_state(tmp_path / "a", [*state_parts([key("a")]), tail]))
+        report_of(write_state(tmp_path / "a", [*state_parts([key("a")]), tail]))
+
+
+@pytest.mark.parametrize("read", [report_of, verify])
+def test_the_end_of_the_file_is_verified(tmp_path: Path, read: Callable[[Path], object]) -> None:
+    path = write_records(tmp_path / "a", [key("a")])
+    whole = path.read_bytes()
+    for damaged in (whole[:-4], whole[:-8] + bytes(8), whole + gzip.compress(bytes(2 << 20))):
+        path.write_bytes(damaged)
+        with pytest.raises(Corrupt, match="failed to decompress"):
+            read(path)
 
 
 def test_bombs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -328,13 +345,13 @@ def test_bombs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     header.type, header.size = tarfile.XHDTYPE, 1 << 32
     (tmp_path / "a").write_bytes(gzip.compress(header.tobuf()))
     with pytest.raises(Corrupt, match="a header is too large"):
-        consul_report(tmp_path / "a")
+        report_of(tmp_path / "a")
     monkeypatch.setattr("registry.state.backup.consul.stream.RECORD_BYTES_MAX", 1 << 17)
     with pytest.raises(Corrupt, match="more than 131072 bytes"):
-        consul_report(write_records(tmp_path / "a", [(2, [bytes(1000)] * 1000)]))
+        report_of(write_records(tmp_path / "a", [(2, [bytes(1000)] * 1000)]))
     monkeypatch.setattr("registry.agent.consul_snapshot.STATE_BYTES_MAX", 1 << 17)
     with pytest.raises(StorageError, match="needs room"):
-        consul_report(write_records(tmp_path / "a", [key(name, bytes(99_999)) for name in "abcd"]))
+        report_of(write_records(tmp_path / "a", [key(name, bytes(99_999)) for name in "abcd"]))
 
 
 def test_memory_does_not_grow_with_the_snapshot(
@@ -342,11 +359,11 @@ def test_memory_does_not_grow_with_the_snapshot(
 ) -> None:
     """`make campaign NAME=consul-snapshot` measures a whole server with 1,000,000 keys."""
     monkeypatch.setattr("registry.agent.snapshot_file._SPOOL_BYTES_MAX", 1)
-    consul_report(write_records(tmp_path / "a", []))  # loads the modules
+    report_of(write_records(tmp_path / "a", []))  # loads the modules
     path = write_records(tmp_path / "a", (key(str(at), bytes(20_000)) for at in range(500)))
     tracemalloc.start()
     try:
-        assert consul_report(path).taken == {"keys": 500}
+        assert report_of(path).taken == {"keys": 500}
         assert tracemalloc.get_traced_memory()[1] < 4 << 20  # of 10 MB
     finally:
         tracemalloc.stop()

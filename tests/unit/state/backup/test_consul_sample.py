@@ -122,8 +122,8 @@ async def test_the_order_of_tokens_tells_a_reader_nothing_of_secrets(agent: InPr
 
 
 def test_the_token_with_an_end_is_converted_on_any_date(tmp_path: Path) -> None:
-    with (tmp_path / "state").open("w+b") as state:
-        read_state(SAMPLE, state)
+    with SAMPLE.open("rb") as archive, (tmp_path / "state").open("w+b") as state:
+        read_state(archive, state)
         rows = [row for row in read_rows([state.read()]) if row.type == "ACLToken"]
     (token,) = (TOKENS.decode(row.value) for row in rows if EXPIRING in row.name)
     shown = json.loads(msgspec.json.encode(token_view(token)))
