@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from functools import partial
-from typing import Protocol
+from typing import Any, Protocol
 
 from msgspec.structs import asdict
 
@@ -14,7 +14,7 @@ from registry.plugins.record import PluginRecord
 
 
 class _Connection(ServerConnection, Protocol):
-    async def run(self, serve: Callable[[], Awaitable[None]]) -> str: ...
+    async def run(self, serve: Callable[[], Coroutine[Any, Any, None]]) -> str: ...
 
 
 class IsolatedServerProtocol(ServerProtocol, frozen=True, kw_only=True):

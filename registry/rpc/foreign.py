@@ -15,16 +15,16 @@ import ssl
 import threading
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from registry.errors import LocalProtocolError, RegistryError, Rejected, RemoteProtocolError
 from registry.rpc.security import RpcSecurity
 from registry.rpc.settings import CALLS_SCALE, RpcServerSettings
 from registry.runtime.listener import Accepted
 from registry.runtime.shares import Budget, CallBudget, CallerPath, Claim, current_caller, expire
-from registry.runtime.tasks import run_on
+from registry.runtime.tasks import run_on, task_group
 
 if TYPE_CHECKING:
     from registry.rpc.encryption.tls_layer import TlsLayer
@@ -208,17 +208,20 @@ class ForeignConnection:
         self._unfinished = Claim(session.budgets.unfinished, session.path, self._displaced)
         self._unsent = Claim(session.budgets.unsent, session.path, self._displaced)
 
-    async def run(self, serve: Callable[[], Awaitable[None]]) -> str:
+    async def run(self, serve: Callable[[], Coroutine[Any, Any, None]]) -> str:
         """Await `serve`, and close the socket. Returns why the caller was refused, or ""."""
         if not self._ownership.acquire(blocking=False):
             return ""
         self._loop, refusal = asyncio.get_running_loop(), ""
         try:
-            async with asyncio.timeout(self._session.settings.handshake_timeout_s) as self._limit:
-                await serve()
-        except* (Rejected, RemoteProtocolError) as errors:
-            refusal = str(errors.exceptions[0])
-        except* (ConnectionError, TimeoutError):
+            async with (
+                asyncio.timeout(self._session.settings.handshake_timeout_s) as self._limit,
+                task_group() as group,  # gives one error, also if `serve` raises a group
+            ):
+                group.create_task(serve())
+        except (Rejected, RemoteProtocolError) as error:
+            refusal = str(error)
+        except (ConnectionError, TimeoutError):
             pass
         finally:
             self._unfinished.release()
