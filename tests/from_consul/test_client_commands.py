@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from registry.client import ApiError, Client, Settings
-from registry.testing.process import AgentProcess, wait_until
+from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 from support.consul import (
     MASTER_TOKEN,
     ConsulAgent,
@@ -46,11 +46,13 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
         with ConsulAgent(
             root / "client", arguments=(), config=config, name="old", token=MASTER_TOKEN
         ) as client:
+            # Its gossip tag changes earlier, while it still makes the old calls.
             wait_until(
                 lambda: (
-                    client.client.get("/v1/agent/self").json()["Member"]["Tags"].get("acls") != "2"
+                    client.client.get("/v1/agent/self").json()["Stats"]["consul"]["acl"] != "legacy"
                 ),
-                lambda: "the end of the client's legacy mode",
+                "the end of the client's legacy mode",
+                seconds=START_LIMIT_S,
             )
             wait_until(
                 lambda: server.client.get("/v1/health/node/old").json(), lambda: "the client's node"
