@@ -164,8 +164,29 @@ class LogTrimmed(Exception):
     """Raised by `ExternalLog.read` if `trim` has deleted the first entry that was asked for."""
 
 
+class Item(msgspec.Struct, frozen=True):
+    """A named value beside a log. `version` is positive, and grows with each `put` of the key."""
+
+    value: bytes
+    version: int
+
+
+class EngineDescription(msgspec.Struct, frozen=True, kw_only=True):
+    """The place where an engine keeps a log at present."""
+
+    #: For messages, without credentials: "db1.example:5432".
+    host: str = ""
+    #: Grows when a standby is promoted, so a former primary has a lower one; 0 if unknown.
+    generation: int = 0
+    #: Ways in which this set-up can lose writes or fill up. Each is one sentence with the remedy.
+    warnings: tuple[str, ...] = ()
+
+
 class ExternalLog(Protocol):
     """One named log in an engine. Entries are bytes, at the positions 1, 2, 3, …
+
+    Beside its entries, a log has *items*: named values, such as the pieces of a snapshot. Their
+    keys consist of lower-case letters, digits and "-./".
 
     All calls but `wait` are linearizable among all servers, and durable when they return. They run
     on the agent's event loop, several at a time, and must not block it. The agent cancels a call
@@ -207,6 +228,33 @@ class ExternalLog(Protocol):
     async def trim(self, to: int) -> None:
         """Delete the entries up to this position, which is never the last one. Those that were
         appended together with a later entry may stay. A cancelled call keeps its progress."""
+        ...
+
+    async def get(self, key: str) -> Item | None:
+        """Return an item, or None if it is missing."""
+        ...
+
+    async def put(
+        self, key: str, value: bytes, *, version: int | None = None, epoch: int | None = None
+    ) -> int:
+        """Write an item of 1 MiB at most, and return its new version; 0 if a condition fails.
+
+        If given, `version` must be the item's present one, with 0 for a missing item, and `epoch`
+        must be the latest one of `claim`.
+        """
+        ...
+
+    async def delete(self, key: str) -> None:
+        """Delete an item, if it exists."""
+        ...
+
+    async def versions(self, prefix: str) -> Mapping[str, int]:
+        """Return the version of each item whose key has this prefix. There are some thousands at
+        most."""
+        ...
+
+    async def describe(self) -> EngineDescription:
+        """Say which host keeps the log now, and what is unsafe about its set-up."""
         ...
 
     async def close(self) -> None:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
-from registry.hooks import AppendRefused, LogTrimmed
+from registry.hooks import AppendRefused, EngineDescription, Item, LogTrimmed
 
 _READ_BYTES = 1 << 20
 
@@ -17,6 +17,9 @@ class LogInMemory:
         self.entries: list[bytes] = []
         self.trimmed = 0  # the position before the first of `entries`
         self.holder, self.epoch, self.expires_s = "", 0, 0.0
+        self.items: dict[str, Item] = {}
+        self.puts = 0
+        self.description = EngineDescription(host="memory")
         self._appended = asyncio.Event()
 
     @property
@@ -57,6 +60,28 @@ class LogInMemory:
         if to > self.trimmed:
             del self.entries[: to - self.trimmed]
             self.trimmed = to
+
+    async def get(self, key: str) -> Item | None:
+        return self.items.get(key)
+
+    async def put(
+        self, key: str, value: bytes, *, version: int | None = None, epoch: int | None = None
+    ) -> int:
+        present = self.items[key].version if key in self.items else 0
+        if version not in (None, present) or epoch not in (None, self.epoch or None):
+            return 0
+        self.puts += 1
+        self.items[key] = Item(value, self.puts)
+        return self.puts
+
+    async def delete(self, key: str) -> None:
+        self.items.pop(key, None)
+
+    async def versions(self, prefix: str) -> Mapping[str, int]:
+        return {key: item.version for key, item in self.items.items() if key.startswith(prefix)}
+
+    async def describe(self) -> EngineDescription:
+        return self.description
 
     async def close(self) -> None:
         """There is no connection."""

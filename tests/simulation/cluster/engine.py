@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import enum
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from registry.hooks import AppendRefused, LogTrimmed
+from registry.hooks import AppendRefused, EngineDescription, Item, LogTrimmed
 from registry.testing.memory_engine import LogInMemory
 from simulation.world.host import Host
 from simulation.world.process import Process, current_process
@@ -120,7 +120,10 @@ class Engines:
             self._scheduler.note("append of an old epoch")
         if method == "trim":
             self._scheduler.note("engine trimmed")
+        conditions = dict(zip(("version", "epoch"), arguments[2:], strict=False))
         try:
+            if method == "put":
+                log.put(*arguments[:2], **conditions).send(None)
             getattr(log, method)(*arguments).send(None)
         except StopIteration as end:
             result = end.value
@@ -149,6 +152,25 @@ class RemoteLog:
 
     async def trim(self, to: int) -> None:
         await self._call(self._key, "trim", to)
+
+    async def get(self, key: str) -> Item | None:
+        item: Item | None = await self._call(self._key, "get", key)
+        return item
+
+    async def put(
+        self, key: str, value: bytes, *, version: int | None = None, epoch: int | None = None
+    ) -> int:
+        return int(await self._call(self._key, "put", key, value, version, epoch))
+
+    async def delete(self, key: str) -> None:
+        await self._call(self._key, "delete", key)
+
+    async def versions(self, prefix: str) -> Mapping[str, int]:
+        return dict(await self._call(self._key, "versions", prefix))
+
+    async def describe(self) -> EngineDescription:
+        description: EngineDescription = await self._call(self._key, "describe")
+        return description
 
     async def close(self) -> None:
         """There is no connection."""
