@@ -165,7 +165,8 @@ class LogTrimmed(Exception):
 
 
 class Item(msgspec.Struct, frozen=True):
-    """A named value beside a log. `version` is positive, and grows with each `put` of the key."""
+    """A named value beside a log. `version` is positive, and grows with each `put` of the key,
+    also after a `delete`."""
 
     value: bytes
     version: int

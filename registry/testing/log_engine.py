@@ -25,9 +25,10 @@ from typing import ClassVar
 
 import pytest
 
-from registry.hooks import AppendRefused, ExternalLog, LogTrimmed
+from registry.hooks import AppendRefused, EngineDescription, ExternalLog, Item, LogTrimmed
 
 APPEND_ENTRIES_MAX, APPEND_BYTES_MAX, READ_BYTES_MAX = 256, (11 << 20) // 10, 8 << 20
+ITEM_BYTES_MAX = 1 << 20
 
 _LONG_S = 600.0  # a claim that outlasts the test
 _PATIENCE_S = 20.0  # for something that must happen, also on a busy machine
@@ -318,6 +319,86 @@ class LogEngineContract:
             everything = asyncio.gather(*followers, write(position, delay_s))
             assert await _returns_within(_PATIENCE_S, everything)
             await _returns_within(delay_s, reader.wait(position))
+
+    # -- items -------------------------------------------------------------------------------
+
+    async def test_an_item_needs_no_claim_and_keeps_any_value(self, connect: Connect) -> None:
+        log, reader, previous = connect(), connect(), 0
+        assert await reader.get("a/b-1.c") is None
+        for value in (b"", b"\x00", b"\x00", random.Random(1).randbytes(ITEM_BYTES_MAX)):
+            version = await log.put("a/b-1.c", value)
+            is_equal = await reader.get("a/b-1.c") == Item(value, version)
+            assert is_equal
+            assert version > previous
+            previous = version
+        assert not await log.read(1)
+        assert await log.claim("a", _LONG_S) == 1
+
+    async def test_a_put_compares_the_version(self, connect: Connect) -> None:
+        log = connect()
+        assert await log.put("key", b"x", version=1) == 0
+        first = await log.put("key", b"1", version=0)
+        await log.put("other", b"x")
+        second = await log.put("key", b"2", version=first)
+        for wrong in (0, first, second + 1):
+            assert await log.put("key", b"x", version=wrong) == 0
+        assert await log.get("key") == Item(b"2", second)
+
+    async def test_a_put_compares_the_epoch(self, connect: Connect) -> None:
+        log = connect()
+        for epoch in (0, 1):
+            assert await log.put("key", b"x", epoch=epoch) == 0
+        version = await log.put("key", b"1", epoch=await log.claim("a", _LONG_S))
+        await log.claim("a", 0)
+        assert await connect().claim("b", _LONG_S) == 2
+        for key in ("key", "new"):
+            assert await log.put(key, b"x", epoch=1) == await log.put(key, b"x", epoch=3) == 0
+        assert await log.put("key", b"x", epoch=1, version=version) == 0
+        assert await log.put("key", b"x", epoch=2, version=0) == 0
+        assert await log.versions("") == {"key": version}
+        assert await log.put("key", b"2", epoch=2, version=version) > version
+
+    async def test_one_of_racing_puts_wins(self, connect: Connect) -> None:
+        logs, version = [connect() for _ in range(4)], 0
+        for _ in range(5):
+            calls = [log.put("key", b"%d" % at, version=version) for at, log in enumerate(logs)]
+            found = await asyncio.gather(*calls)
+            assert found.count(0) == 3
+            version = max(found)
+            assert await logs[0].get("key") == Item(b"%d" % found.index(version), version)
+
+    async def test_a_deleted_item_never_repeats_a_version(self, connect: Connect) -> None:
+        log = connect()
+        await log.delete("key")
+        old, other = await log.put("key", b"1"), await log.put("key/1", b"x")
+        await log.delete("key")
+        assert await log.get("key") is None
+        assert await log.versions("") == {"key/1": other}
+        assert await log.put("key", b"x", version=old) == 0
+        assert await log.put("key", b"2", version=0) > old
+
+    async def test_versions_lists_a_prefix(self, connect: Connect) -> None:
+        log = await _fill(connect(), [b"1"], [b"2"])
+        keys = ["a", "a-b", "a.b", "a/", "a/1", "a/z/z", "a0", "b/a/", "claim", "end", "epoch"]
+        written = {key: await log.put(key, b"x") for key in keys}
+        await log.trim(1)
+        for prefix in ("", "a", "a.", "a/", "a/1", "z"):
+            wanted = {key: written[key] for key in keys if key.startswith(prefix)}
+            assert await log.versions(prefix) == wanted
+        await log.append(await log.claim("a", _LONG_S), 3, [b"3"])
+
+    async def test_items_belong_to_one_log(self, connect: Connect) -> None:
+        log, other = connect(), connect("0")
+        version = await log.put("key", b"1")
+        assert not await other.versions("")
+        assert await other.put("key", b"x", version=0)
+        await other.delete("key")
+        assert await log.get("key") == Item(b"1", version)
+
+    async def test_a_description_names_the_host(self, connect: Connect) -> None:
+        description = await connect().describe()
+        assert isinstance(description, EngineDescription)
+        assert description.host
 
     # -- cancelling and closing --------------------------------------------------------------
 

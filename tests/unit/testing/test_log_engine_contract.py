@@ -45,6 +45,14 @@ DEFECTS = {
     "after_cancelled": ("self.trimmed = to", f"{PAUSE}(0.001); self.trimmed = to"),
     "close_ends": ('"""There is no connection."""', "self.expires_s = 0"),
     "are_separate": ("setdefault(name,", "setdefault(name[:40],"),
+    "any_value": ("Item(value, self", "Item(value[:-1], self"),
+    "compares_the_version": ("version not in (None, present)", "version and version != present"),
+    "compares_the_epoch": ("self.epoch or None", "self.epoch"),
+    "racing_puts": ("self.puts += 1", f"{PAUSE}(0); self.puts += 1"),
+    "never_repeats": ("self.puts += 1", "self.puts = present + 1"),
+    "lists_a_prefix": ("key.startswith(prefix)", "prefix in key"),
+    "to_one_log": ("setdefault(name,", "setdefault(name[:40],"),
+    "names_the_host": ('host="memory"', ""),
 }
 TESTS = [name for name in vars(LogEngineContract) if name.startswith("test_")]
 
