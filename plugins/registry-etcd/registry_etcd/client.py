@@ -35,10 +35,10 @@ class EtcdClient:
         [found] = await self.read(wire.get(key))
         return int(found[0].value) if found else 0
 
-    async def write(self, conditions: Sequence[bytes], operations: Sequence[bytes]) -> bool:
-        """Return False if a condition was false, so that nothing was written."""
+    async def write(self, conditions: Sequence[bytes], operations: Sequence[bytes]) -> int:
+        """Return the new revision; 0 if a condition was false, so that nothing was written."""
         request = wire.transaction(conditions, operations)
-        return wire.has_succeeded(await self.call("KV/Txn", request))
+        return wire.written_revision(await self.call("KV/Txn", request))
 
     async def call(self, method: str, request: bytes) -> bytes:
         member = await self.member()

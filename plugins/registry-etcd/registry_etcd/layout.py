@@ -51,7 +51,13 @@ class LogKeys:
         base = f"{prefix}{name}/".encode()
         self.claim, self.epoch = base + b"claim", base + b"epoch"
         self.end, self.trimmed = base + b"end", base + b"trimmed"
-        self._batches = base + b"batches"
+        self._batches, self._items = base + b"batches", base + b"items/"
+
+    def item(self, key: str) -> bytes:
+        return self._items + key.encode()
+
+    def item_key(self, pair: wire.Pair) -> str:
+        return pair.key.removeprefix(self._items).decode()
 
     def put_batch(self, last: int, entries: Sequence[bytes]) -> bytes:
         value = msgspec.msgpack.encode(list(entries))

@@ -9,16 +9,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from urllib.parse import urlsplit
 
 import msgspec
 
-from registry.hooks import AppendRefused, LogTrimmed
+from registry.hooks import AppendRefused, EngineDescription, Item, LogTrimmed
 
 from . import wire
 from .client import EtcdClient
 from .layout import SPAN, LogKeys, decode_batch, entries_from
 from .member import EtcdError
 from .settings import Settings
+from .space import Space
 from .tail import LogTail
 
 #: An attempt fails only if another call changes the claim between our read and our write.
@@ -35,6 +37,7 @@ class EtcdLog:
     def __init__(self, settings: Settings, name: str) -> None:
         self._client = EtcdClient(settings)
         self._keys = LogKeys(settings.prefix, name)
+        self._space = Space(self._client, settings)
         self._tail: LogTail | None = None
         self._seen, self._seen_at_s = (_Claim(), 0), 0.0  # a rival's claim and its revision
 
@@ -50,6 +53,7 @@ class EtcdLog:
                 writes.append(wire.put(keys.epoch, b"%d" % epoch))
             writes.append(wire.put(keys.claim, msgspec.json.encode(_Claim(holder, epoch, ttl_s))))
             if await self._client.write([wire.has_revision(keys.claim, revision)], writes):
+                self._space.check_soon(revision)
                 return epoch if ttl_s else 0
         raise EtcdError("other calls keep changing the claim")
 
@@ -102,8 +106,36 @@ class EtcdLog:
         if self._tail is not None:
             self._tail.forget(to)
 
+    async def get(self, key: str) -> Item | None:
+        [found] = await self._client.read(wire.get(self._keys.item(key)))
+        return Item(found[0].value, found[0].revision) if found else None
+
+    async def put(
+        self, key: str, value: bytes, *, version: int | None = None, epoch: int | None = None
+    ) -> int:
+        item, conditions = self._keys.item(key), []
+        if version is not None:
+            conditions.append(wire.has_revision(item, version))
+        if epoch is not None:
+            conditions.append(wire.has_value(self._keys.epoch, b"%d" % epoch))
+        return await self._client.write(conditions, [wire.put(item, value)])
+
+    async def delete(self, key: str) -> None:
+        await self._client.write([], [wire.delete(self._keys.item(key))])
+
+    async def versions(self, prefix: str) -> dict[str, int]:
+        [found] = await self._client.read(wire.get_keys(self._keys.item(prefix)))
+        return {self._keys.item_key(pair): pair.revision for pair in found}
+
+    async def describe(self) -> EngineDescription:
+        """There is no generation: etcd's own consensus keeps a former leader from answering."""
+        warnings = await self._space.warnings()
+        member = await self._client.member()
+        return EngineDescription(host=urlsplit(member.endpoint).netloc, warnings=warnings)
+
     async def close(self) -> None:
         try:
+            await self._space.close()
             if self._tail is not None:
                 await self._tail.close()
         finally:

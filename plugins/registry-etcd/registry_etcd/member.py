@@ -7,7 +7,8 @@ import re
 import ssl
 import time
 from collections.abc import AsyncGenerator
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -47,8 +48,11 @@ _REMEDIES = {
     "permission denied": "the user needs the permission readwrite for the prefix",
     "user name is empty": "set user and password in plugins.settings.etcd",
     "authentication failed": "correct user and password in plugins.settings.etcd",
+    "revision has been compacted": "another program compacts etcd",
     "request is too large": "start etcd with a --max-request-bytes of 1.5 MiB or more",
 }
+
+_QUOTA_METRIC = re.compile(rb"^etcd_server_quota_backend_bytes ([1-9][0-9.e+]*)$", re.MULTILINE)
 
 
 class EtcdError(RegistryError):
@@ -57,6 +61,26 @@ class EtcdError(RegistryError):
 
 class EtcdRefused(EtcdError):
     """The member works, and every other member would reject the call too."""
+
+
+def read_quota_bytes(endpoint: str, settings: Settings) -> int:
+    """Return a member's quota, or 0 if it is unknown; blocks.
+
+    Before etcd 3.6, only the metrics have it.
+    """
+    with suppress(OSError, HTTPException, ValueError):
+        address = urlsplit(endpoint).netloc
+        connection = HTTPConnection(address, timeout=1)
+        if settings.uses_tls:
+            context = ssl.create_default_context(cafile=settings.ca_file or None)
+            if settings.cert_file:
+                context.load_cert_chain(settings.cert_file, settings.key_file, password="")
+            connection = HTTPSConnection(address, timeout=1, context=context)
+        with closing(connection):
+            connection.request("GET", "/metrics")
+            if found := _QUOTA_METRIC.search(connection.getresponse().read(4 << 20)):
+                return int(float(found[1]))
+    return 0
 
 
 def read_credentials(settings: Settings) -> grpc.ChannelCredentials:

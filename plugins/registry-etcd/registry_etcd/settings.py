@@ -22,6 +22,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ca_file: str = ""
     cert_file: str = ""
     key_file: str = ""
+    compact: bool = True
 
     def __post_init__(self) -> None:
         for endpoint in self.endpoints:

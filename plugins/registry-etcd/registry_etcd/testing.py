@@ -78,6 +78,10 @@ class LocalEtcd:
         wait_until(is_elected, "etcd has a leader")
         return leaders[0]
 
+    def size_bytes(self, member: int = 0) -> int:
+        """The size of a member's database, which the quota limits."""
+        return (self._directory / f"etcd-{member}/member/snap/db").stat().st_size
+
     def kill(self, member: int) -> None:
         process = self._processes.pop(member)
         self._paused.discard(member)
@@ -109,7 +113,6 @@ class LocalEtcd:
             "initial-advertise-peer-urls": self._peers[member],
             "listen-metrics-urls": f"http://127.0.0.1:{self._metrics_ports[member]}",
             "initial-cluster": ",".join(f"m{n}={url}" for n, url in enumerate(self._peers)),
-            "auto-compaction-retention": "1m",
         }
         command = ["etcd", *(f"--{key}={value}" for key, value in flags.items()), *self._arguments]
         with self._log_path(member).open("ab") as log:

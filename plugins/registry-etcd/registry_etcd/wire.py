@@ -27,6 +27,11 @@ class WatchReply(NamedTuple):
     reason: str
 
 
+class Status(NamedTuple):
+    revision: int
+    used_bytes: int  # the database without its free pages
+
+
 def encode(*fields: tuple[int, int | bytes]) -> bytes:
     """Return the message with these field numbers and values. Integers must not be negative."""
     parts = []
@@ -88,12 +93,18 @@ def get(key: bytes, stop: bytes = b"", limit: int = 0, *, is_stale: bool = False
     return encode((1, encode((1, key), (7, is_stale)) + span))
 
 
+def get_keys(prefix: bytes) -> bytes:
+    """An operation that reads the keys with this prefix, which is ASCII at its end; no values."""
+    stop = prefix[:-1] + (prefix[-1] + 1).to_bytes()
+    return encode((1, encode((1, prefix), (2, stop), (8, True))))
+
+
 def put(key: bytes, value: bytes) -> bytes:
     return encode((2, encode((1, key), (2, value))))
 
 
-def delete(key: bytes, stop: bytes) -> bytes:
-    return encode((3, encode((1, key), (2, stop))))
+def delete(key: bytes, stop: bytes = b"") -> bytes:
+    return encode((3, encode((1, key)) + (encode((2, stop)) if stop else b"")))
 
 
 def transaction(conditions: Sequence[bytes], operations: Sequence[bytes]) -> bytes:
@@ -105,6 +116,10 @@ def watch(key: bytes, stop: bytes) -> bytes:
     return encode((1, encode((1, key), (2, stop), (5, _NO_DELETIONS))))
 
 
+def compaction(revision: int) -> bytes:
+    return encode((1, revision))
+
+
 def login(user: str, password: str) -> bytes:
     return encode((1, user.encode()), (2, password.encode()))
 
@@ -112,8 +127,15 @@ def login(user: str, password: str) -> bytes:
 # -- replies -------------------------------------------------------------------------------------
 
 
-def has_succeeded(reply: bytes) -> bool:
-    return any(decode(reply)[2])
+def written_revision(reply: bytes) -> int:
+    """The revision of a transaction, or 0 if a condition was false."""
+    fields = decode(reply)
+    return int(decode(fields[1][0])[3][0]) if any(fields[2]) else 0
+
+
+def status(reply: bytes) -> Status:
+    fields = decode(reply)
+    return Status(sum(decode(fields[1][0])[3]), sum(fields[9]))
 
 
 def found_pairs(reply: bytes) -> list[list[Pair]]:

@@ -19,7 +19,7 @@ from registry_etcd import Settings, wire
 from registry_etcd.client import EtcdClient
 from registry_etcd.layout import SPAN
 from registry_etcd.log import EtcdLog
-from registry_etcd.member import EtcdError
+from registry_etcd.member import EtcdError, EtcdRefused, read_quota_bytes
 from registry_etcd.testing import LocalEtcd, missing
 
 from registry.hooks import AppendRefused, LogTrimmed
@@ -34,6 +34,9 @@ pytestmark = [
 ]
 
 Opener = Callable[..., EtcdLog]
+
+#: Without this, the size that etcd reports lags behind the writes.
+COMMIT = "--backend-batch-limit=1"
 
 
 @pytest.fixture(scope="module")
@@ -203,6 +206,43 @@ async def test_a_full_etcd_is_reported_and_recovers(tmp_path: Path, log_on: Open
         await log.append(1, 2, [b"2"])
 
 
+async def write_garbage(log: EtcdLog, count: int) -> None:
+    """Overwrite an item with 100 kB at a time, as a leader that renews its claim."""
+    for _ in range(count):
+        await log.put("item", bytes(100_000), epoch=await log.claim("a", 600))
+        if check := log._space._task:
+            await check
+
+
+async def has_history(etcd: LocalEtcd, revision: int) -> bool:
+    try:
+        await administer(etcd.settings, "KV/Range", b"any", b"z", 1, revision)
+    except EtcdRefused:
+        return False
+    return True
+
+
+async def test_compactions_keep_etcd_within_its_quota(tmp_path: Path, log_on: Opener) -> None:
+    with LocalEtcd(tmp_path, arguments=["--quota-backend-bytes=20000000", COMMIT]) as etcd:
+        first = await log_on(etcd).put("item", b"")
+        await write_garbage(log_on(etcd), 15)
+        assert await has_history(etcd, first)  # there is room, so other users keep their history
+        await compact(etcd)  # as another program may
+        for _ in range(13):  # no leader lasts from one compaction to the next
+            await write_garbage(log := log_on(etcd), 18)
+            assert not (await log.describe()).warnings
+
+
+async def test_without_compactions_a_warning_comes_first(tmp_path: Path, log_on: Opener) -> None:
+    with LocalEtcd(tmp_path, arguments=["--quota-backend-bytes=8000000", COMMIT]) as etcd:
+        log = log_on(etcd, compact=False)
+        first = await log.put("item", b"")
+        while not (warnings := (await log.describe()).warnings):
+            await write_garbage(log, 1)
+        assert "of its quota of 8 MiB" in warnings[0]
+        assert await has_history(etcd, first)
+
+
 async def test_a_user_with_permissions_for_the_prefix(tmp_path: Path, log_on: Opener) -> None:
     user = {"user": "registry", "password": "sesame"}
     with LocalEtcd(tmp_path, arguments=["--bcrypt-cost=4"]) as etcd:
@@ -222,6 +262,7 @@ async def test_a_user_with_permissions_for_the_prefix(tmp_path: Path, log_on: Op
         await follower.wait(1)
         await log.append(1, 3, [b"3"])
         await log.trim(2)
+        assert not (await log.describe()).warnings
         twice = etcd.settings["endpoints"] * 2  # probes have no token
         assert await log_on(etcd, **user, endpoints=twice).read(3) == [b"3"]
 
@@ -271,6 +312,7 @@ async def test_tls_verifies_both_sides(tmp_path: Path, log_on: Opener) -> None:
     with LocalEtcd(tmp_path, arguments=arguments) as etcd:
         await (await begin(log_on(etcd, **good))).wait(0)
         [url] = etcd.settings["endpoints"]
+        assert read_quota_bytes(url, Settings(**etcd.settings | good)) == 2 << 30
         for wrong, reason in [
             (good | {"ca_file": other["ca_file"]}, "CERTIFICATE_VERIFY_FAILED"),
             (good | {"endpoints": [url.replace("127.0.0.1", "localhost")]}, "localhost"),

@@ -1,0 +1,113 @@
+"""Keeps etcd within its quota, and removes as little of its history as that allows.
+
+A compaction affects all users of an etcd. So it happens only after etcd has grown by a share of its
+free quota, and only up to the *mark*: the revision at the previous such time. If another program
+compacts sooner, ours has no effect. The mark is in etcd, so it outlasts a leader, and all clusters
+under one prefix share it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from . import wire
+from .client import EtcdClient
+from .member import EtcdError, EtcdRefused, read_quota_bytes
+from .settings import Settings
+
+_DEFAULT_QUOTA_BYTES = 2 << 30
+
+#: The history reaches twice this share of the free quota. The rest is for bursts and fragmentation.
+_GROWTH_SHARE = 1 / 8
+_WARNING_SHARE = 0.8
+
+#: A revision adds about 1 MiB at most. An idle cluster needs some seconds for this many.
+_REVISIONS_PER_CHECK = 16
+_CHECK_TIMEOUT_S = 10.0
+
+_SEE_README = 'see "Space" in the README of registry-etcd'
+
+
+class _Mark(msgspec.Struct, frozen=True):
+    revision: int
+    used_bytes: int  # the lowest size since then
+
+
+class Space:
+    """Owns one task while it checks."""
+
+    def __init__(self, client: EtcdClient, settings: Settings) -> None:
+        self._client, self._settings = client, settings
+        self._key = settings.prefix.encode() + b"compaction"
+        self._quota: tuple[object, int] = (None, 0)  # a connection, and its member's quota
+        self._checked_revision = 0
+        self._refusal = ""
+        self._task: asyncio.Task[None] | None = None
+
+    def check_soon(self, revision: int) -> None:
+        """Compact in the background if it is due. The argument is a recent revision of etcd."""
+        is_due = abs(revision - self._checked_revision) >= _REVISIONS_PER_CHECK
+        if self._settings.compact and is_due and (self._task is None or self._task.done()):
+            self._checked_revision = revision
+            self._task = asyncio.get_running_loop().create_task(self._check(), name="etcd-space")
+
+    async def warnings(self) -> tuple[str, ...]:
+        try:
+            status, quota_bytes = await self._measure()
+        except EtcdRefused as error:
+            return (f"the size of etcd is unknown ({error}); {_SEE_README}",)
+        if status.used_bytes > quota_bytes * _WARNING_SHARE:
+            used, quota = round(status.used_bytes / (1 << 20)), round(quota_bytes / (1 << 20))
+            return (f"etcd uses {used} MiB of its quota of {quota} MiB; {_SEE_README}",)
+        if self._refusal:
+            return (f"etcd refuses to compact its history ({self._refusal}); {_SEE_README}",)
+        return ()
+
+    async def close(self) -> None:
+        if self._task is not None and self._task.cancel():
+            await asyncio.wait([self._task])
+
+    async def _check(self) -> None:
+        try:
+            async with asyncio.timeout(_CHECK_TIMEOUT_S):
+                if revision := await self._move_mark():
+                    await self._compact(revision)
+        except (EtcdError, TimeoutError):
+            pass  # the server's own calls report an outage, and the next check tries again
+
+    async def _move_mark(self) -> int:
+        """Return the revision to compact, or 0."""
+        [found] = await self._client.read(wire.get(self._key))
+        status, quota_bytes = await self._measure()
+        new, due = _Mark(status.revision, status.used_bytes), 0
+        if found:
+            old = msgspec.json.decode(found[0].value, type=_Mark)
+            growth_bytes = status.used_bytes - old.used_bytes
+            if growth_bytes < 0:
+                new = _Mark(old.revision, status.used_bytes)
+            elif growth_bytes > (quota_bytes - old.used_bytes) * _GROWTH_SHARE:
+                due = old.revision
+            else:
+                return 0
+        is_unchanged = wire.has_revision(self._key, found[0].revision if found else 0)
+        write = wire.put(self._key, msgspec.json.encode(new))
+        return due if await self._client.write([is_unchanged], [write]) else 0
+
+    async def _compact(self, revision: int) -> None:
+        self._refusal = ""
+        try:
+            await self._client.call("KV/Compact", wire.compaction(revision))
+        except EtcdRefused as error:
+            if "has been compacted" not in str(error):
+                self._refusal = str(error)
+
+    async def _measure(self) -> tuple[wire.Status, int]:
+        """Return the member's status and its quota, which changes only with a restart."""
+        status = wire.status(await self._client.call("Maintenance/Status", b""))
+        member = await self._client.member()
+        if self._quota[0] is not member:
+            found = await asyncio.to_thread(read_quota_bytes, member.endpoint, self._settings)
+            self._quota = member, found or self._quota[1] or _DEFAULT_QUOTA_BYTES
+        return status, self._quota[1]
