@@ -136,6 +136,16 @@ class NoLeader(Unavailable):
         super().__init__(f"No cluster leader: {reason}" if reason else "No cluster leader")
 
 
+class NotServing(NoLeader):
+    """This server must not answer from its state. Nothing was done; another server may answer."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "this server does not answer, because its data may be wrong or outdated; its log and "
+            "GET /v1/operator/log name the cause and the remedy"
+        )
+
+
 class EngineUnavailable(Unavailable):
     """A call to the log engine failed. `reason` is for operators: it may name hosts and users."""
 

@@ -7,8 +7,8 @@ servers get their share.
 A request that was not sent, or is safe to repeat, is retried with the next server. Any other whose
 answer was lost raises `OutcomeUnknown` (R-66). If no server answers, requests wait up to the hold
 time and then raise `NoLeader`. A server itself holds requests while its cluster has no leader, so
-its `NoLeader` is not retried. A request that a server's rate limit refuses goes to the next server,
-and is retried with growing pauses for the hold time.
+its `NoLeader` is not retried, unless it is `NotServing`. A request that a server's rate limit
+refuses goes to the next server, and is retried with growing pauses for the hold time.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from registry.errors import (
     ConnectionLost,
     LeaderRateLimited,
     NoLeader,
+    NotServing,
     OutcomeUnknown,
     Overloaded,
     RateLimited,
@@ -177,7 +178,7 @@ class ClientBackend:
         except Overloaded:
             self._count("client.rpc.exceeded")
             raise
-        refusal: RateLimited | None = None
+        refusal: RateLimited | NotServing | None = None
         hold = Hold(self._hold_timeout_s, self._random, lambda: refusal or self._pool.no_leader())
         limit_s = call.takes_s + self._hold_timeout_s + _NETWORK_S
         failed = refusals = 0
@@ -200,6 +201,9 @@ class ClientBackend:
                 refusal, refusals = error, refusals + 1
                 await self._back_off(server, error, refusals, hold)
                 continue
+            except NotServing as error:
+                self._count("client.rpc.failed")
+                refusal = error
             except NoLeader:
                 self._count("client.rpc.failed")
                 # This server may be cut off from the others, so the next request uses another one.

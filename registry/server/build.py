@@ -91,6 +91,7 @@ from registry.state.machine import SCHEMA, StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.recent import LEADERSHIP
 from registry.state.sessions import SessionRenew
+from registry.state.topics import ALL
 from registry.storage.store import Store
 
 
@@ -167,6 +168,7 @@ def build_server(
     core.driver.role_changes.subscribe(leader.role_changed)
     core.driver.role_changes.subscribe(of_plugins.role_changed)
     core.driver.role_changes.subscribe(core.role_changed)
+    core.driver.engine_health.refusals.subscribe(core.refusal_changed)
 
     def use_plugins(plugins: ServerPlugins) -> None:
         core.use_plugins(plugins)
@@ -259,6 +261,11 @@ class _Core:
         self.machine.topics.publish(frozenset({LEADERSHIP}))
         if change.role is RaftRole.LEADER:
             self.host.gossip.announce_leader()
+
+    def refusal_changed(self, refusal: str) -> None:
+        """Make held requests, blocking reads and caches ask again whether this server answers."""
+        self.forwarding.leader_changed()
+        self.machine.topics.publish(frozenset({ALL, LEADERSHIP}))
 
     def _request_sync(self, request: AgentRequest, applied: asyncio.Future[Any]) -> None:
         def announce(_: object) -> None:

@@ -56,6 +56,10 @@ class Consensus(Protocol):
         """The reason for `NoLeader` if a log engine causes it, else ""."""
 
     @property
+    def is_refusing(self) -> bool:
+        """Whether this server must neither answer nor forward requests."""
+
+    @property
     def cluster_id(self) -> str: ...
 
 
@@ -125,9 +129,10 @@ class ClusterConsensus(Consensus, Protocol):
 def log_status(consensus: ClusterConsensus) -> LogStatus:
     """Where the log is, and whether this server can use it."""
     segment, health = consensus.configuration.segment, consensus.engine_health
-    error = health.error
+    error = health.refusal or health.error
     if consensus.outage and not error:
         error = "the new cluster has no log there yet; another server may know the reason"
     epoch = max(0, consensus.term - segment.first_term) if segment.name else 0
     engine = segment.engine or "raft"
-    return LogStatus(engine, not error, segment.name, epoch, error, health.failures)
+    serving = not health.refusal
+    return LogStatus(engine, not error, segment.name, epoch, error, health.failures, serving)

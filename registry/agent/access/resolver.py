@@ -31,7 +31,14 @@ from registry.agent.access.used_permissions import UsedPermissions
 from registry.agent.clock import Clock, LoopClock, pause
 from registry.agent.protocols import Backend
 from registry.config.values import AgentConfig
-from registry.errors import NoLeader, Overloaded, RegistryError, TokenNotFound, Unavailable
+from registry.errors import (
+    NoLeader,
+    NotServing,
+    Overloaded,
+    RegistryError,
+    TokenNotFound,
+    Unavailable,
+)
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.task_supervisor import TaskSupervisor
 from registry.runtime.tasks import is_set_within
@@ -167,6 +174,8 @@ class TokenResolver:
 
     def _while_down(self, token: str, error: Unavailable) -> Permissions:
         policy = self._acl.down_policy
+        if self._is_server and isinstance(error, NotServing):
+            policy = "deny"  # this is no outage: the other servers may have deleted the token
         if self._log_limiter.admits():
             logger.warning("cannot resolve tokens: down_policy=%s error=%s", policy, error)
         if policy == "allow":

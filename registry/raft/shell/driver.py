@@ -28,7 +28,7 @@ from registry.raft.shell.inbox import Inbox, Ticks
 from registry.raft.shell.loop import RaftLoop
 from registry.raft.shell.measuring import RaftMetrics, elapsed_ms
 from registry.raft.shell.parts import Machine, OpenLog, ShellParts, Transport, open_no_log
-from registry.raft.shell.reports import FollowerView, follower_views, statistics_block
+from registry.raft.shell.reports import NEVER_MS, FollowerView, follower_views, statistics_block
 from registry.raft.shell.requests import Proposals, WaitingReads
 from registry.raft.shell.segment_switch import SegmentSwitch
 from registry.raft.shell.segments import SegmentWork
@@ -161,6 +161,11 @@ class RaftDriver:
         """Why the log engine keeps this server from writing, for any client; "" if it does not."""
         return self._segments.outage
 
+    @property
+    def is_refusing(self) -> bool:
+        """Whether this server must not answer; see `EngineHealth.stop_serving`."""
+        return bool(self.engine_health.refusal)
+
     # -- requests ----------------------------------------------------------------------------
 
     async def propose(self, data: bytes) -> Any:
@@ -177,7 +182,7 @@ class RaftDriver:
         """Like `propose`, but queues the entry at once and returns the future of its result."""
         if len(data) > self._state.core.config.max_entry_bytes:
             self.validate_size(len(data))
-        if not self._state.is_leader:
+        if not self._state.is_leader or self.engine_health.refusal:
             raise NotLeader(self.leader_id or None)
         return self._proposals.add(data, kind)
 
@@ -195,7 +200,7 @@ class RaftDriver:
 
     def try_lease_read(self) -> bool:
         """Whether the applied state may answer a default read now, under the lease (R-36)."""
-        return self._freshness.has_lease()
+        return self._freshness.has_lease() and not self.engine_health.refusal
 
     async def read_barrier(self, consistent: bool = False) -> None:
         """Return once the applied state may answer a read: under the lease, or after a heartbeat
@@ -203,7 +208,7 @@ class RaftDriver:
         `NotLeader`."""
         if not consistent and self.try_lease_read():
             return
-        if not self._state.is_serving:
+        if not self._state.is_serving or self.is_refusing:
             raise NotLeader(None)
         self._inbox.wake()
         read = self._reads.add(consistent=consistent)
@@ -263,7 +268,7 @@ class RaftDriver:
 
     def campaign(self) -> None:
         """Start an election now instead of at the timeout, unless a leader is known."""
-        self._inbox.submit(lambda: None if self.leader_id else self._state.core.campaign())
+        self._inbox.submit(lambda: None if self._state.leader_id else self._state.core.campaign())
 
     async def transfer(self, target: str | None = None) -> None:
         """Transfer leadership to `target`, or to the most up-to-date voter if None (R-47).
@@ -330,8 +335,8 @@ class RaftDriver:
 
     @property
     def leader_id(self) -> str:
-        """The leader's id as this server knows it, or "" if unknown or not running."""
-        return self._state.leader_id
+        """The leader's id as this server knows it, or "" if unknown, refusing or not running."""
+        return "" if self.engine_health.refusal else self._state.leader_id
 
     @property
     def commit_index(self) -> int:
@@ -390,8 +395,8 @@ class RaftDriver:
 
     def last_contact_ms(self) -> int:
         """Milliseconds since the last message from a leader: 0 on the leader itself, `NEVER_MS` if
-        there was none since the start."""
-        return self._freshness.last_contact_ms()
+        there was none since the start, or if this server must not answer."""
+        return NEVER_MS if self.engine_health.refusal else self._freshness.last_contact_ms()
 
     def set_gauges(self) -> None:
         """Bring the recorder's gauges up to date. An idle server takes no step that could."""

@@ -13,6 +13,7 @@ from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, VotingRole
 from registry.raft.ready import RaftRole
 from registry.raft.shell.disk import DiskLog
+from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.raft")
 
@@ -49,6 +50,7 @@ class LogStatus(msgspec.Struct, frozen=True):
     epoch: int = 0  # of the latest lease that the server knows
     problem: str = ""
     failures: int = 0  # failed calls since the server's start
+    serving: bool = True  # False while the server does not answer from its state
 
     @property
     def is_on_engine(self) -> bool:
@@ -57,20 +59,24 @@ class LogStatus(msgspec.Struct, frozen=True):
     def statistics(self) -> dict[str, dict[str, str]]:
         """The block "log_engine" of the agent's `Stats`; there is none on Raft."""
         block = {name: str(value) for name, value in msgspec.structs.asdict(self).items()}
-        block["available"] = block["available"].lower()
+        block.update({name: block[name].lower() for name in ("available", "serving")})
         return {"log_engine": block} if self.is_on_engine else {}
 
     def public(self) -> LogStatus:
         """The part that each client learns from errors. An error may name hosts and users."""
-        return LogStatus(self.engine, self.available)
+        return LogStatus(self.engine, self.available, serving=self.serving)
 
 
 class EngineHealth:
-    """Whether this server's calls to the log engine succeed. Logs each change once."""
+    """Whether this server can use the log engine, and may answer. Logs each change once."""
 
     def __init__(self) -> None:
         self.error = ""  # why the last call failed; "" if it succeeded
         self.failures = 0
+        self.refusal = ""  # why this server answers nothing; "" if it answers
+        #: Each new value of `refusal`.
+        self.refusals = Publisher[str]()
+        self._refusals: dict[str, str] = {}  # by cause
         self._logged: set[str] = set()
         self._ended_at_s: float | None = None  # set if the last line said that the outage is over
 
@@ -89,6 +95,29 @@ class EngineHealth:
             logger.info("the log engine is available again")
             self._ended_at_s = time.monotonic()
         self.error = ""
+
+    def stop_serving(self, cause: str, reason: str) -> None:
+        """Refuse all reads and writes with `NotServing`, until `resume_serving(cause)`.
+
+        That includes stale reads, DNS, tokens and the views of clients. `reason` names the remedy;
+        it is for operators, so it may name hosts. The caller must keep this server from leading.
+        """
+        if cause not in self._refusals:
+            logger.error("this server stops answering: %s", reason)
+        self._refusals[cause] = reason
+        self._publish_refusal()
+
+    def resume_serving(self, cause: str) -> None:
+        """End the refusal for this cause, if there is one. Those for other causes stay."""
+        if self._refusals.pop(cause, None) is not None:
+            self._publish_refusal()
+            if not self.refusal:
+                logger.info("this server answers again")
+
+    def _publish_refusal(self) -> None:
+        if (refusal := "; ".join(self._refusals.values())) != self.refusal:
+            self.refusal = refusal
+            self.refusals.publish(refusal)
 
 
 def follower_views(core: RaftCore, log: DiskLog, tick_ms: float) -> dict[str, FollowerView]:

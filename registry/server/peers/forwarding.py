@@ -25,6 +25,7 @@ from registry.errors import (
     ConnectionLost,
     NoLeader,
     NotLeader,
+    NotServing,
     OutcomeUnknown,
     Unavailable,
     Unreachable,
@@ -128,7 +129,8 @@ class Forwarding:
 
         Raises `NoLeader` if there was no leader for the hold time, or the last `TEMPORARY_REFUSALS`
         error if there was one. Raises `OutcomeUnknown` if an answer was lost and the call is not
-        `repeatable`. Other errors of the leader pass through.
+        `repeatable`. Raises `NotServing` at once if this server must not answer. Other errors of
+        the leader pass through.
         """
         forwarded = msgspec.structs.replace(call, hop=1)
         limit_s = self.hold_timeout_s + call.takes_s
@@ -136,6 +138,8 @@ class Forwarding:
         refusal: Unavailable | None = None
         loop = asyncio.get_running_loop()
         while True:
+            if self.consensus.is_refusing:
+                raise NotServing
             began = loop.time()
             leader, changed = self.consensus.leader_id, self._changed
             try:

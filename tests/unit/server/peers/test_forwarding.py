@@ -371,7 +371,7 @@ async def test_two_servers_that_each_expect_the_other_to_lead(
     third = next(each for each in cluster.members if each not in (leader, follower))
 
     class Mistaken:
-        is_leader = False
+        is_leader = is_refusing = False
         outage = ""
         leader_id = third.id
         leader_address = third.address
