@@ -22,7 +22,7 @@ from simulation.checks.recovery import Recovery
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES
 from simulation.faults import FAULTS, Fault
-from simulation.faults.drills import DRILLS
+from simulation.faults.drills import DRILLS, ENGINE_DRILLS
 from simulation.faults.members import rolling_upgrade
 from simulation.faults.starts import STARTS, plain_start
 from simulation.workloads import WORKLOADS
@@ -124,7 +124,9 @@ class Scenario:
             await check.verify()
         for workload in self._workloads:
             await workload.verify()
-        drills = [each for each in DRILLS if each.__name__ in self._options.faults]
+        drills = [
+            each for each in (*DRILLS, *ENGINE_DRILLS) if each.__name__ in self._options.faults
+        ]
         # A restore with an unknown outcome could still undo the writes of a drill.
         if drills or (
             not (self._options.faults or self._has_restores) and self._rng.random() < 0.1

@@ -13,7 +13,9 @@ class Logs(Check):
     def logged(self, host: str, record: logging.LogRecord) -> None:
         if record.exc_info:
             self.cluster.fail("exception", f"{host} logs {logging.Formatter().format(record)}")
-        elif any(text in record.getMessage() for text in _FALSE_ALARMS):
+        elif not self.cluster.engines.has_misled and any(
+            text in record.getMessage() for text in _FALSE_ALARMS
+        ):
             self.cluster.fail("false alarm", f"{host} logs {record.getMessage()}")
         elif record.levelno >= logging.ERROR:
             self.cluster.note(f"logged error: {record.msg}")

@@ -26,7 +26,8 @@ class Voters(Check):
             if entry.kind is EntryKind.CONFIGURATION and entry.index > self._index:
                 before, after = self._voters, set(voter_ids(decode_configuration(entry)))
                 self._index, self._voters = entry.index, after
-                if not after or (before and len(before ^ after) > 1):
+                is_new = not before or (self.cluster.has_lost_all_servers and not before & after)
+                if not after or (not is_new and len(before ^ after) > 1):
                     self.cluster.fail("voters", f"from {sorted(before)} to {sorted(after)}")
                 if before - after:
                     self.cluster.note("voter removed")

@@ -86,6 +86,8 @@ class Agent(Host):
         rate = 1 + cluster.rng.uniform(-_DRIFT_MAX, _DRIFT_MAX)
         super().__init__(cluster.network, name, ip, rate)
         self.cluster, self.disk = cluster, StoreDisk()
+        #: They observe the next start. A server outside the cluster's history has none.
+        self.checks = cluster.checks
         #: The configuration of the next start.
         self.keys = {"node_name": name, "data_dir": DATA_DIR, **keys}
         #: If the agent ends with an error that has one of these texts, an operator calls that
@@ -155,7 +157,7 @@ class Agent(Host):
 
     def observe(self, driver: Any) -> None:
         """Call the checks after these methods."""
-        self.driver, machine, checks = driver, driver._parts.machine, self.cluster.checks
+        self.driver, machine, checks = driver, driver._parts.machine, self.checks
         loop = driver._loop
         apply_now, change_role = loop.applier._apply_now, loop.transitions.change_role
         send, install = loop.transport.send, machine.install
@@ -190,7 +192,7 @@ class Agent(Host):
 
     def _observe_core(self, driver: Any) -> None:
         self._driver_process = process = self.process
-        step, save, checks = driver._loop.step, driver._log.save, self.cluster.checks
+        step, save, checks = driver._loop.step, driver._log.save, self.checks
         core, state = driver._state.core, core_state(driver)
         last_mark: object = None
 
@@ -219,7 +221,7 @@ class Agent(Host):
     def observe_leader_tasks(self, server: Any) -> None:
         """Call the checks before the proposals of a leader."""
         self.server, self.feature_level = server, server.settings.facts.feature_level
-        driver, autopilot, checks = server.driver, server.autopilot, self.cluster.checks
+        driver, autopilot, checks = server.driver, server.autopilot, self.checks
         submit, propose, remove = driver.submit, driver.change_configuration, autopilot._remove
 
         def submitted(data: bytes, kind: EntryKind = EntryKind.COMMAND) -> Any:

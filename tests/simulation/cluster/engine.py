@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import enum
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -19,6 +20,9 @@ ENGINES = ("postgres", "etcd")
 #: Longer than a lease and the time limit of a call together.
 _LATE_S_MAX = 7.0
 
+#: etcd has no standbys, and so no generations.
+_ETCD = EngineDescription(host="etcd")
+
 
 class Mishap(enum.Enum):
     """What can happen to one call."""
@@ -32,7 +36,27 @@ class Mishap(enum.Enum):
     REPLY_SLOW = "reply slow"
 
 
+class Database:
+    """One host of the engines, with its logs by engine and name."""
+
+    def __init__(self, host: str, generation: int) -> None:
+        self.description = EngineDescription(host=host, generation=generation)
+        self.logs: defaultdict[tuple[str, str], LogInMemory] = defaultdict(LogInMemory)
+        #: The hosts that have ever appended here.
+        self.writers: set[str] = set()
+
+    def copy(self, host: str, generation: int) -> Database:
+        """A standby or a backup, which receives nothing from now on."""
+        other = Database(host, generation)
+        for key, log in self.logs.items():
+            other.logs[key] = twin = copy.copy(log)
+            twin.entries, twin.items = list(log.entries), dict(log.items)
+        return other
+
+
 class _Call(NamedTuple):
+    caller: Host
+    database: Database
     key: tuple[str, str]  # engine and name of the log
     method: str
     arguments: tuple[Any, ...]
@@ -45,7 +69,10 @@ class Engines:
 
     def __init__(self, host: Host) -> None:
         self.process, self._scheduler, self._rng = Process(host), host.scheduler, host.rng
-        self.logs: defaultdict[tuple[str, str], LogInMemory] = defaultdict(LogInMemory)
+        self.primary = Database("db1", 1)
+        #: Whether a database has lost entries, or a server was led to a wrong one.
+        self.has_misled = False
+        self._detours: dict[Host, Database] = {}
         self._rules: list[tuple[list[Host], Mishap, str, float]] = []
         self._waiting: defaultdict[tuple[str, str], list[_Call]] = defaultdict(list)
 
@@ -61,7 +88,39 @@ class Engines:
             self._rules.remove(rule)
 
     def is_disturbed(self, caller: Host) -> bool:
-        return any(caller in rule[0] for rule in self._rules)
+        return caller in self._detours or any(caller in rule[0] for rule in self._rules)
+
+    def standby(self) -> Database:
+        """A copy of the primary as it is now, with the generation that a promotion gives it."""
+        generation = self.primary.description.generation + 1
+        return self.primary.copy(f"db{generation}", generation)
+
+    def promote(self, database: Database) -> None:
+        self._scheduler.note("database promoted", database.description.host)
+        self.primary = database
+        self._end_connections()
+
+    @contextmanager
+    def detoured(self, callers: Sequence[Host], database: Database) -> Iterator[None]:
+        """Lead the calls of these hosts to another database than the primary."""
+        self._detours, self.has_misled = dict.fromkeys(callers, database), True
+        self._end_connections()
+        try:
+            yield
+        finally:
+            self._detours = {}
+            self._end_connections()
+
+    def _database_of(self, caller: Host) -> Database:
+        return self._detours.get(caller, self.primary)
+
+    def _end_connections(self) -> None:
+        for key in list(self._waiting):
+            self._wake(key)
+
+    def _wake(self, key: tuple[str, str]) -> None:
+        for waiting in self._waiting.pop(key, ()):
+            self._serve(waiting)
 
     async def call(self, key: tuple[str, str], method: str, *arguments: Any) -> Any:
         """Runs in the caller's process. A request that was sent outlives its caller."""
@@ -70,7 +129,8 @@ class Engines:
         if mishap is Mishap.LOST:
             await answer
         if mishap is not Mishap.REFUSED:
-            self._send(_Call(key, method, arguments, mishap, answer))
+            database = self._database_of(caller.host)
+            self._send(_Call(caller.host, database, key, method, arguments, mishap, answer))
         if mishap in (Mishap.REFUSED, Mishap.LATE):
             await asyncio.sleep(self._delay_s(is_slow=False))
             raise ConnectionError(f"the call was {mishap.value}")
@@ -94,15 +154,18 @@ class Engines:
 
     def _serve(self, call: _Call) -> None:
         """Only `wait` would suspend, so this needs no task."""
-        key, method, arguments, mishap, answer = call
-        if method == "wait" and self.logs[key].end <= arguments[0]:
+        caller, database, key, method, arguments, mishap, answer = call
+        if database is not self._database_of(caller):
+            result: Any = ConnectionError(f"{database.description.host} closed the connection")
+        elif method == "wait" and database.logs[key].end <= arguments[0]:
             if not answer.done():
                 self._waiting[key].append(call)
             return
-        result = self._execute(key, method, arguments)
-        if method == "append":
-            for waiting in self._waiting.pop(key, ()):
-                self._serve(waiting)
+        else:
+            result = self._execute(database, key, method, arguments)
+        if method == "append" and result is None:
+            database.writers.add(caller.name)
+            self._wake(key)
         if mishap is Mishap.DUPLICATED:
             self._send(call._replace(mishap=None))
             return
@@ -111,8 +174,11 @@ class Engines:
         arrives_s = self._scheduler.now_s + self._delay_s(is_slow=mishap is Mishap.REPLY_SLOW)
         self._scheduler.at(arrives_s, lambda: None if answer.done() else answer.set_result(result))
 
-    def _execute(self, key: tuple[str, str], method: str, arguments: tuple[Any, ...]) -> Any:
-        log = self.logs[key]
+    def _execute(
+        self, database: Database, key: tuple[str, str], method: str, arguments: tuple[Any, ...]
+    ) -> Any:
+        log = database.logs[key]
+        log.description = database.description if key[0] == "postgres" else _ETCD
         self._scheduler.record(repr((method, arguments)).encode())
         if method == "claim" and key[0] == "etcd" and log.expires_s <= self.process.time():
             log.holder = ""

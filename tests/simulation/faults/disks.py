@@ -109,9 +109,7 @@ async def cloned_server(cluster: Cluster) -> None:
             return
     name = cluster.rng.choice((original.name, "clone"))
     clone = Agent(cluster, "clone", "10.0.9.1", original.keys | {"node_name": name})
-    clone.disk, clone.files.inodes = original.disk.copy(), copy.deepcopy(original.files.inodes)
-    for inode in clone.files.inodes.values():
-        inode.born_s = clone.wall()
+    copy_data(original, clone)
     refused, removed = asyncio.Event(), cluster.scheduler.counts["voter removed"]
     clone.remedies[f"same id as {original.name} at {original.ip}:"] = refused.set
     clone.start()
@@ -126,6 +124,17 @@ async def cloned_server(cluster: Cluster) -> None:
         cluster.fail("clone", f"a voter was removed because of a copy of {original.name}")
     await Recovery(cluster).verify()
     cluster.note("clone refused", original.name)
+
+
+def wipe(server: Agent) -> None:
+    server.disk, server.files = StoreDisk(), FileSystem(server.wall)
+
+
+def copy_data(original: Agent, target: Agent) -> None:
+    """Copy the data directory, as `cp` does."""
+    target.disk, target.files.inodes = original.disk.copy(), copy.deepcopy(original.files.inodes)
+    for inode in target.files.inodes.values():
+        inode.born_s = target.wall()
 
 
 def _is_whole(cluster: Cluster) -> bool:

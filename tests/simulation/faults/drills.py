@@ -10,9 +10,12 @@ from simulation.cluster.archives import archive_of, key_row, rows_of
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES, Mishap
 from simulation.faults import (
+    databases,
     disks,
+    firewalls,
     foreign,
     forgeries,
+    installations,
     lagging,
     links,
     long_cuts,
@@ -89,6 +92,17 @@ async def big_tree(cluster: Cluster) -> None:
         await Recovery(cluster).verify()
     cluster.note("big tree checked")
 
+
+#: These move a cluster to an engine first. Only runs that name them have them.
+ENGINE_DRILLS = (
+    databases.diverged_server,
+    databases.former_primary,
+    databases.lost_tail,
+    firewalls.firewalled_leader,
+    firewalls.follower_without_engine,
+    installations.blank_servers,
+    installations.copied_cluster,
+)
 
 DRILLS = (
     big_tree,

@@ -58,7 +58,7 @@ async def revoked_lease(cluster: Cluster) -> None:
     with cluster.network.disturbed(links_of(cluster, leader), CUT):
         await asyncio.sleep(1.5)  # the others ask for the lease by now
         now_s = cluster.engines.process.time()
-        for log in cluster.engines.logs.values():
+        for log in cluster.engines.primary.logs.values():
             if log.expires_s > now_s:
                 cluster.note("lease revoked")
                 ends_s = cluster.scheduler.now_s + log.expires_s - now_s

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+from simulation.checks.recovery import Recovery
+from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES
 from simulation.faults import engines, links, processes
@@ -47,3 +49,15 @@ async def broken_migration(cluster: Cluster) -> None:
 async def transfer(cluster: Cluster) -> None:
     reply = await cluster.http(cluster.any_agent(), "POST", "/v1/operator/raft/transfer-leader")
     cluster.note("transferred" if reply.status == 200 else "transfer failed")
+
+
+async def move_to_engine(cluster: Cluster, *engines: str) -> None:
+    """Bring a healed cluster to one of these engines, or to any, unless it is there."""
+    engines = engines or ENGINES
+    if any(each.driver.configuration.segment.engine not in engines for each in cluster.servers):
+        await cluster.put(f"/v1/operator/migrate?to={cluster.rng.choice(engines)}")
+        await Recovery(cluster).verify()
+
+
+def leader_first(cluster: Cluster) -> list[Agent]:
+    return sorted(cluster.servers, key=lambda each: not each.driver.is_leader)

@@ -1,0 +1,81 @@
+"""Drills with other servers on the same database: copies of the cluster, and its successors."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+
+from simulation.checks.verdicts import settle, staying_alive
+from simulation.cluster.agent import Agent
+from simulation.cluster.cluster import Cluster
+from simulation.faults.addresses import change_addresses, other_address
+from simulation.faults.disks import copy_data, wipe
+from simulation.faults.links import CUT
+from simulation.faults.operators import leader_first, move_to_engine
+from simulation.workloads.ledger import Ledger
+
+
+async def copied_cluster(cluster: Cluster) -> None:
+    """Copies of the data directories start in another network. They must never write."""
+    await move_to_engine(cluster)
+    rng, ledger = cluster.rng, Ledger(cluster)
+    await ledger.fill(cluster.servers, 1)
+    originals = rng.sample(cluster.servers, rng.choice((1, len(cluster.servers))))
+    joining = {"retry_join": [f"copy-{each.name}" for each in originals]}
+    copies = []
+    for number, original in enumerate(originals, 1):
+        twin = Agent(cluster, f"copy-{original.name}", f"10.0.9.{number}", original.keys | joining)
+        twin.checks = []
+        copy_data(original, twin)
+        copies.append(twin)
+    links = [*itertools.product(copies, cluster.agents), *itertools.product(cluster.agents, copies)]
+    with cluster.network.disturbed(links, CUT):
+        for twin in copies:
+            twin.start()
+        async with ledger.in_use():
+            await cluster.linger()
+            stopped = leader_first(cluster)[: rng.choice((1, len(cluster.servers)))]
+            for server in stopped:
+                server.crash(loses_power=False)
+            await asyncio.sleep(rng.choice((3, 15, 60)))
+            await cluster.http(rng.choice(copies), "PUT", "/v1/kv/copy")
+            if writers := cluster.engines.primary.writers & {each.name for each in copies}:
+                cluster.fail("copy", f"{sorted(writers)} wrote to the log of the original")
+            for server in stopped:
+                server.start()
+        await ledger.verify()
+        for twin in copies:
+            twin.crash(loses_power=False)
+    cluster.note("copies kept out")
+
+
+async def blank_servers(cluster: Cluster) -> None:
+    """All servers die under load, and blank ones replace them. Keys and locks must survive."""
+    await move_to_engine(cluster)
+    await settle(cluster)
+    rng, ledger, client = cluster.rng, Ledger(cluster), cluster.clients[0]
+    await cluster.put("/v1/session/create", json.dumps({"Node": client.name}))
+    session = (await cluster.read(f"/v1/session/node/{client.name}?consistent")).json()[0]["ID"]
+    await cluster.put(f"/v1/kv/survivor?acquire={session}")
+    await ledger.fill(cluster.servers, rng.choice((1, 20)))
+    moves, has_new_names = rng.random() < 0.7, rng.random() < 0.5
+    async with staying_alive(cluster, [client]):
+        async with ledger.in_use():
+            await asyncio.sleep(rng.random() * rng.choice((0.02, 3)))
+            cluster.has_lost_all_servers = True
+            ips = [other_address(each) if moves else each.ip for each in cluster.servers]
+            change_addresses(cluster, cluster.servers, ips)
+            for server in cluster.servers:
+                wipe(server)
+                server.keys["retry_join"] = [each.name for each in cluster.servers]
+                server.keys["node_name"] = f"new-{server.name}" if has_new_names else server.name
+            for server in cluster.servers:
+                await asyncio.sleep(rng.random() * rng.choice((0.01, 5)))
+                server.start()
+            await ledger.fill(cluster.servers, 1)
+        await ledger.verify()
+        await settle(cluster)
+    if (await cluster.read("/v1/kv/survivor?consistent")).json()[0].get("Session") != session:
+        cluster.fail("lost write", f"{client.name} has lost its lock")
+    cluster.note("all servers replaced")
