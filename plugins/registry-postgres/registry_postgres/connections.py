@@ -1,4 +1,4 @@
-"""Connections to the primary.
+"""Connections to the primary, which is chosen among the hosts by its timeline and its log.
 
 The pool of asyncpg resets a connection after each use, and waits for the database after a cancelled
 call. This one only closes the socket. It sends no cancel request either: that would make a commit
@@ -9,111 +9,199 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from contextlib import suppress
-from typing import Any
-
-import asyncpg
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple
 
 from registry.errors import RegistryError
+from registry.runtime.tasks import task_group
 
 from . import statements
-from .settings import VERIFYING_MODES, Settings, parse_url
+from .problems import FAILURES, reason
+from .session import Primary, Session
+from .settings import VERIFYING_MODES, Address, Settings, parse_url
 
-#: The time to connect to one of several hosts, before the next one is tried.
-HOST_LIMIT_S = 2.0
+#: The time for several hosts to answer. It is below the agent's limit, so the error names each.
+HOST_LIMIT_S = 1.5
+#: The time that the other hosts still have once a primary has answered.
+GRACE_S = 0.5
+#: `review` asks the hosts at most this often.
+REVIEW_S = 10.0
 
-FAILURES = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
 
-_CREATED_MEANWHILE = (
-    asyncpg.UniqueViolationError,
-    asyncpg.DuplicateSchemaError,
-    asyncpg.DuplicateTableError,
-    asyncpg.DuplicateObjectError,
-)
+class _Rank(NamedTuple):
+    """The greatest wins. The timeline comes before the end, because a former primary may have
+    entries that it never acknowledged."""
+
+    has_log: bool
+    timeline: int
+    epoch: int
+    is_in_use: bool
+    end: int
+    earliness: int  # in `url`, so that all servers break a tie alike
 
 
 class PrimaryPool:
-    """Each running call has its own connection, so none waits for another. A server runs three."""
+    """Each running call has its own connection, so none waits for another."""
 
-    def __init__(self, settings: Settings) -> None:
-        self._settings, self._url, self._tls = settings, parse_url(settings.url), _tls(settings)
-        self._hosts = list(self._url.hosts)  # those that failed last are at the end
-        self._idle: list[asyncpg.Connection] = []
+    def __init__(self, settings: Settings, name: str) -> None:
+        self._settings, self._name, self._tls = settings, name, _tls(settings)
+        self._hosts = parse_url(settings.url).hosts
+        #: The host in use, and the other ones that accepted writes when it was chosen.
+        self.primary: Primary | None = None
+        self.rivals: list[Address] = []
+        self._is_in_doubt = False  # a call has failed since the choice
+        self._review_at_s = 0.0
+        self._newest: dict[int, Primary] = {}  # of those that were in use, by `system_id`
+        self._sessions: list[Session] = []  # also those that callers have taken
+        self._idle: list[Session] = []
         self._is_closed = False
 
     async def fetch(self, statement: str, *arguments: object) -> list[Any]:
         """Run one statement and return its rows. Raises `RegistryError`."""
-        connection = await self.take()
-        try:
-            rows: list[Any] = await connection.fetch(statement, *arguments)
-        except BaseException as error:
-            connection.terminate()
-            self.drop_idle()  # otherwise each dead one would cost another call
-            if isinstance(error, FAILURES):
-                raise RegistryError(_reason(error)) from None
-            raise
-        self._idle.append(connection)
-        if self._is_closed:
-            self.drop_idle()
+        session = await self.take()
+        with self.using(session):
+            rows = await session.fetch(statement, *arguments)
+        self.give_back(session)
         return rows
 
-    async def take(self) -> asyncpg.Connection:
-        """Return a connection that the caller then owns. Raises `RegistryError`."""
+    async def take(self) -> Session:
+        """Return a session that the caller then owns. Raises `RegistryError`."""
         while self._idle:
-            if not (connection := self._idle.pop()).is_closed():
-                return connection
-        reasons = []
-        for host, port in tuple(self._hosts):
-            try:
-                async with asyncio.timeout(HOST_LIMIT_S if len(self._hosts) > 1 else None):
-                    return await self._connect(host, port)
-            except BaseException as error:
-                self._hosts.remove((host, port))
-                self._hosts.append((host, port))
-                if not isinstance(error, (*FAILURES, RegistryError)):
-                    raise
-                reasons.append(f"{host}:{port}: {_reason(error)}")
-        raise RegistryError("; ".join(sorted(reasons)))
+            if not (session := self._idle.pop()).connection.is_closed():
+                return session
+        return await self._connect_again() or await self._adopt(await self._choose())
 
-    def drop_idle(self) -> None:
-        while self._idle:
-            self._idle.pop().terminate()
+    def give_back(self, session: Session) -> None:
+        self._idle.append(session)
+        if self._is_closed:
+            self._drop_idle()
+
+    @contextmanager
+    def using(self, session: Session) -> Iterator[None]:
+        """Close the session if the block fails or is cancelled, and name the host in the error."""
+        try:
+            yield
+        except BaseException as error:
+            session.close()
+            self._drop_idle()  # otherwise each dead one would cost another call
+            self._is_in_doubt = True
+            if isinstance(error, (*FAILURES, RegistryError)):
+                raise RegistryError(f"{session.primary.address}: {reason(error)}") from None
+            raise
+
+    async def review(self) -> None:
+        """Move to a better host, if there is one now. No call fails on a former primary, so
+        nothing else would end its use."""
+        if len(self._hosts) == 1 or self.primary is None or time.monotonic() < self._review_at_s:
+            return
+        self._review_at_s = time.monotonic() + REVIEW_S
+        with suppress(RegistryError):  # the calls report what is wrong with the host in use
+            best = await self._choose()
+            if self.primary.address in self.rivals:  # it has answered, and lost
+                self.give_back(await self._adopt(best))
+            else:
+                best.close()
 
     def close(self) -> None:
         self._is_closed = True
-        self.drop_idle()
+        self._drop_idle()
 
-    async def _connect(self, host: str, port: int) -> asyncpg.Connection:
-        connection = await asyncpg.connect(
-            host=host,
-            port=port,
-            user=self._url.user or None,
-            password=self._settings.password or self._url.password or None,
-            database=self._url.database or None,
-            ssl=self._tls,
-            server_settings={"application_name": "registry"},
-        )
+    def _drop_idle(self) -> None:
+        while self._idle:
+            self._idle.pop().close()
+
+    async def _connect_again(self) -> Session | None:
+        """Another session to the host in use; None if the hosts must be compared first."""
+        if self.primary is None or self._is_in_doubt:
+            return None
+        self._is_in_doubt = True  # it stays so if this call fails or is cancelled
+        with suppress(*FAILURES, RegistryError):
+            session = await Session.open(self.primary.address, self._settings, self._tls)
+            if session.primary == self.primary:
+                return await self._adopt(session)
+            session.close()
+        return None
+
+    async def _adopt(self, session: Session) -> Session:
+        """Use this session's host from now on, and no other."""
+        self.primary = self._newest[session.primary.system_id] = session.primary
+        self._is_in_doubt = False
+        for other in self._sessions:
+            if other.primary != session.primary:
+                other.close()
+        self._sessions = [each for each in self._sessions if not each.connection.is_closed()]
+        self._sessions.append(session)
+        with self.using(session):
+            await session.create_tables()
+        return session
+
+    async def _choose(self) -> Session:
+        """Ask all hosts at once, and return a session to the best. Raises `RegistryError`."""
+        ranks: dict[Session, _Rank] = {}
+        reasons = dict.fromkeys(self._hosts, "no answer")
+        limit = asyncio.timeout(HOST_LIMIT_S if len(self._hosts) > 1 else None)
+
+        async def ask(address: Address) -> None:
+            try:
+                session, rank = await self._examine(address)
+            except (*FAILURES, RegistryError) as error:
+                reasons[address] = reason(error)
+                return
+            ranks[session] = rank
+            if not (self._former_error(session.primary) or limit.expired()):
+                limit.reschedule(asyncio.get_running_loop().time() + GRACE_S)
+
+        best = None
         try:
-            await _prepare(connection, self._settings.schema)
+            with suppress(TimeoutError):
+                async with limit, task_group() as group:
+                    for address in self._hosts:
+                        group.create_task(ask(address))
+            # Only now: another call may have found a newer primary meanwhile.
+            errors = {each: self._former_error(each.primary) for each in ranks}
+            best = max(
+                (each for each in ranks if not errors[each]), key=ranks.__getitem__, default=None
+            )
+        finally:
+            for session in ranks.keys() - {best}:
+                session.close()
+        if best is None:
+            reasons.update({each.primary.address: error for each, error in errors.items()})
+            raise RegistryError("; ".join(f"{host}: {text}" for host, text in reasons.items()))
+        # Two poolers may lead to the same server.
+        others = (each.primary for each in ranks)
+        self.rivals = [
+            each.address for each in others if each.started_us != best.primary.started_us
+        ]
+        return best
+
+    async def _examine(self, address: Address) -> tuple[Session, _Rank]:
+        session = await Session.open(address, self._settings, self._tls)
+        has_items, epoch, end = False, 0, 0
+        try:
+            missing = await session.missing_tables()
+            if "registry_logs" not in missing and "registry_batches" not in missing:
+                [(epoch, end)] = await session.fetch(statements.PROGRESS, self._name)
+            if "registry_items" not in missing:
+                has_items = bool(await session.fetch(statements.ANY_ITEM, self._name))
         except BaseException:
-            connection.terminate()
+            session.close()
             raise
-        return connection
+        primary, earliness = session.primary, -self._hosts.index(address)
+        has_log, is_in_use = has_items or epoch > 0, primary == self.primary
+        return session, _Rank(has_log, primary.timeline, epoch, is_in_use, end, earliness)
 
-
-async def _prepare(connection: asyncpg.Connection, schema: str) -> None:
-    await connection.execute(statements.SESSION.format(schema=schema))
-    is_read_only, has_schema, has_tables = await connection.fetchrow(statements.INSPECT, schema)
-    if is_read_only:
-        raise RegistryError("it is a standby or read-only; url must name the primary")
-    if not has_tables:
-        create_schema = "" if has_schema else f'CREATE SCHEMA "{schema}";'
-        try:
-            with suppress(*_CREATED_MEANWHILE):  # by another server, also in one transaction
-                await connection.execute(create_schema + statements.TABLES)
-        except asyncpg.InsufficientPrivilegeError as error:
-            remedy = 'see "Permissions" in the README of registry-postgres'
-            raise RegistryError(f"cannot create the tables: {_reason(error)}; {remedy}") from None
+    def _former_error(self, primary: Primary) -> str:
+        newest = self._newest.get(primary.system_id, primary)
+        if primary.timeline >= newest.timeline:
+            return ""
+        return (
+            f"it is a former primary, on timeline {primary.timeline} after {newest.address} was on "
+            f"{newest.timeline} (stop it or make it a standby; if it is the right database, "
+            "restart this server)"
+        )
 
 
 def _tls(settings: Settings) -> ssl.SSLContext | str:
@@ -127,11 +215,6 @@ def _tls(settings: Settings) -> ssl.SSLContext | str:
             # Without a password, OpenSSL would ask for that of an encrypted key on the terminal.
             context.load_cert_chain(settings.cert_file, settings.key_file, password="")
     except OSError as error:
-        raise ValueError(f"cannot load {files}: {_reason(error)}") from None
+        raise ValueError(f"cannot load {files}: {reason(error)}") from None
     context.check_hostname = settings.sslmode == "verify-full"
     return context
-
-
-def _reason(error: BaseException) -> str:
-    """Only the first line: the details of a database error may quote stored values."""
-    return str(error).partition("\n")[0] or "no answer"

@@ -1,23 +1,30 @@
-"""Follows the end of a log by LISTEN. The connection outlasts the waits, so they send nothing."""
+"""Follows the end of a log by LISTEN. The connection outlasts the waits, so they send nothing.
+
+A pooler would leave the LISTEN in a backend of its pool, so behind one the waits poll.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
 
-import asyncpg
+from registry.errors import RegistryError
 
 from . import statements
-from .connections import FAILURES, PrimaryPool
+from .connections import PrimaryPool
+from .session import Session
 
 #: After this much silence, a wait tests the connection. The answer may take as long again.
 SILENCE_S = 5.0
+#: The pause between polls doubles from the first value to the second, so a busy log is followed
+#: closely and an idle one costs little.
+POLL_S_MIN, POLL_S_MAX = 0.005, 0.1
 
 
 class EndListener:
     def __init__(self, pool: PrimaryPool, name: str, channel: str) -> None:
         self._pool, self._name, self._channel = pool, name, channel
-        self._connection: asyncpg.Connection | None = None
+        self._session: Session | None = None
         self._end = 0
         self._trusted_until_s = 0.0
         self._changed, self._asking = asyncio.Event(), asyncio.Lock()
@@ -26,19 +33,24 @@ class EndListener:
         """Returns early if the connection is lost. Raises if a new one fails."""
         while True:
             async with self._asking:
-                if self._connection is None:
+                if self._session is None:
                     # The caller has just read, so the pool has a connection at hand.
-                    self._connection = await self._pool.take()
-                    await self._ask(self._connection)
+                    session = await self._pool.take()
+                    if session.is_pooled:
+                        self._pool.give_back(session)
+                        break
+                    self._session = session
+                    await self._ask(session)
                 elif asyncio.get_running_loop().time() >= self._trusted_until_s:
-                    with suppress(*FAILURES):
-                        await self._ask(self._connection)
+                    with suppress(RegistryError):
+                        await self._ask(self._session)
             if not self._is_over(after):
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(self._trusted_until_s):
                         await self._changed.wait()
             if self._is_over(after):
                 return
+        await self._poll(after)
 
     def rest(self) -> None:
         """Stop listening until the next wait, unless a wait is using the connection."""
@@ -46,29 +58,41 @@ class EndListener:
             self.close()
 
     def close(self) -> None:
-        if (connection := self._connection) is not None:
-            self._connection = None
-            connection.terminate()
+        if (session := self._session) is not None:
+            self._session = None
+            session.close()
             self._wake()
 
     def _is_over(self, after: int) -> bool:
-        return self._end > after or self._connection is None
+        return self._end > after or self._session is None
 
-    async def _ask(self, connection: asyncpg.Connection) -> None:
+    async def _poll(self, after: int) -> None:
+        pause_s = POLL_S_MIN
+        with suppress(TimeoutError):  # the caller's next read reports a silent database
+            while True:
+                await asyncio.sleep(pause_s)
+                async with asyncio.timeout(SILENCE_S):
+                    [[end]] = await self._pool.fetch(statements.END, self._name)
+                if end > after:
+                    return
+                pause_s = min(2 * pause_s, POLL_S_MAX)
+
+    async def _ask(self, session: Session) -> None:
         """Listen first and then ask for the end, so that no append falls between the two."""
         self._end = 0  # a restored database has an earlier end
         try:
-            async with asyncio.timeout(SILENCE_S):
-                connection.add_termination_listener(self._on_lost)
-                await connection.add_listener(self._channel, self._on_notification)
-                self._heard(await connection.fetchval(statements.END, self._name))
+            with self._pool.using(session):
+                async with asyncio.timeout(SILENCE_S):
+                    session.connection.add_termination_listener(self._on_lost)
+                    await session.connection.add_listener(self._channel, self._on_notification)
+                    [[end]] = await session.fetch(statements.END, self._name)
+                    self._heard(end)
         except BaseException:
             self.close()
-            self._pool.drop_idle()
             raise
 
     def _on_lost(self, connection: object) -> None:
-        if connection is self._connection:
+        if self._session is not None and connection is self._session.connection:
             self.close()
 
     def _on_notification(self, connection: object, pid: int, channel: str, payload: str) -> None:

@@ -1,4 +1,4 @@
-"""One log in PostgreSQL: a row for its claim, and a row for each appended batch.
+"""One log in PostgreSQL: a row for its claim, for each appended batch, and for each item.
 
 The claim uses no wall clock, which can jump, and differs after a failover. Each renewal increases a
 counter. A rival that has seen the same count for the holder's `ttl_s`, on its own monotonic clock,
@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import hashlib
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec import msgpack
 
-from registry.hooks import AppendRefused, LogTrimmed
+from registry.hooks import AppendRefused, EngineDescription, Item, LogTrimmed
 
-from . import statements
+from . import problems, statements
 from .connections import PrimaryPool
 from .listener import EndListener
 from .settings import Settings
@@ -27,7 +27,7 @@ class PostgresLog:
     """Implements `registry.hooks.ExternalLog`."""
 
     def __init__(self, settings: Settings, name: str) -> None:
-        self._name, self._pool = name, PrimaryPool(settings)
+        self._name, self._pool = name, PrimaryPool(settings, name)
         digest = hashlib.sha256(f"{settings.schema}.{name}".encode()).hexdigest()
         self._channel = f"registry_{digest[:32]}"  # a channel's name has at most 63 bytes
         self._listener = EndListener(self._pool, name, self._channel)
@@ -65,6 +65,34 @@ class PostgresLog:
     async def trim(self, to: int) -> None:
         while await self._pool.fetch(statements.TRIM, self._name, to):
             pass
+
+    async def get(self, key: str) -> Item | None:
+        rows = await self._pool.fetch(statements.GET, self._name, key)
+        return Item(*rows[0]) if rows else None
+
+    async def put(
+        self, key: str, value: bytes, *, version: int | None = None, epoch: int | None = None
+    ) -> int:
+        rows = await self._pool.fetch(statements.PUT, self._name, key, value, version, epoch)
+        return int(rows[0]["version"]) if rows else 0
+
+    async def delete(self, key: str) -> None:
+        await self._pool.fetch(statements.DELETE, self._name, key)
+
+    async def versions(self, prefix: str) -> Mapping[str, int]:
+        return dict(await self._pool.fetch(statements.VERSIONS, self._name, prefix))
+
+    async def describe(self) -> EngineDescription:
+        await self._pool.review()
+        session = await self._pool.take()
+        with self._pool.using(session):
+            [setup] = await session.fetch(statements.SETUP)
+        self._pool.give_back(session)
+        primary = session.primary
+        warnings = tuple(problems.warnings(primary.address, setup, self._pool.rivals))
+        return EngineDescription(
+            host=str(primary.address), generation=primary.timeline, warnings=warnings
+        )
 
     async def close(self) -> None:
         self._listener.close()

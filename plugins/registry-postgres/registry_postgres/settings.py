@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated
+from typing import Annotated, NamedTuple
 from urllib.parse import parse_qsl, unquote
 
 import msgspec
@@ -19,10 +19,18 @@ _HOST = r"(?:\[([\w:.%]+)\]|([\w.%-]+))(?::([0-9]{1,5}))?"
 _BAD_URL = "url must be postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with %40 for any other @"
 
 
+class Address(NamedTuple):
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
 class DatabaseUrl(msgspec.Struct, frozen=True):
     """The parts of a URL; missing ones are empty."""
 
-    hosts: tuple[tuple[str, int], ...]
+    hosts: tuple[Address, ...]
     user: str
     password: str
     database: str
@@ -37,6 +45,8 @@ def parse_url(url: str) -> DatabaseUrl:
     addresses = tuple(map(_parse_host, hosts.split(",")))
     parameters = dict(parse_qsl(query, keep_blank_values=True))
     sslmode = parameters.pop("sslmode", "")
+    if parameters.pop("target_session_attrs", "primary") not in ("primary", "read-write"):
+        raise ValueError("target_session_attrs must be primary or read-write, or left out")
     if parameters:
         raise ValueError(
             f"url takes only the parameter sslmode, not {next(iter(parameters))}; "
@@ -47,11 +57,11 @@ def parse_url(url: str) -> DatabaseUrl:
     return DatabaseUrl(addresses, unquote(user), unquote(password), unquote(database), sslmode)
 
 
-def _parse_host(text: str) -> tuple[str, int]:
+def _parse_host(text: str) -> Address:
     found = re.fullmatch(_HOST, text)
     if not found or not 0 < (port := int(found[3] or 5432)) < 1 << 16:
         raise ValueError(_BAD_URL)
-    return unquote(found[1] or found[2]), port
+    return Address(unquote(found[1] or found[2]), port)
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):

@@ -208,16 +208,18 @@ async def test_the_permissions_in_the_readme_are_enough(
         "CREATE USER plain PASSWORD 'p@ss'; CREATE SCHEMA own; GRANT USAGE ON SCHEMA own TO plain"
     )
     log = opened(url=postgres.url.replace("registry", "plain"), password="p@ss", schema="own")
-    with pytest.raises(RegistryError, match="cannot create the tables: permission denied"):
+    with pytest.raises(RegistryError, match=r'permission denied .*see "Permissions"'):
         await log.read(1)
     script = README.split("```sql")[1].split("```")[0]
-    assert statements.TABLES in script
+    assert all(table.strip() in script for table in statements.TABLES.values())
     await admin.execute("SET search_path = own;" + script.replace("TO registry", "TO plain"))
     for position in (1, 2):
         await log.append(await log.claim("a", 600), position, [b"x"])
     await log.trim(1)
     await log.wait(1)
     assert await log.read(2) == [b"x"]
+    assert await log.put("key", b"2", version=await log.put("key", b"1"), epoch=1)
+    await log.delete("key")
 
 
 @pytest.mark.parametrize(
@@ -227,7 +229,7 @@ async def test_commits_are_synchronous(
     postgres: LocalPostgres, admin: asyncpg.Connection, default: str, used: str
 ) -> None:
     await admin.execute(f"ALTER ROLE registry SET synchronous_commit = '{default}'")
-    pool = connections.PrimaryPool(Settings(**postgres.settings))
+    pool = connections.PrimaryPool(Settings(**postgres.settings), "log")
     [[found]] = await pool.fetch("SHOW synchronous_commit")
     pool.close()
     await admin.execute("ALTER ROLE registry RESET ALL")

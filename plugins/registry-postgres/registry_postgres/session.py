@@ -1,0 +1,125 @@
+"""One connection, either directly to PostgreSQL or through a pooler.
+
+A direct connection has its own backend, which keeps settings and prepared statements. Behind a
+pooler, each statement may run in another backend, which other clients share. There a statement is
+unnamed, carries its settings, and leaves nothing behind. Both take one round trip.
+"""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import suppress
+from typing import Any, Self
+
+import asyncpg
+import msgspec
+from asyncpg.prepared_stmt import PreparedStatement
+
+from registry.errors import RegistryError
+
+from . import statements
+from .settings import Address, Settings, parse_url
+
+_CREATED_MEANWHILE = (
+    asyncpg.UniqueViolationError,
+    asyncpg.DuplicateSchemaError,
+    asyncpg.DuplicateTableError,
+    asyncpg.DuplicateObjectError,
+)
+
+#: Some hosted databases hide their WAL.
+_HIDDEN = (
+    asyncpg.InsufficientPrivilegeError,
+    asyncpg.FeatureNotSupportedError,
+    asyncpg.UndefinedFunctionError,
+    asyncpg.ObjectNotInPrerequisiteStateError,
+)
+
+
+class Primary(msgspec.Struct, frozen=True):
+    """A running PostgreSQL that accepts writes. After a restart it is another `Primary`."""
+
+    address: Address
+    started_us: int
+    #: Equal for a database and its physical copies. Only their timelines can be compared.
+    system_id: int
+    #: Grows with each promotion; 0 if unknown.
+    timeline: int
+
+
+class Session:
+    """Its methods raise `problems.FAILURES` and `RegistryError`, which do not name the host."""
+
+    def __init__(
+        self, connection: asyncpg.Connection, primary: Primary, schema: str, is_pooled: bool
+    ) -> None:
+        self.connection, self.primary, self.is_pooled = connection, primary, is_pooled
+        self._schema = schema
+        self._prepared: dict[str, PreparedStatement] = {}
+
+    @classmethod
+    async def open(cls, address: Address, settings: Settings, tls: ssl.SSLContext | str) -> Self:
+        """Refuses a standby, and writes nothing."""
+        url = parse_url(settings.url)
+        connection = await asyncpg.connect(
+            host=address.host,
+            port=address.port,
+            user=url.user or None,
+            password=settings.password or url.password or None,
+            database=url.database or None,
+            ssl=tls,
+            server_settings={"application_name": "registry"},
+            statement_cache_size=0,
+        )
+        try:
+            is_read_only, pid, started_us = await connection.fetchrow(statements.BACKEND)
+            if is_read_only:
+                raise RegistryError("it is a standby or read-only (url must name the primary)")
+            # A pooler greets its clients with a process id of its own invention.
+            is_pooled = pid != connection.get_server_pid()
+            if not is_pooled:
+                await connection.execute(statements.SESSION)
+            lineage = 0, 0
+            with suppress(*_HIDDEN):
+                lineage = await connection.fetchrow(statements.LINEAGE)
+        except BaseException:
+            connection.terminate()
+            raise
+        return cls(connection, Primary(address, started_us, *lineage), settings.schema, is_pooled)
+
+    async def fetch(self, statement: str, *arguments: object) -> list[Any]:
+        """Run one of `statements` as its own transaction, and return its rows."""
+        if statement not in self._prepared:
+            guard = statements.POOLED_GUARD if self.is_pooled else "true"
+            guard = guard.format(started_us=self.primary.started_us)
+            text = statement.format(schema=f'"{self._schema}"', guard=guard)
+            # asyncpg sends the text of an unnamed statement with each call.
+            name = "" if self.is_pooled else None
+            self._prepared[statement] = await self.connection.prepare(text, name=name)
+        while True:
+            # Behind a pooler the role's isolation level applies. Such a failure has no effect.
+            with suppress(asyncpg.SerializationError):
+                rows: list[Any] = await self._prepared[statement].fetch(*arguments)
+                return rows
+
+    async def missing_tables(self) -> list[str]:
+        has_key = dict(
+            await self.fetch(statements.TABLES_FOUND, self._schema, " ".join(statements.TABLES))
+        )
+        if not all(has_key.values()):  # `pg_dump` adds the keys after the rows
+            raise RegistryError("its tables lack primary keys (finish or repeat the restore)")
+        return [name for name in statements.TABLES if name not in has_key]
+
+    async def create_tables(self) -> None:
+        """Create what is missing. Earlier versions of the plugin had fewer tables."""
+        if not (missing := await self.missing_tables()):
+            return
+        script = f'SET LOCAL search_path = "{self._schema}";'
+        if not await self.fetch(statements.SCHEMA_FOUND, self._schema):
+            script += f'CREATE SCHEMA "{self._schema}";'
+        script += "".join(statements.TABLES[name] for name in missing)
+        with suppress(*_CREATED_MEANWHILE):  # by another server, also in one transaction
+            await self.connection.execute(script)
+
+    def close(self) -> None:
+        self.connection.terminate()
