@@ -212,6 +212,12 @@ class Sealed(Message, tag="sealed", frozen=True, kw_only=True):
     seal: LogPosition
 
 
+class Probe(Message, tag="probe", frozen=True, kw_only=True):
+    """Passes between all servers on a log engine, so that each knows which others it reaches."""
+
+    hears_receiver: bool = False
+
+
 AnyMessage = (
     VoteRequest
     | VoteReply
@@ -223,4 +229,5 @@ AnyMessage = (
     | SnapshotReply
     | TimeoutNow
     | Sealed
+    | Probe
 )

@@ -393,7 +393,7 @@ class Autopilot:
             # After its promotion, a replacement looks like a voter that has moved.
             late = (s.id for s in before.configuration.servers if _may_come_back(before, s))
             removal = next_removal(msgspec.structs.replace(self.inputs(), recent=frozenset(late)))
-            if removal is not None:
+            if removal is not None and self.consensus.may_judge.is_set():
                 await self._remove(removal)
         except (NotLeader, StorageError):
             raise

@@ -22,6 +22,7 @@ from typing import Any
 from registry.membership.addresses import format_address
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
+from registry.raft.shell.parts import LocalNode
 from registry.rpc.foreign import ForeignProtocol
 from registry.server.access.authorizer import Authorizer, GrantSource
 from registry.server.access.calls import CheckedCalls
@@ -304,6 +305,7 @@ def _consensus(
         born_at=settings.born_at,
         open_log=host.open_log,
         recorder=host.recorder,
+        node=LocalNode(settings.facts.node_name, host.gossip.is_answered),
     )
     driver.configurations.subscribe(host.on_configuration)
     driver.failures.subscribe(host.on_failure)

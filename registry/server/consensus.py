@@ -7,7 +7,7 @@ documents the errors of each call.
 
 from __future__ import annotations
 
-from asyncio import Future
+from asyncio import Event, Future
 from typing import Any, Protocol
 
 from registry.raft.membership import ConfigChange, Seal
@@ -22,6 +22,8 @@ class Consensus(Protocol):
 
     #: Each change of role or leader, before any waiting request learns of it.
     role_changes: Publisher[RoleChange]
+    #: Set while a leader may take the silence of an agent or a session for its failure.
+    may_judge: Event
 
     async def run(self) -> None:
         """Apply committed commands until cancelled."""

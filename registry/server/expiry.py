@@ -74,6 +74,8 @@ class SessionTimers:
     destroy: Callable[[str], Awaitable[object]]
     clock: Callable[[], float]
     count_locks: Callable[[str], int]
+    #: Returns once renewals can reach this server, so that their absence means something.
+    until_reachable: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)
 
     def __post_init__(self) -> None:
         self._deadlines: dict[str, float] = {}
@@ -113,8 +115,10 @@ class SessionTimers:
         """Destroy sessions as they expire, until cancelled."""
         while True:
             self._changed.clear()
+            await self.until_reachable()
             while due := self._take_due():
                 await self._expire(due)
+                await self.until_reachable()
             pause_s = self._heap[0][0] - self.clock() if self._heap else None
             await is_set_within(self._changed, pause_s)
 
@@ -170,6 +174,7 @@ class SessionExpiry:
             self._expire,
             time.monotonic,
             lambda session_id: len(held_keys(machine.reader, session_id, RELEASED_MAX)),
+            consensus.may_judge.wait,
         )
         #: The sessions whose expiry was proposed, and has no outcome yet.
         self._expiring: set[str] = set()

@@ -30,6 +30,9 @@ class Gossip(MemberPool, Protocol):
     def wan(self) -> WanPool | None:
         """The pool of the servers of all datacenters; None while this server is not in it."""
 
+    def is_answered(self) -> bool:
+        """Whether any agent of this datacenter has answered a probe in the last seconds."""
+
     def fire(self, name: str, payload: bytes) -> None:
         """Send a user event of another datacenter to the agents of this one."""
 

@@ -80,6 +80,9 @@ EVENTS_MAX = 256
 #: A pass handles this many members, then lets other tasks run. Most members need no change.
 _MEMBERS_AT_ONCE = 64
 
+#: This server has concluded these states from silence. The others were announced.
+_SILENT = (MemberStatus.FAILED, MemberStatus.REAPED)
+
 
 @dataclass(frozen=True, slots=True)
 class LocalServerFacts:
@@ -430,6 +433,8 @@ class Reconciler:
 
     async def handle(self, member: Member) -> bool:
         """Make the changes that `member` needs. Returns False if they must be tried again."""
+        if member.status in _SILENT and not self.consensus.may_judge.is_set():
+            return False
         with timed(self.recorder, "leader.reconcileMember"):
             return await self._handle(member)
 

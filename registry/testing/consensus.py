@@ -39,9 +39,12 @@ class AlwaysLeader:
     cluster_id = "c1"
     is_leader = True
     outage = ""
+    is_refusing = False
 
     def __init__(self, machine: StateMachine) -> None:
         self.role_changes = Publisher[RoleChange]()
+        self.may_judge = asyncio.Event()
+        self.may_judge.set()
         self._machine = machine
         self._indexes = itertools.count(machine.applied_index + 1)
 

@@ -50,6 +50,9 @@ class FakeGossip:
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         return []
 
+    def is_answered(self) -> bool:
+        return False
+
     def wan(self) -> None: ...
     def fire(self, name: str, payload: bytes) -> None: ...
     def announce_leader(self) -> None: ...

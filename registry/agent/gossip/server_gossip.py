@@ -30,6 +30,9 @@ class ServerGossip:
     def wan(self) -> WanPool | None:
         return self._pools.wan if self._pools.has_started else None
 
+    def is_answered(self) -> bool:
+        return self._pools.has_started and self._pools.lan.is_answered
+
     async def force_leave(self, name: str) -> None:
         if self._pools.has_started:
             await self._pools.force_leave(name)

@@ -257,6 +257,11 @@ class GossipPool:
         serf = self._live.running.serf
         return serf.coordinate if name is None else serf.coordinate_of(name)
 
+    @property
+    def is_answered(self) -> bool:
+        """Whether any member has answered a probe in the last ten probe intervals."""
+        return self._live.running.swim.is_answered
+
     def statistics(self) -> dict[str, int]:
         core = self._live.running
         return {

@@ -286,6 +286,11 @@ class SwimCore:
         return self._context.has_hearers
 
     @property
+    def is_answered(self) -> bool:
+        """Whether any probe has succeeded lately."""
+        return self.has_hearers and self._prober.is_answered
+
+    @property
     def health_score(self) -> int:
         """0 is healthy. A node with a higher score waits longer before it suspects another node."""
         return self._context.health.score

@@ -58,6 +58,9 @@ _CHALLENGERS = 8
 #: and if the pool is cut in two, half of it is suspected. Neither must cause a burst of packets.
 _CHALLENGES_MAX = 3
 
+#: A node that reaches any part of the pool gets an answer within this many probe intervals.
+_ANSWERED_INTERVALS = 10
+
 
 @dataclass(slots=True, eq=False)
 class Probe:
@@ -104,11 +107,16 @@ class Prober:
             ProbeSchedule(self._successor, start_ms + interval_ms / 2, SMALL_POOL_NODES + 1),
         )
         self._challenges: list[Probe] = []
+        self._answered_until_ms = 0.0
         precedence.suspects.subscribe(self.challenge)
 
     @property
     def is_probing(self) -> bool:
         return bool(self._running)
+
+    @property
+    def is_answered(self) -> bool:
+        return self._context.now_ms < self._answered_until_ms
 
     def next_deadline_ms(self) -> float | None:
         node_count = len(self._context.nodes)
@@ -291,7 +299,10 @@ class Prober:
 
     def _succeed(self, probe: Probe) -> None:
         self._end(probe)
-        self._context.health.change(-1)
+        context = self._context
+        context.health.change(-1)
+        valid_ms = _ANSWERED_INTERVALS * context.config.probe_interval_ms
+        self._answered_until_ms = context.now_ms + valid_ms
 
     def _finish_at_deadline(self, probe: Probe) -> None:
         context, name = self._context, probe.node.name

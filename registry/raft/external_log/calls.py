@@ -19,6 +19,7 @@ from registry.errors import EngineUnavailable
 from registry.hooks import AppendRefused, LogTrimmed
 from registry.raft.external_log import records
 from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.connectivity import Connectivity
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
 from registry.raft.messages import Entry
@@ -51,6 +52,7 @@ class EngineCalls:
         self._lease_s = core.engine_lease_ticks * tick_s
         limit_s = core.patience_ticks * tick_s / 2  # so a leader has a second attempt
         self._engine = LogConnection(parts.open_log, segment.engine, segment.name, limit_s)
+        self.connectivity = Connectivity(core, parts, inbox, self._engine, health)
         self._holder_name = self._new_holder_name()
         #: Index and checksum of the last entry that both logs have; index 0: not compared yet.
         self._last = 0, 0
@@ -62,6 +64,7 @@ class EngineCalls:
         """Follow or lead until cancelled. Failed calls are repeated without end."""
         async with aclosing(self._engine), task_group() as group:
             group.create_task(self._follow_reloads())
+            group.create_task(self.connectivity.run())
             while True:
                 try:
                     await self._follow()
@@ -174,7 +177,9 @@ class EngineCalls:
     async def _campaign(self) -> None:
         """Ask for the lease once. If it is granted, lead until that ends."""
         core, name = self._core, self._holder_name
-        epoch = await self._engine.call(lambda log: log.claim(name, self._lease_s))
+        epoch = 0
+        if not self.connectivity.contacts.must_yield:
+            epoch = await self._engine.call(lambda log: log.claim(name, self._lease_s))
         if not epoch:
             self._health.succeeded()
             return

@@ -67,6 +67,10 @@ class ExternalLogCore(RaftCore):
         return max(self.config.election_ticks, 2 * self.engine_lease_ticks)
 
     @property
+    def may_lead(self) -> bool:
+        return self._may_campaign()
+
+    @property
     def takes_entries(self) -> bool:
         """Whether further entries may be read. A slow disk must not let them fill the memory.
 

@@ -27,7 +27,14 @@ from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox, Ticks
 from registry.raft.shell.loop import RaftLoop
 from registry.raft.shell.measuring import RaftMetrics, elapsed_ms
-from registry.raft.shell.parts import Machine, OpenLog, ShellParts, Transport, open_no_log
+from registry.raft.shell.parts import (
+    LocalNode,
+    Machine,
+    OpenLog,
+    ShellParts,
+    Transport,
+    open_no_log,
+)
 from registry.raft.shell.reports import NEVER_MS, FollowerView, follower_views, statistics_block
 from registry.raft.shell.requests import Proposals, WaitingReads
 from registry.raft.shell.segment_switch import SegmentSwitch
@@ -60,6 +67,7 @@ class RaftDriver:
         born_at: int = 0,
         open_log: OpenLog = open_no_log,
         recorder: Recorder | None = None,
+        node: LocalNode | None = None,
     ) -> None:
         """Load and verify the stored state; nothing else happens before `run`.
 
@@ -79,7 +87,17 @@ class RaftDriver:
         rng = random.Random(f"{server_id} {(rng or random.Random()).getrandbits(64)}")
         recorder = recorder or NullRecorder()
         parts = self._parts = ShellParts(
-            server_id, store, log, machine, snapshots, transport, settings, rng, open_log, recorder
+            server_id,
+            store,
+            log,
+            machine,
+            snapshots,
+            transport,
+            settings,
+            rng,
+            open_log,
+            recorder,
+            node=node or LocalNode(),
         )
         self._startup = startup = CoreStartup(parts, reuses_id=reuses_id, born_at=born_at)
         self._state = state = ShellState(startup.recover())
@@ -133,6 +151,9 @@ class RaftDriver:
         #: error, but a hanging disk can delay that.
         self.failures = transitions.failures
         self.engine_health = segments.health
+        #: Set unless this server may be cut off from the others, or has been so lately. Only then
+        #: may a leader take silence for failure. Always set under Raft, where it has a majority.
+        self.may_judge = parts.may_judge
 
     async def run(self) -> None:
         """Drive the core until cancelled. Raises the error of a failed write or sync.

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 import msgspec
 
 from registry.raft.membership import voter_ids
-from registry.raft.messages import AnyMessage, SnapshotChunk
+from registry.raft.messages import AnyMessage, Probe, SnapshotChunk
 from registry.raft.ready import Ready
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
@@ -142,7 +142,9 @@ class RaftLoop:
 
     def _deliver(self, message: AnyMessage) -> None:
         core = self.state.core
-        if not core.config.segment.has_term(message.term):
+        if isinstance(message, Probe):
+            self.segments.probed(message)
+        elif not core.config.segment.has_term(message.term):
             self.switch.receive_cross_segment(message)
         elif isinstance(message, SnapshotChunk):
             # The core validates the sender and resets its timers; it does not need the data.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -82,6 +83,15 @@ async def open_no_log(engine: str, name: str) -> ExternalLog:
 
 
 @dataclass(frozen=True, slots=True)
+class LocalNode:
+    """What a server on a log engine tells the others about its agent."""
+
+    name: str = ""
+    #: Whether any agent answers its gossip probes.
+    has_gossip: Callable[[], bool] = lambda: False
+
+
+@dataclass(frozen=True, slots=True)
 class ShellParts:
     """A server's identity, its stores, its connection to the peers and its limits."""
 
@@ -95,6 +105,9 @@ class ShellParts:
     rng: random.Random
     open_log: OpenLog = open_no_log
     recorder: Recorder = field(default_factory=NullRecorder)
+    node: LocalNode = field(default_factory=LocalNode, kw_only=True)
+    #: See `RaftDriver.may_judge`.
+    may_judge: asyncio.Event = field(default_factory=asyncio.Event, kw_only=True)
     #: Snapshots are written and read in this single thread, never on the event loop.
     executor: ThreadPoolExecutor = field(
         default_factory=lambda: ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")

@@ -10,6 +10,7 @@ from registry.raft.external_log.calls import EngineCalls
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.migration import create_log, found_on_engine, validate_log
 from registry.raft.membership import Seal
+from registry.raft.messages import Probe
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
@@ -50,7 +51,9 @@ class SegmentWork:
         """End the calls of the segment before, and start those of this core's segment."""
         self.health.succeeded()
         self.calls = None
+        self._parts.may_judge.set()
         if core.config.segment.name:
+            self._parts.may_judge.clear()
             assert isinstance(core, ExternalLogCore)
             self.calls = EngineCalls(core, self._parts, self._inbox, self.health)
         self._replace_task(self.calls.run() if self.calls else None)
@@ -58,6 +61,10 @@ class SegmentWork:
     def stepped(self) -> None:
         if self.calls is not None:
             self.calls.stepped()
+
+    def probed(self, probe: Probe) -> None:
+        if self.calls is not None:
+            self.calls.connectivity.receive(probe)
 
     def reopen(self) -> None:
         if self.calls is not None:

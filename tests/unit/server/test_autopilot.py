@@ -64,6 +64,8 @@ class Cluster:
             Peer(server_id(name), f"{name}:8300", role) for name, role in self.roles.items()
         )
         self.configuration = Configuration(servers, 5)
+        self.may_judge = asyncio.Event()
+        self.may_judge.set()
         self.autopilot = Autopilot(
             "dc1",
             self,

@@ -79,6 +79,10 @@ class Cluster:
     error: Exception | None = None
     server_id: str = server_id("a")
 
+    def __post_init__(self) -> None:
+        self.may_judge = asyncio.Event()
+        self.may_judge.set()
+
     async def propose(self, command: Command) -> Any:
         if self.error is not None:
             raise self.error

@@ -1,0 +1,108 @@
+"""How well a server is connected to the other voters, and what follows from that. No I/O.
+
+Under Raft a leader has a majority, or it steps down. The lease of an engine proves no such thing,
+so the servers probe each other. Time is counted in rounds of probes: a pause of this process is
+one round, and so it is not mistaken for a silence of the others.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Collection, Iterable
+
+from registry.raft.external_log.presence import Presence
+from registry.raft.quorum import majority
+
+ROUNDS_PER_LEASE = 4
+
+#: A peer counts as lost after this time (2 s). Gossip needs longer to declare an agent failed.
+_LOST_ROUNDS = ROUNDS_PER_LEASE
+
+#: A better server must stay better for longer than its item can be outdated.
+_OUTRANKED_ROUNDS = 3
+
+#: After a cut, gossip lists living agents as failed until it has reconnected, which it tries every
+#: 30 s. So the server waits this many times as long as the cut has lasted, up to a minute.
+_RECOVERY_FACTOR, _RECOVERY_ROUNDS_MAX = 6, 30 * ROUNDS_PER_LEASE
+
+
+class Standing(enum.Enum):
+    """The position of a server among the voters that are alive."""
+
+    CONNECTED = "connected"
+    UNKNOWN = "unknown"  # the silent voters may be dead or alive
+    CUT_OFF = "cut off"
+    OUTRANKED = "outranked"  # cut off, and a better connected voter can lead
+
+
+def reaches_majority(own: Presence, voters: Collection[str]) -> bool:
+    return len({own.id, *own.reaches}.intersection(voters)) >= majority(len(voters))
+
+
+def standing(
+    own: Presence, voters: Collection[str], alive: Iterable[Presence], *, is_complete: bool
+) -> Standing:
+    """`alive` and `is_complete` are those of a `Survey`."""
+    if reaches_majority(own, voters):
+        return Standing.CONNECTED
+
+    def rank(server: Presence) -> tuple[int, bool]:
+        return len(set(server.reaches).intersection(voters)), server.has_gossip
+
+    others = {each.id: each for each in alive if each.id in voters and each.id != own.id}
+    unreached = [each for each in others.values() if each.id not in own.reaches]
+    # Gossip decides between two servers: one without it is cut off from everything.
+    is_only_side = own.has_gossip and not any(each.has_gossip for each in unreached)
+    if 1 + rank(own)[0] > len(unreached) or is_only_side:
+        return Standing.CONNECTED if is_complete else Standing.UNKNOWN
+    if any(rank(each) > rank(own) and not each.problem for each in others.values()):
+        return Standing.OUTRANKED
+    return Standing.CUT_OFF
+
+
+class Contacts:
+    """One server's peers that answer its probes, and its standing over time."""
+
+    def __init__(self) -> None:
+        self.standing = Standing.UNKNOWN
+        self._round = 0
+        self._heard: dict[str, tuple[int, bool]] = {}  # peer -> round, whether it hears us
+        self._outranked_rounds = 0
+        self._recovery_rounds = 0
+
+    def hears(self, peer: str) -> bool:
+        return peer in self._heard
+
+    @property
+    def reaches(self) -> tuple[str, ...]:
+        """The peers with which messages pass in both directions."""
+        return tuple(sorted(peer for peer, (_, hears_us) in self._heard.items() if hears_us))
+
+    @property
+    def may_judge(self) -> bool:
+        """Whether the silence of an agent or a session says something about them."""
+        return self.standing is Standing.CONNECTED and not self._recovery_rounds
+
+    @property
+    def must_yield(self) -> bool:
+        """Whether this server must leave the lease to a better connected one."""
+        return self._outranked_rounds >= _OUTRANKED_ROUNDS
+
+    def probed(self, peer: str, *, hears_us: bool) -> bool:
+        """Record a probe. Returns whether to answer at once, because the contact is new."""
+        is_new = not (hears_us and self.hears(peer))
+        self._heard[peer] = self._round, hears_us
+        return is_new
+
+    def next_round(self) -> None:
+        """Count one round with the present `standing`."""
+        self._round += 1
+        oldest = self._round - _LOST_ROUNDS
+        self._heard = {peer: heard for peer, heard in self._heard.items() if heard[0] >= oldest}
+        is_outranked = self.standing is Standing.OUTRANKED
+        self._outranked_rounds = self._outranked_rounds + 1 if is_outranked else 0
+        if self.standing is Standing.CONNECTED:
+            self._recovery_rounds = max(0, self._recovery_rounds - 1)
+        elif self.standing is not Standing.UNKNOWN:
+            rounds = self._recovery_rounds + _RECOVERY_FACTOR
+            self._recovery_rounds = min(rounds, _RECOVERY_ROUNDS_MAX)

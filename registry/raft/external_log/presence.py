@@ -1,0 +1,138 @@
+"""Which servers are alive in the engine, even if they cannot reach each other.
+
+Each process of a server rewrites its own item `servers/<process>` twice per lease. A process is
+*alive* while the version of its item changes. The reader measures that with its own monotonic
+clock, so no clocks are compared, and it must watch for a while before it knows anything.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+import msgspec
+
+from registry.errors import EngineUnavailable
+from registry.raft.external_log.connection import LogConnection
+
+_PREFIX = "servers/"
+
+#: Within the time of one lease: the renewals of an item, and the looks of a reader.
+_RENEWALS, _LOOKS = 2, 4
+
+#: A process counts as dead once its item has not changed for this many leases.
+SILENT_LEASES = 3
+
+
+class Presence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What one process of a server says about itself. Stored as JSON."""
+
+    id: str
+    #: Random. A restarted server has another one, and so has a copy of its data directory.
+    process: str
+    name: str = ""
+    address: str = ""  # "ip:port" of its RPC listener; "" until the list of servers has it
+    #: The ids of the other servers with which it exchanges messages in both directions.
+    reaches: tuple[str, ...] = ()
+    #: Whether any agent answers its gossip probes.
+    has_gossip: bool = False
+    #: Why it cannot lead; "" if it can.
+    problem: str = ""
+
+
+async def announce(engine: LogConnection, lease_s: float, own: Callable[[], Presence]) -> None:
+    """Renew the item of this process until cancelled. Other calls report an engine's failure."""
+    while True:
+        with suppress(EngineUnavailable):
+            await _put(engine, own())
+        await asyncio.sleep(lease_s / _RENEWALS)
+
+
+async def _put(engine: LogConnection, own: Presence) -> None:
+    await engine.call(lambda log: log.put(_PREFIX + own.process, msgspec.json.encode(own)))
+
+
+@dataclass(slots=True)
+class _Sighting:
+    version: int
+    at_s: float  # when this version was first seen
+    presence: Presence | None = None  # None until the item has changed
+
+
+class Survey:
+    """One reader's observation of all items. Each `look` adds to it."""
+
+    def __init__(self, engine: LogConnection, lease_s: float) -> None:
+        self._engine, self._silence_s = engine, SILENT_LEASES * lease_s
+        self._pause_s = lease_s / _LOOKS
+        self._seen: dict[str, _Sighting] | None = None
+        #: The processes that are known to be alive, including the reader's own.
+        self.alive: list[Presence] = []
+        #: Whether all other processes are known to be dead.
+        self.is_complete = False
+        self._dead: list[str] = []
+
+    async def look(self) -> None:
+        """Raises `EngineUnavailable`, and starts anew: the outage may have silenced the others."""
+        try:
+            await self._look()
+        except EngineUnavailable:
+            self._seen, self._dead, self.alive, self.is_complete = None, [], [], False
+            raise
+
+    async def _look(self) -> None:
+        before, loop = self._seen, asyncio.get_running_loop()
+        asked_s = loop.time()
+        versions = await self._engine.call(lambda log: log.versions(_PREFIX))
+        seen = {}
+        for key, version in sorted(versions.items()):
+            if before is None:
+                seen[key] = _Sighting(version, loop.time())
+            elif key in before and before[key].version == version:
+                seen[key] = before[key]
+            else:
+                seen[key] = _Sighting(version, loop.time(), await self._read(key))
+        self._seen = seen
+        self._dead = [key for key, each in seen.items() if asked_s - each.at_s >= self._silence_s]
+        recent = [each.presence for key, each in seen.items() if key not in self._dead]
+        self.alive = [each for each in recent if each is not None]
+        self.is_complete = len(self.alive) == len(recent)
+
+    async def _read(self, key: str) -> Presence | None:
+        item = await self._engine.call(lambda log: log.get(key))
+        try:
+            return msgspec.json.decode(item.value, type=Presence) if item else None
+        except msgspec.DecodeError:
+            raise self._engine.error(f"its item {key} is damaged; delete it") from None
+
+    async def finish(self, is_enough: Callable[[Presence], bool] = lambda _: False) -> None:
+        """Look until the survey is complete, or a living process `is_enough`.
+
+        That takes half a lease if all are alive, and `SILENT_LEASES` if one is dead. Raises
+        `EngineUnavailable`.
+        """
+        await self.look()
+        while not (self.is_complete or any(map(is_enough, self.alive))):
+            await asyncio.sleep(self._pause_s)
+            await self.look()
+
+    async def delete_dead(self) -> None:
+        """Delete the items of dead processes. One that was only paused writes its item again."""
+        for key in self._dead:
+            await self._delete(key)
+
+    async def _delete(self, key: str) -> None:
+        await self._engine.call(lambda log: log.delete(key))
+
+
+async def living_servers(
+    engine: LogConnection,
+    lease_s: float,
+    is_enough: Callable[[Presence], bool] = lambda _: False,
+) -> list[Presence]:
+    """The processes that are alive in this log. See `Survey.finish`."""
+    survey = Survey(engine, lease_s)
+    await survey.finish(is_enough)
+    return survey.alive
