@@ -34,6 +34,9 @@ TRAILING_ENTRIES_MAX = 2000
 #: How long a server waits for a leader in the new segment.
 MOVE_LIMIT_S = 5.0
 
+#: How long the report waits for the first snapshot in the engine.
+SNAPSHOT_LIMIT_S = 15.0
+
 #: Longer than a call to an engine, so that the other server can report its own reason.
 _ANSWER_LIMIT_S = 8.0
 
@@ -81,6 +84,8 @@ class Migrations:
         segment = self._driver.configuration.segment
         await self._wait_for_leader(segment)
         behind = await self._errors_of_others(MovedCall(segment)) if segment.number else {}
+        if segment.engine:
+            await self._wait_for_snapshot(segment)
         return MigrationReport(former, segment, sorted(behind))
 
     async def _append_seal(self, engine: str) -> None:
@@ -103,6 +108,16 @@ class Migrations:
             self._driver.configuration.segment.name or "none",
         )
         await self._driver.change_configuration(seal)  # refused if the servers have changed
+
+    async def _wait_for_snapshot(self, segment: Segment) -> None:
+        try:
+            async with asyncio.timeout(SNAPSHOT_LIMIT_S):
+                await self._driver.wait_for_snapshot(segment)
+        except TimeoutError:
+            raise TimedOut(
+                f"the log continues on {segment.engine}, but the leader has not stored the state "
+                "there yet; keep the servers' data, read the leader's log, and repeat the command"
+            ) from None
 
     def _unready_servers(self) -> dict[str, str]:
         reasons = {}

@@ -22,6 +22,8 @@ from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.connectivity import Connectivity
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
+from registry.raft.external_log.loading import SnapshotLoader
+from registry.raft.external_log.trimming import Trimming
 from registry.raft.messages import Entry
 from registry.raft.ready import RaftRole
 from registry.raft.shell.inbox import Inbox
@@ -44,8 +46,14 @@ class EngineCalls:
     """Runs while one segment lasts. The loop calls `stepped` after each of its steps."""
 
     def __init__(
-        self, core: ExternalLogCore, parts: ShellParts, inbox: Inbox, health: EngineHealth
+        self,
+        core: ExternalLogCore,
+        parts: ShellParts,
+        inbox: Inbox,
+        health: EngineHealth,
+        loader: SnapshotLoader,
     ) -> None:
+        self._loader = loader
         self._core, self._parts, self._inbox, self._health = core, parts, inbox, health
         self._segment = segment = core.config.segment
         tick_s = parts.settings.tick_ms / 1000
@@ -142,12 +150,24 @@ class EngineCalls:
                 batch = found[start : start + BATCH_ENTRIES]
                 await self._commit(records.decode_records(batch, self._last[1]), batch[-1])
         except LogTrimmed:
-            await self._in_step(lambda: self._core.fell_behind(index))
-            reason = f"it no longer has entry {index}, so this server waits for a snapshot"
-            raise self._engine.error(reason) from None
+            await self._load_snapshot(index)
+            return 1
         except ValueError:
             raise self._engine.error(_LOST.format(name=self._segment.name, index=index)) from None
         return len(found)
+
+    async def _load_snapshot(self, index: int) -> None:
+        """Skip the trimmed entries after `index`. If that fails, ask the leader for a snapshot."""
+        core = self._core
+        if core.holder is not None:  # only a later leader can have trimmed them
+            return await self._in_step(lambda: core.resign("lease-lost"))
+        try:
+            manifest = await self._loader.find(self._engine)
+            if manifest.meta.index > core.last_index:
+                await self._loader.load(self._engine, manifest)
+        except EngineUnavailable as error:
+            await self._in_step(lambda: core.fell_behind(index))
+            raise self._engine.error(f"it no longer has entry {index}; {error.reason}") from None
 
     async def _compare(self, index: int) -> None:
         """Raise `ValueError` unless the engine has this entry of the local log."""
@@ -189,11 +209,12 @@ class EngineCalls:
         self._holder_name = self._new_holder_name()
         await self._in_step(lambda: core.lead(epoch))
         if (holder := core.holder) is not None:
+            trimming = Trimming(self._engine, self._parts, core, holder, epoch, self._until)
             async with task_group() as group:
                 tasks = [
-                    group.create_task(self._write(holder, epoch)),
+                    group.create_task(self._write(holder, epoch, trimming)),
                     group.create_task(self._renew(holder, name, epoch)),
-                    group.create_task(self._trim(holder)),
+                    group.create_task(trimming.run()),
                 ]
                 await self._until(lambda: core.holder is None)
                 for task in tasks:
@@ -201,7 +222,8 @@ class EngineCalls:
         self._last = 0, 0
         await self._engine.call(lambda log: log.claim(name, 0))  # the read lease has ended before
 
-    async def _write(self, holder: LeaseHolder, epoch: int) -> None:
+    async def _write(self, holder: LeaseHolder, epoch: int, trimming: Trimming) -> None:
+        await trimming.may_append.wait()
         while self._core.holder is holder and not self._core.is_sealed:
             await self._until(lambda: holder.uncommitted or holder.reads)
             try:
@@ -246,22 +268,6 @@ class EngineCalls:
             if not holder.uncommitted:  # a full engine may renew leases, but refuse entries
                 self._health.succeeded()
             await asyncio.sleep(self._lease_s / _RENEWALS)
-
-    async def _trim(self, holder: LeaseHolder) -> None:
-        trimmed = 0
-        while True:
-            await asyncio.sleep(self._parts.settings.compaction_interval_ms / 1000)
-            to = self._position(holder.trim_index()) - 1  # a server compares its last entry
-            if to > trimmed and await self._trim_to(to):
-                trimmed = to
-
-    async def _trim_to(self, position: int) -> bool:
-        try:
-            await self._engine.call(lambda log: log.trim(position))
-        except EngineUnavailable as error:
-            logger.warning("could not trim the engine's log: error=%s", error)
-            return False
-        return True
 
     # -- waiting for the driver --------------------------------------------------------------
 

@@ -95,8 +95,10 @@ class ExternalLogCore(RaftCore):
 
     @property
     def snapshot_floor(self) -> int:
-        """An earlier leader may have trimmed the engine's log beyond the start of ours."""
-        return max(super().snapshot_floor, self.holder.noop_index if self.holder else 0)
+        """The engine's log may be trimmed beyond the start of ours."""
+        if self.holder is None:
+            return super().snapshot_floor
+        return max(super().snapshot_floor, self.holder.noop_index, self.holder.stored_index)
 
     def has_entry(self, entry: Entry) -> bool:
         """Whether the local log agrees with this entry, as far as it can tell."""

@@ -47,6 +47,7 @@ class LeaseHolder:
         self.noop_index = replica.log.last_index + 1
         self.uncommitted = [Entry(self.noop_index, replica.term, EntryKind.NOOP)]
         self.reads: list[int] = []  # contexts that wait for a look at the end of the log
+        self.stored_index = 0  # of the snapshot in the engine
         self.peers: dict[str, Progress] = {}
         self.renewed_at = replica.now  # start of the last renewal that succeeded
         self._renewal_began_at: int | None = None
@@ -220,15 +221,12 @@ class LeaseHolder:
     def _voters(self) -> dict[str, Progress]:
         return {peer: each for peer, each in self.peers.items() if peer in self._replica.voters}
 
-    def trim_index(self) -> int:
-        """No server needs the entries before this index.
-
-        Each voter has them on its own disk, so it can lead even if all other servers are lost. A
-        learner gets a snapshot, and the local log is not cut beyond one that is on its way.
-        """
-        log = self._replica.log
-        voters = (progress.match for progress in self._voters().values())
-        return min(log.first_index - 1, log.durable_index, *voters)
+    def slowest_index(self) -> int:
+        """The lowest index that a responding peer has reported, or else our last one."""
+        replica = self._replica
+        since = replica.now - replica.config.election_ticks
+        matches = [each.match for each in self.peers.values() if each.heard_at > since]
+        return min([replica.log.last_index, *matches])
 
     def transfer(self, target: str | None) -> None:
         """Refuse further proposals, and resign when the earlier ones are applied."""

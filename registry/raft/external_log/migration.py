@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 from registry.errors import EngineUnavailable, RegistryError
 from registry.raft.core import RaftCore
 from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.loading import SnapshotLoader
 from registry.raft.membership import Seal
+from registry.raft.messages import Segment
 from registry.raft.ready import RaftRole
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
@@ -20,8 +22,8 @@ _LIMIT_S = 5.0
 _RETRY_S = 0.5
 
 
-def _connected(parts: ShellParts, seal: Seal) -> aclosing[LogConnection]:
-    return aclosing(LogConnection(parts.open_log, seal.engine, seal.name, _LIMIT_S))
+def connected(parts: ShellParts, log: Seal | Segment) -> aclosing[LogConnection]:
+    return aclosing(LogConnection(parts.open_log, log.engine, log.name, _LIMIT_S))
 
 
 async def create_log(parts: ShellParts, core: RaftCore, engine: str) -> Seal:
@@ -29,15 +31,25 @@ async def create_log(parts: ShellParts, core: RaftCore, engine: str) -> Seal:
     number = core.config.segment.number + 1
     name = f"{core.config.cluster_id or 'log'}-{number}-{parts.rng.getrandbits(48):012x}"
     seal = Seal(engine=engine, name=name, based_on=core.configuration.index)
-    async with _connected(parts, seal) as log:
+    async with connected(parts, seal) as log:
         await log.create()
     return seal
 
 
 async def validate_log(parts: ShellParts, seal: Seal) -> None:
     """Raise `EngineUnavailable` unless this server can read the log."""
-    async with _connected(parts, seal) as log:
+    async with connected(parts, seal) as log:
         await log.validate_exists()
+
+
+async def wait_for_snapshot(engine: LogConnection, loader: SnapshotLoader) -> None:
+    """Return once a blank server could start from this log. An engine does not announce items."""
+    pause_s = 0.01
+    while True:
+        with suppress(EngineUnavailable):
+            await loader.find(engine)
+            return
+        await asyncio.sleep(pause_s := min(2 * pause_s, _RETRY_S))
 
 
 async def found_on_engine(

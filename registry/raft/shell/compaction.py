@@ -89,12 +89,13 @@ class Compaction:
             parts.snapshots,
             parts.executor,
             self._acknowledge_chunk,
-            self._snapshot_received,
+            self.offer,
             is_needed=lambda meta: meta.index > self._state.core.commit_index,
         )
         #: The snapshot that the core may install next, with its staged data.
         self._prepared: tuple[SnapshotMeta, Staged] | None = None
         self._installed: SnapshotMeta | None = None  # the latest
+        self._offering = asyncio.Lock()
 
     def begin(self, tasks: asyncio.TaskGroup) -> None:
         self._tasks = tasks
@@ -186,8 +187,15 @@ class Compaction:
         )
         self._parts.transport.send((reply,))
 
-    async def _snapshot_received(self, meta: SnapshotMeta, sender: str) -> None:
-        """Offer a complete and durable snapshot to the core, which installs it if needed."""
+    async def offer(self, meta: SnapshotMeta, sender: str = "") -> None:
+        """Offer a complete and durable snapshot to the core, which installs it if needed.
+
+        One from a log engine has no `sender`. Raises `StorageError`.
+        """
+        async with self._offering:
+            await self._offer(meta, sender)
+
+    async def _offer(self, meta: SnapshotMeta, sender: str) -> None:
         began_s = time.perf_counter()
         prepared: Staged | None = None
         if meta.index > self._state.core.commit_index:
@@ -210,7 +218,8 @@ class Compaction:
             recorder, took_ms = self._parts.recorder, elapsed_ms(began_s)
             recorder.gauge("raft.fsm.lastRestoreDuration", took_ms)
             recorder.sample("raft.fsm.restore", took_ms)
-            recorder.sample("raft.rpc.installSnapshot", elapsed_ms(self.receiving.began_s))
+            if sender:
+                recorder.sample("raft.rpc.installSnapshot", elapsed_ms(self.receiving.began_s))
         self._prepared = None
         if prepared is not None:
             await asyncio.get_running_loop().run_in_executor(self._parts.executor, prepared.discard)

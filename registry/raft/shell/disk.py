@@ -115,6 +115,8 @@ class DiskLog:
         self._terms = array("Q")
         self._sizes = array("I")
         self._bytes = 0
+        #: The size of all entries that this object has held. It never falls.
+        self.bytes_written = 0
         self._configurations: list[Configuration] = []  # the configurations in the log, ascending
         self._window: list[Entry] = []
         self._window_bytes = 0
@@ -204,6 +206,10 @@ class DiskLog:
     @property
     def bytes_held(self) -> int:
         return self._bytes
+
+    def bytes_after(self, index: int) -> int:
+        """The size of the entries after `index` that the log still holds."""
+        return sum(self._sizes[max(0, index - self._base.index) :])
 
     def index_keeping(self, entries: int, size_bytes: int) -> int:
         """The highest index that can be dropped while the newest `entries` entries remain, or fewer
@@ -368,6 +374,7 @@ class DiskLog:
             if entry.kind is _CONFIGURATION:
                 self._configurations.append(decode_configuration(entry))
         self._bytes += total
+        self.bytes_written += total
         self._window += entries
         self._window_bytes += total
         # Trim a sixteenth at a time: the cost per entry is constant, and one trim stays short.

@@ -16,7 +16,7 @@ from typing import Any
 from registry.errors import NotLeader, Rejected, TimedOut, TooLarge
 from registry.raft.core import RaftCore
 from registry.raft.membership import ConfigChange, Seal
-from registry.raft.messages import AnyMessage, Configuration, EntryKind, LogPosition
+from registry.raft.messages import AnyMessage, Configuration, EntryKind, LogPosition, Segment
 from registry.raft.ready import RaftRole
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
@@ -110,7 +110,9 @@ class RaftDriver:
         applier = Applier(state, machine, inbox, proposals, reads, metrics)
         compaction = Compaction(parts, state, inbox)
         self._commit = commit = GroupCommit(parts, compaction, inbox.wake, metrics.time_sync)
-        self._segments = segments = SegmentWork(parts, inbox, self.change_configuration)
+        self._segments = segments = SegmentWork(
+            parts, inbox, self.change_configuration, compaction.offer
+        )
         self._transitions = transitions = Transitions(
             state, transport, proposals, reads, compaction, segments, metrics
         )
@@ -176,6 +178,19 @@ class RaftDriver:
     async def validate_seal(self, seal: Seal) -> None:
         """Raise `EngineUnavailable` unless this server can read the log that the seal names."""
         await self._segments.validate_seal(seal)
+
+    async def wait_for_snapshot(self, segment: Segment) -> None:
+        """Return once the engine of this segment holds the whole state."""
+        await self._segments.wait_for_snapshot(segment)
+
+    async def load_from_engine(self, engine: str, name: str) -> None:
+        """Give a blank server the cluster id, the state and the list of servers of this log's
+        snapshot. It then follows the log. Repeat the call if the server is still blank.
+
+        Raises `EngineUnavailable`, also if the log has no usable snapshot, and `Rejected` if this
+        server belongs to another cluster.
+        """
+        await self._segments.load_snapshot(Segment(engine=engine, name=name), self.adopt_cluster)
 
     @property
     def outage(self) -> str:

@@ -157,17 +157,8 @@ class LeaderSnapshots:
             latest = parts.snapshots.latest()
             if latest is not None and latest.index >= self._core.snapshot_floor:
                 return latest
-            index = parts.machine.applied_index
-            term = parts.log.term(index)
-            assert term is not None, "the applied index is in the log"
-            meta = SnapshotMeta(
-                id=new_snapshot_id(term, index),
-                index=index,
-                term=term,
-                configuration=parts.log.configuration_at(index),
-            )
             with timed(parts.recorder, "raft.snapshot.takeSnapshot"):
-                return await self._write(meta)
+                return await self._write(applied_meta(parts))
 
     async def _write(self, meta: SnapshotMeta) -> SnapshotMeta:
         parts = self._parts
@@ -186,6 +177,16 @@ class LeaderSnapshots:
         writing.add_done_callback(lambda _: view.close())
         with timed(parts.recorder, "raft.snapshot.persist"):
             return await asyncio.wrap_future(writing)
+
+
+def applied_meta(parts: ShellParts) -> SnapshotMeta:
+    """Describe a new snapshot of the applied state, without its size and checksum."""
+    index = parts.machine.applied_index
+    term = parts.log.term(index)
+    assert term is not None, "the applied index is in the log"
+    return SnapshotMeta(
+        new_snapshot_id(term, index), index, term, parts.log.configuration_at(index)
+    )
 
 
 def throttled(chunks: Iterable[bytes], is_over: Callable[[], bool]) -> Iterator[bytes]:

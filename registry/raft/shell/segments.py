@@ -8,9 +8,16 @@ from collections.abc import Awaitable, Callable, Coroutine
 from registry.raft.core import RaftCore
 from registry.raft.external_log.calls import EngineCalls
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.migration import create_log, found_on_engine, validate_log
+from registry.raft.external_log.loading import Install, SnapshotLoader
+from registry.raft.external_log.migration import (
+    connected,
+    create_log,
+    found_on_engine,
+    validate_log,
+    wait_for_snapshot,
+)
 from registry.raft.membership import Seal
-from registry.raft.messages import Probe
+from registry.raft.messages import Probe, Segment
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
@@ -20,10 +27,15 @@ class SegmentWork:
     """Owns at most one task, which founds the cluster on an engine or follows one."""
 
     def __init__(
-        self, parts: ShellParts, inbox: Inbox, append: Callable[[Seal], Awaitable[None]]
+        self,
+        parts: ShellParts,
+        inbox: Inbox,
+        append: Callable[[Seal], Awaitable[None]],
+        install: Install,
     ) -> None:
         """`append` proposes a seal, and returns once it is committed."""
         self._parts, self._inbox, self._append = parts, inbox, append
+        self._loader = SnapshotLoader(parts, install)
         self.health = EngineHealth()
         self.calls: EngineCalls | None = None  # None under Raft
         self._tasks: asyncio.TaskGroup | None = None
@@ -55,7 +67,7 @@ class SegmentWork:
         if core.config.segment.name:
             self._parts.may_judge.clear()
             assert isinstance(core, ExternalLogCore)
-            self.calls = EngineCalls(core, self._parts, self._inbox, self.health)
+            self.calls = EngineCalls(core, self._parts, self._inbox, self.health, self._loader)
         self._replace_task(self.calls.run() if self.calls else None)
 
     def stepped(self) -> None:
@@ -88,3 +100,15 @@ class SegmentWork:
     async def validate_seal(self, seal: Seal) -> None:
         if seal.engine:
             await validate_log(self._parts, seal)
+
+    async def wait_for_snapshot(self, segment: Segment) -> None:
+        async with connected(self._parts, segment) as engine:
+            await wait_for_snapshot(engine, self._loader)
+
+    async def load_snapshot(
+        self, segment: Segment, adopt: Callable[[str], Awaitable[None]]
+    ) -> None:
+        async with connected(self._parts, segment) as engine:
+            manifest = await self._loader.find(engine)
+            await adopt(manifest.cluster_id)
+            await self._loader.load(engine, manifest)

@@ -305,7 +305,7 @@ class MigrateCall(LeaderCall[MigrationReport], frozen=True, array_like=True):
 
     method = "migrate"
     authorize = needs("operator", "write")
-    takes_s = 45.0  # the time limits of its steps
+    takes_s = 60.0  # the time limits of its steps
     fields_min = 2
 
     to: str = ""

@@ -236,12 +236,13 @@ def test_a_server_without_the_state_is_not_promoted(led: Bench) -> None:
     led.core.propose_configuration(Promote(id="d", based_on=SEAL))
 
 
-def test_trimming_waits_for_all_voters_and_for_the_local_cut(led: Bench) -> None:
-    for peer, expected in (("b", 0), ("c", SEAL)):
-        led.report(peer, SEAL + 1)
-        assert led.holder.trim_index() == expected
-    led.log.compact(SEAL + 1)
-    assert led.holder.trim_index() == SEAL + 1
+def test_only_a_peer_that_responds_holds_the_log_back(led: Bench) -> None:
+    led.report("b", SEAL)
+    assert led.holder.slowest_index() == 0
+    led.core.tick(T)
+    assert led.holder.slowest_index() == SEAL + 1
+    led.report("b", SEAL)
+    assert led.holder.slowest_index() == SEAL
 
 
 def test_a_follower_reports_only_durable_entries() -> None:

@@ -90,19 +90,6 @@ async def test_without_the_engine_only_stale_reads_work(cluster: LocalCluster) -
     await write(cluster, b"again")
 
 
-async def test_the_engine_keeps_the_entries_that_a_voter_lacks(cluster: LocalCluster) -> None:
-    await cluster.kill(absent := await cluster.follower())
-    log = log_of(cluster)
-    end, driver = log.end, (await cluster.leader()).driver
-    for _ in range(3):
-        index = driver.last_index
-        await asyncio.gather(*(driver.barrier() for _ in range(9)))
-        await until(lambda at=index: int(driver.statistics()["last_snapshot_index"]) > at)
-    assert log.trimmed < end
-    cluster.restart(absent)
-    await until(lambda: log.trimmed > end)
-
-
 async def test_a_server_behind_the_trimmed_log_gets_a_snapshot(cluster: LocalCluster) -> None:
     await cluster.kill(absent := await cluster.follower())
     for value in (b"1", b"2"):

@@ -1,0 +1,170 @@
+"""The leader's upkeep of an engine: it stores snapshots, and deletes what they make unnecessary.
+
+    read the manifest ──> delete other pieces, trim below it ──> wait ──> store a snapshot if due
+           ^                                                                       │
+           └───────────────────────────────────────────────────────────────────────┘
+
+`delete` and `trim` name no epoch, so they must be harmless however late they arrive. They rely only
+on a manifest that was read back, and spare the pieces of later epochs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+
+from registry.errors import EngineUnavailable
+from registry.hooks import ExternalLog
+from registry.raft.external_log import snapshots
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.holder import LeaseHolder
+from registry.raft.external_log.snapshots import MANIFEST_KEY, PIECES, Manifest
+from registry.raft.shell.parts import ShellParts
+from registry.values.recorder import timed
+
+logger = logging.getLogger("registry.raft")
+
+#: A snapshot is at most this many times as large as the entries that it replaces. So its cost is
+#: proportional to the writes, however large the state is.
+_AMPLIFICATION_MAX = 4
+
+#: A log that begins this early belongs to a new cluster, whose snapshot takes milliseconds.
+_NEW_CLUSTER_ENTRIES = 32
+
+#: The first pause after a failure. It doubles, because each attempt may write the whole state.
+_RETRY_S = 0.1
+
+
+class Trimming:
+    """Runs during one leadership. `until` waits for a condition, checked after each step."""
+
+    def __init__(
+        self,
+        engine: LogConnection,
+        parts: ShellParts,
+        core: ExternalLogCore,
+        holder: LeaseHolder,
+        epoch: int,
+        until: Callable[[Callable[[], object]], Awaitable[None]],
+    ) -> None:
+        self._engine, self._parts, self._core, self._holder = engine, parts, core, holder
+        self._epoch, self._until = epoch, until
+        self._stored: Manifest | None = None  # None if the engine has no usable snapshot
+        self._former_index = 0  # of the snapshot before that one
+        self._bytes_before = 0  # the local log's `bytes_written` at the stored snapshot
+        self._is_tidy = False
+        #: Set once entries may be appended. A new cluster acknowledges nothing before its snapshot.
+        self.may_append = asyncio.Event()
+        if not core.last_index == core.config.segment.seal.index <= _NEW_CLUSTER_ENTRIES:
+            self.may_append.set()
+
+    async def run(self) -> None:
+        """Work until cancelled. Failed calls are repeated without end."""
+        # Earlier leaders may have trimmed up to here, so an older state would be of no use.
+        await self._until(lambda: self._core.applied_index >= self._holder.noop_index - 1)
+        interval_s, pause_s = self._parts.settings.compaction_interval_ms / 1000, _RETRY_S
+        while not self._core.is_sealed:
+            try:
+                await self._look()
+                if self._stored is not None:
+                    self.may_append.set()
+                    await self._tidy(self._stored)
+                    pause_s = _RETRY_S
+                    if not await self._becomes_due(self._stored, interval_s):
+                        continue
+                if not await self._store():
+                    return
+            except EngineUnavailable as error:
+                logger.warning("could not store a snapshot or trim the log: error=%s", error)
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, interval_s)
+
+    async def _look(self) -> None:
+        """Learn which snapshot the engine has. After a failover it may be an older one again."""
+        found, log = await snapshots.read_manifest(self._engine), self._parts.log
+        if found == self._stored:
+            return
+        if found is not None and not await snapshots.is_usable(self._engine, found):
+            found = None
+        self._former_index = self._stored.meta.index if self._stored else 0
+        self._stored, self._is_tidy = found, False
+        if found is not None:
+            self._holder.stored_index = found.meta.index
+            self._bytes_before = log.bytes_written - log.bytes_after(found.meta.index)
+
+    async def _tidy(self, stored: Manifest) -> None:
+        """Delete all other pieces, and the entries that no server should need."""
+        if self._is_tidy:
+            return
+        await self._delete_pieces_but(stored)
+        settings = self._parts.settings
+        tail = self._parts.log.index_keeping(settings.trailing_entries, settings.trailing_bytes)
+        # A slow server holds the log back by one snapshot at most: it may be loading that one.
+        index = min(stored.meta.index, tail, max(self._holder.slowest_index(), self._former_index))
+        to = stored.position - (stored.meta.index - index) - 1  # a server compares its last entry
+        if to > 0:
+            await self._engine.call(lambda log: log.trim(to))
+        self._is_tidy = index == min(stored.meta.index, tail)
+
+    async def _delete_pieces_but(self, kept: Manifest | None) -> None:
+        def delete(key: str, log: ExternalLog) -> Awaitable[None]:
+            return log.delete(key)
+
+        keys = await self._engine.call(lambda log: log.versions(PIECES))
+        for key in sorted(set(keys).difference(kept.keys if kept else ())):
+            if snapshots.epoch_of(key) <= self._epoch:
+                await self._engine.call(partial(delete, key))
+
+    async def _becomes_due(self, stored: Manifest, interval_s: float) -> bool:
+        """Wait one interval, or less if many bytes arrive. Returns whether a snapshot is due."""
+        settings, log = self._parts.settings, self._parts.log
+        worthwhile = self._bytes_before + stored.meta.size // _AMPLIFICATION_MAX
+        urgent = max(worthwhile, self._bytes_before + settings.compaction_threshold_bytes)
+
+        def is_urgent() -> bool:
+            return log.bytes_written >= urgent and self._core.applied_index > stored.meta.index
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(interval_s):
+                await self._until(is_urgent)
+        entries = self._core.applied_index - stored.meta.index
+        is_long = entries >= settings.compaction_threshold_entries
+        return is_urgent() or (is_long and log.bytes_written >= worthwhile)
+
+    async def _store(self) -> bool:
+        """Store a snapshot of the applied state. Returns False if the epoch or log has ended."""
+        engine, parts = self._engine, self._parts
+        former = await engine.call(lambda log: log.get(MANIFEST_KEY))
+        # Failed attempts leave pieces, which must not fill the engine.
+        await self._delete_pieces_but(await snapshots.read_manifest(engine))
+        if self._core.is_sealed:
+            return False
+        with timed(parts.recorder, "raft.snapshot.takeSnapshot"):
+            cluster_id = self._core.config.cluster_id
+            manifest = await snapshots.write_pieces(engine, parts, cluster_id, self._epoch)
+        if manifest is None:
+            return False
+        if not await snapshots.is_usable(engine, manifest):
+            raise engine.error("it has lost a part of the new snapshot, or entries before it")
+        await self._publish(manifest, former.version if former else 0)
+        meta = manifest.meta
+        logger.info("stored a snapshot in the log engine; index=%d bytes=%d", meta.index, meta.size)
+        return True
+
+    async def _publish(self, manifest: Manifest, version: int) -> None:
+        """Repeat the call until it has an answer. No lost attempt can take effect after that, which
+        it otherwise could when its pieces have been deleted."""
+        value, epoch = msgspec.json.encode(manifest), self._epoch
+        while True:
+            with suppress(EngineUnavailable):  # the renewals of the lease report it
+                await self._engine.call(
+                    lambda log: log.put(MANIFEST_KEY, value, version=version, epoch=epoch)
+                )
+                return
+            await asyncio.sleep(_RETRY_S)

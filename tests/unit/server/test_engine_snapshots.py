@@ -1,0 +1,258 @@
+"""The snapshot in a log engine: a blank server can start from the engine at any moment."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import random
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing
+from typing import Any
+from unittest.mock import Mock, patch
+
+import msgspec
+import pytest
+
+from registry.errors import EngineUnavailable, TimedOut
+from registry.hooks import ExternalLog, Item
+from registry.raft.external_log.snapshots import MANIFEST_KEY, PIECES, Manifest
+from registry.raft.shell.driver import RaftDriver
+from registry.raft.shell.leader_snapshots import LeaderSnapshots
+from registry.raft.shell.settings import RaftSettings
+from registry.server.peers.calls import MigrateCall
+from registry.server.restores import replace_state
+from registry.state.kv import KvGet, KvSet
+from registry.state.machine import StateMachine
+from registry.storage.memory import MemoryStore
+from registry.storage.store import Reader
+from registry.testing.memory_engine import LogInMemory, MemoryEngine
+from support.servers import LocalCluster, cluster_of
+from support.waiting import until
+
+SHORT_LOG = RaftSettings(
+    election_timeout_ms=300,
+    compaction_threshold_entries=4,
+    trailing_entries=2,
+    compaction_interval_ms=20,
+)
+
+#: Only the size of the entries makes a snapshot due.
+BY_SIZE = RaftSettings(election_timeout_ms=300, compaction_threshold_bytes=4096, trailing_entries=2)
+
+
+@pytest.fixture
+async def single() -> AsyncIterator[LocalCluster]:
+    async with cluster_of(1, engine="one", raft=BY_SIZE) as cluster:
+        await cluster.leader()
+        yield cluster
+
+
+def log_of(cluster: LocalCluster) -> LogInMemory:
+    segment = cluster.members[0].driver.configuration.segment
+    return cluster.engines[segment.engine].logs[segment.name]
+
+
+def manifest_of(log: LogInMemory) -> Manifest:
+    return msgspec.json.decode(log.items[MANIFEST_KEY].value, type=Manifest)
+
+
+def pieces_of(log: LogInMemory) -> set[str]:
+    return {key for key in log.items if key.startswith(PIECES)}
+
+
+def is_complete(log: LogInMemory) -> bool:
+    manifest = manifest_of(log)
+    return log.trimmed < manifest.position and pieces_of(log) >= set(manifest.keys)
+
+
+async def write(cluster: LocalCluster, key: bytes = b"a", size: int = 5000) -> bytes:
+    value = random.Random(key).randbytes(size)
+    await (await cluster.leader()).server.write(KvSet(key=key, value=value))
+    return value
+
+
+async def write_until(cluster: LocalCluster, condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(30):
+        while not condition():
+            await write(cluster)
+            await asyncio.sleep(0.002)
+
+
+def value_of(reader: Reader, key: bytes) -> bytes | None:
+    found = KvGet(key=key).run(reader)[1]
+    return found.value if found else None
+
+
+class Blank:
+    """A server without data or peers, which can reach the engine of a cluster."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        self._segment = cluster.members[0].driver.configuration.segment
+        self.store = store = MemoryStore()
+
+        async def open_log(engine: str, name: str) -> ExternalLog:
+            return cluster.engines[engine].open(name)
+
+        machine = StateMachine(store, report=Mock())
+        self.driver = RaftDriver(
+            server_id="blank", store=store, machine=machine, transport=Mock(), open_log=open_log
+        )
+
+    async def load(self) -> None:
+        await self.driver.load_from_engine(self._segment.engine, self._segment.name)
+
+
+@asynccontextmanager
+async def blank_server(cluster: LocalCluster) -> AsyncIterator[Blank]:
+    blank = Blank(cluster)
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(blank.driver.run())
+        await asyncio.sleep(0)  # let it start
+        yield blank
+        running.cancel()
+
+
+async def test_a_blank_server_loads_pieces_and_then_the_log(single: LocalCluster) -> None:
+    log = log_of(single)
+    values = {key: await write(single, key, 400_000) for key in (b"1", b"2", b"3")}
+    await until(lambda: manifest_of(log).pieces > 1 and log.trimmed > 0)
+    values[b"last"] = await write(single, b"last", 1)
+    await single.kill(single.members[0])
+    async with blank_server(single) as blank:
+        await blank.load()
+        await until(lambda: value_of(blank.store, b"last") is not None)
+        assert {key: value_of(blank.store, key) for key in values} == values
+        assert blank.driver.configuration == single.members[0].driver.configuration
+
+
+async def test_a_restore_reaches_a_blank_server(single: LocalCluster) -> None:
+    server, value = single.members[0].server, await write(single, b"saved", 400_000)
+    with closing(single.members[0].store.snapshot()) as view:
+        saved = io.BytesIO(b"".join(server.machine.dump(view)))
+    await write(single, b"dropped", 1)
+    assert await replace_state(server.write, saved) is None
+    await single.kill(single.members[0])
+    async with blank_server(single) as blank:
+        await blank.load()
+        await until(lambda: blank.driver.applied_index >= server.driver.applied_index)
+        assert [value_of(blank.store, key) for key in (b"saved", b"dropped")] == [value, None]
+
+
+async def test_a_new_cluster_appends_nothing_before_its_snapshot() -> None:
+    ends, put = [], LogInMemory.put
+
+    async def slow_put(log: LogInMemory, key: str, value: bytes, **conditions: Any) -> int:
+        if key == MANIFEST_KEY:
+            await asyncio.sleep(0.02)
+            ends.append(log.end)
+        return await put(log, key, value, **conditions)
+
+    with patch.object(LogInMemory, "put", slow_put):
+        async with cluster_of(1, engine="one") as cluster:
+            await cluster.leader()
+    assert ends[0] == 1
+
+
+async def test_a_dead_voter_does_not_hold_the_log_and_loads_from_the_engine() -> None:
+    async with cluster_of(2, engine="one", raft=SHORT_LOG) as cluster:
+        await cluster.kill(absent := await cluster.follower())
+        log, value = log_of(cluster), await write(cluster, b"missed")
+        end = log.end
+        await write_until(cluster, lambda: log.trimmed > end)
+        with patch.object(LeaderSnapshots, "send_to"):
+            cluster.restart(absent)
+            await until(lambda: value_of(absent.store, b"missed") == value)
+
+
+async def test_the_engine_is_complete_and_bounded_whichever_call_fails(
+    single: LocalCluster,
+) -> None:
+    log, rng, completeness, counts = log_of(single), random.Random(1), set(), []
+
+    def flaky(method: Any) -> Any:
+        async def call(*arguments: Any, **conditions: Any) -> Any:
+            if rng.random() < 0.2:
+                raise ConnectionError
+            result = await method(*arguments, **conditions)
+            completeness.add(is_complete(log))
+            counts.append(len(pieces_of(log)))
+            if rng.random() < 0.2:
+                raise ConnectionError
+            return result
+
+        return call
+
+    methods = {name: flaky(getattr(log, name)) for name in ("put", "delete", "trim")}
+    with patch.multiple(log, **methods), patch("registry.raft.external_log.trimming._RETRY_S", 0):
+        await write_until(single, lambda: len(counts) > 60 and log.trimmed > 10)
+    assert (completeness, max(counts)) == ({True}, 2)
+
+
+async def test_a_large_state_is_not_stored_again_for_a_few_writes(single: LocalCluster) -> None:
+    log = log_of(single)
+    await write(single, b"large", 400_000)
+    await until(lambda: manifest_of(log).meta.size > 400_000)
+    first = manifest_of(log)
+    await write_until(single, lambda: manifest_of(log) != first)
+    assert (manifest_of(log).meta.index - first.meta.index) * 5000 > 400_000 / 5
+
+
+async def test_the_pieces_of_a_later_leader_are_spared(single: LocalCluster) -> None:
+    log = log_of(single)
+    earlier, later = (f"{PIECES}{epoch}/x/0" for epoch in (log.epoch - 1, log.epoch + 1000))
+    log.items |= dict.fromkeys((earlier, later), Item(b"", 1))
+    await write_until(single, lambda: earlier not in log.items and log.trimmed > 0)
+    assert later in log.items
+
+
+@pytest.mark.parametrize("loss", ["manifest", "piece", "entries"])
+async def test_a_new_leader_replaces_an_unusable_snapshot(single: LocalCluster, loss: str) -> None:
+    """An earlier version has stored none, or has trimmed the log beyond it."""
+    await single.kill(server := single.members[0])
+    log = log_of(single)
+    former = manifest_of(log)
+    if loss == "entries":
+        await log.trim(former.position)
+    else:
+        del log.items[MANIFEST_KEY if loss == "manifest" else former.keys[0]]
+    async with blank_server(single) as blank:
+        with pytest.raises(EngineUnavailable, match="no complete snapshot"):
+            await blank.load()
+        log.expires_s = 0
+        single.restart(server)
+        await until(lambda: MANIFEST_KEY in log.items and is_complete(log))
+        await blank.load()
+        assert not blank.driver.is_blank
+
+
+async def test_a_damaged_snapshot_is_not_installed(single: LocalCluster) -> None:
+    await single.kill(single.members[0])
+    log = log_of(single)
+    await log.put(manifest_of(log).keys[0], b"damaged")
+    async with blank_server(single) as blank:
+        with pytest.raises(EngineUnavailable, match="is damaged"):
+            await blank.load()
+        assert blank.driver.is_blank
+
+
+async def test_a_migration_is_reported_only_after_the_snapshot() -> None:
+    is_full, put = True, LogInMemory.put
+
+    async def limited_put(log: LogInMemory, key: str, value: bytes, **conditions: Any) -> int:
+        if is_full and key.startswith(PIECES):
+            raise ConnectionError
+        return await put(log, key, value, **conditions)
+
+    async with cluster_of(1, engines={"one": MemoryEngine()}) as cluster:
+        server = (await cluster.leader()).server
+        await asyncio.gather(*(write(cluster, b"%d" % number, 1) for number in range(40)))
+        with patch.object(LogInMemory, "put", limited_put):
+            with (
+                patch("registry.server.migration.SNAPSHOT_LIMIT_S", 0.01),
+                pytest.raises(TimedOut, match="has not stored the state"),
+            ):
+                await server.ask(MigrateCall(to="one"))
+            await write(cluster)
+            is_full = False
+            await server.ask(MigrateCall(to="one"))
+        assert is_complete(log_of(cluster))
