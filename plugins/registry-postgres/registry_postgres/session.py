@@ -68,7 +68,6 @@ class Session:
             password=settings.password or url.password or None,
             database=url.database or None,
             ssl=tls,
-            server_settings={"application_name": "registry"},
             statement_cache_size=0,
         )
         try:

@@ -46,6 +46,7 @@ _STARTED_US = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigin
 #: For a direct connection.
 SESSION = f"""
 SELECT set_config('synchronous_commit', {_SYNCHRONOUS}, false);
+SET application_name = registry;
 -- After a wait for a row's lock, a statement must check its conditions again, not fail.
 SET default_transaction_isolation = 'read committed';
 -- End the sessions of cancelled calls and of unreachable servers.

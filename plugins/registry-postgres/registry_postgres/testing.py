@@ -1,4 +1,4 @@
-"""Runs the installed PostgreSQL on a free loopback port, for tests and examples."""
+"""Runs the installed PostgreSQL and PgBouncer on free loopback ports, for tests and examples."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import pwd
 import secrets
 import shutil
 import signal
+import socket
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
@@ -37,6 +38,17 @@ def missing() -> str:
     return ""
 
 
+def missing_pgbouncer() -> str:
+    """Why `LocalPgBouncer` cannot run here, or ""."""
+    return "" if _pgbouncer() else "PgBouncer is not installed: apt install pgbouncer"
+
+
+def url_of(*servers: LocalPostgres | LocalPgBouncer, database: str = "postgres") -> str:
+    """A URL that lists several hosts with the same password."""
+    hosts = ",".join(f"127.0.0.1:{each.port}" for each in servers)
+    return f"postgresql://registry:{servers[0].password}@{hosts}/{database}"
+
+
 class LocalPostgres:
     """A server that runs within a `with` block. It continues with the data in `directory`."""
 
@@ -51,7 +63,7 @@ class LocalPostgres:
             self._password_file.touch(0o600)
             self._password_file.write_text(secrets.token_hex(16))
         self.password = self._password_file.read_text()
-        self.url = f"postgresql://registry:{self.password}@127.0.0.1:{self.port}/postgres"
+        self.url = url_of(self)
         self.settings: dict[str, Any] = {"url": self.url}
 
     def __enter__(self) -> Self:
@@ -85,11 +97,63 @@ class LocalPostgres:
         self.stop(crash)
         self.start()
 
+    def sql(self, script: str, database: str = "postgres") -> str:
+        """Run statements with `psql`, and return the rows as lines. Raises `RegistryError`."""
+        options = "--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1"
+        return self._client("psql", *options, database=database, text=script).strip()
+
+    def dump(self, database: str = "postgres") -> str:
+        """The script of `pg_dump`, for `sql` on another server or database."""
+        return self._client("pg_dump", database=database)
+
+    def standby(self, directory: Path, *, is_synchronous: bool) -> LocalPostgres:
+        """Start a standby of this server, and return it once it streams. The caller stops it.
+
+        To let an asynchronous one lose writes: stop it, write, stop this server, and `promote`.
+        """
+        directory.mkdir(parents=True, exist_ok=True)
+        shutil.copy(self._password_file, directory)
+        standby = LocalPostgres(directory)
+        options = "--write-recovery-conf", "--checkpoint=fast", "--no-sync", "--no-manifest"
+        self._client("pg_basebackup", f"--pgdata={standby.data_dir}", *options)
+        _hand_over(standby.data_dir, *standby.data_dir.rglob("*"))
+        if is_synchronous:
+            self.sql("ALTER SYSTEM SET synchronous_standby_names = '*'; SELECT pg_reload_conf()")
+        states = "SELECT state, sync_state FROM pg_stat_replication"
+        wanted = "streaming|sync" if is_synchronous else "streaming|async"
+        with ExitStack() as stack:
+            stack.enter_context(standby)
+            wait_until(lambda: wanted in self.sql(states), "the standby streams", seconds=_LIMIT_S)
+            stack.pop_all()
+        return standby
+
+    def wait_for(self, standby: LocalPostgres) -> None:
+        """Return when the standby has replayed all that this server has committed."""
+        end = self.sql("SELECT pg_current_wal_flush_lsn()")
+        question = f"SELECT pg_last_wal_replay_lsn() >= '{end}'"
+        wait_until(lambda: standby.sql(question) == "t", "the standby catches up", seconds=_LIMIT_S)
+
+    def promote(self) -> None:
+        """Start this standby if necessary, and make it a primary. The former primary is not told:
+        after its next `start` it accepts connections as before."""
+        self.start()
+        if self.sql("SELECT pg_promote()") != "t":
+            raise RegistryError(f"the promotion failed; see {self.log_file}")
+
+    def _client(
+        self, program: str, *options: str, database: str = "postgres", text: str = ""
+    ) -> str:
+        if (programs := _programs()) is None:
+            raise RegistryError(missing())
+        command = [programs / program, f"--dbname={url_of(self, database=database)}", *options]
+        done = subprocess.run(command, input=text, text=True, capture_output=True, check=False)
+        if done.returncode:
+            raise RegistryError(f"{program} failed: {done.stderr.strip()}")
+        return done.stdout
+
     def _create(self) -> None:
         self.data_dir.mkdir(0o700, exist_ok=True)
-        if os.geteuid() == 0:
-            for path in (self.data_dir, self._password_file):
-                os.chown(path, _unprivileged_user().pw_uid, -1)
+        _hand_over(self.data_dir, self._password_file)
         access = "--username=registry", "--auth=scram-sha-256", "--pwfile=/dev/stdin"
         if self._run("initdb", *access, "--no-locale", "--encoding=UTF8", "--no-sync").wait():
             raise RegistryError(f"initdb failed; see {self.log_file}")
@@ -124,6 +188,62 @@ class LocalPostgres:
         except FileNotFoundError:
             return False
         return words[:1] == [str(process.pid)] and words[-1] == "ready"
+
+
+class LocalPgBouncer:
+    """A pooler in front of a `LocalPostgres`. It runs within a `with` block."""
+
+    def __init__(
+        self, directory: Path, postgres: LocalPostgres, mode: str = "transaction", size: int = 2
+    ) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        [self.port], self.password = free_ports(1), postgres.password
+        self.url = url_of(self)
+        self.settings: dict[str, Any] = {"url": self.url}
+        self.log_file, self._config = directory / "pgbouncer.log", directory / "pgbouncer.ini"
+        (users := directory / "users").touch(0o600)
+        users.write_text(f'"registry" "{self.password}"\n')
+        self._config.write_text(
+            f"[databases]\n* = host=127.0.0.1 port={postgres.port}\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
+            f"auth_type = scram-sha-256\nauth_file = {users.resolve()}\nserver_login_retry = 0\n"
+            f"pool_mode = {mode}\ndefault_pool_size = {size}\n"
+        )
+        self._stack = ExitStack()
+
+    def __enter__(self) -> Self:
+        if (program := _pgbouncer()) is None:
+            raise RegistryError(missing_pgbouncer())
+        user = ["-u", _unprivileged_user().pw_name] if os.geteuid() == 0 else []
+        with ExitStack() as stack:
+            log = stack.enter_context(self.log_file.open("ab"))
+            process = subprocess.Popen([program, *user, self._config], stdout=log, stderr=log)
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            wait_until(lambda: self._is_ready(process), "PgBouncer starts", seconds=_LIMIT_S)
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._stack.close()
+
+    def _is_ready(self, process: subprocess.Popen[bytes]) -> bool:
+        if process.poll() is not None:
+            raise RegistryError(f"PgBouncer ended; see {self.log_file}")
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+
+def _pgbouncer() -> str | None:
+    return shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
+
+
+def _hand_over(*paths: Path) -> None:
+    """Give files to the user as which the server runs."""
+    if os.geteuid() == 0:
+        owner = _unprivileged_user().pw_uid
+        for path in paths:
+            os.chown(path, owner, -1)
 
 
 def _unprivileged_user() -> pwd.struct_passwd:

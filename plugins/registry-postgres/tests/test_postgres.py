@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import socket
 import sys
@@ -23,10 +24,16 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from registry_postgres import connections, listener, open_log, statements
 from registry_postgres.log import PostgresLog
 from registry_postgres.settings import Settings
-from registry_postgres.testing import LocalPostgres, missing
+from registry_postgres.testing import (
+    LocalPgBouncer,
+    LocalPostgres,
+    missing,
+    missing_pgbouncer,
+    url_of,
+)
 
 from registry.errors import RegistryError
-from registry.hooks import AppendRefused
+from registry.hooks import AppendRefused, Item
 from registry.runtime.certificates import new_authority, new_certificate, new_key, public_key
 from registry.testing.log_engine import LogEngineContract, read_all
 
@@ -34,6 +41,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missi
 
 README = (Path(__file__).resolve().parents[1] / "README.md").read_text()
 SESSIONS = "FROM pg_stat_activity WHERE application_name = 'registry'"
+REFUSE_ASYNCHRONOUS_WRITES = """
+CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS
+$$ BEGIN ASSERT current_setting('synchronous_commit') = 'on'; RETURN NULL; END $$;
+""" + "".join(
+    f"CREATE CONSTRAINT TRIGGER refuse AFTER INSERT OR UPDATE OR DELETE ON {table} "
+    "INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION refuse();"
+    for table in statements.TABLES
+)
 Open = Callable[..., PostgresLog]
 
 
@@ -261,14 +276,158 @@ async def test_a_standby_is_refused_until_its_promotion(
 async def test_dead_and_silent_hosts_are_skipped(
     postgres: LocalPostgres, opened: Open, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
 ) -> None:
+    monkeypatch.setattr(connections, "HOST_LIMIT_S", 600)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         hosts = f"@127.0.0.1:{silent.getsockname()[1]},127.0.0.1:1,"
         log = opened(url=postgres.url.replace("@", hosts))
         if is_cancelled:
-            monkeypatch.setattr(connections, "HOST_LIMIT_S", 600)
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(log.read(1), 0.01)
         assert await asyncio.wait_for(log.claim("a", 600), 20) == 1
+
+
+async def test_tables_of_the_former_version_get_items(
+    opened: Open, admin: asyncpg.Connection
+) -> None:
+    await opened(schema="former").claim("a", 600)
+    await admin.execute("DROP TABLE former.registry_items")
+    assert await opened(schema="former").put("key", b"1", epoch=1)
+
+
+async def test_a_put_checks_the_epoch_again_after_it_waited_for_the_lock(
+    log: PostgresLog, admin: asyncpg.Connection
+) -> None:
+    await admin.execute("BEGIN; UPDATE registry_logs SET epoch = 2")
+    put = asyncio.gather(log.put("key", b"late", epoch=1))
+    await until_blocked(admin)
+    await admin.execute("COMMIT")
+    assert await put == [0]
+
+
+async def test_a_dump_is_used_once_it_is_restored_completely(
+    postgres: LocalPostgres, opened: Open, log: PostgresLog
+) -> None:
+    version = await log.put("key", b"1")
+    postgres.sql("CREATE DATABASE restored")
+    rows, start, keys = postgres.dump().partition("ALTER TABLE ONLY public.")
+    copy = opened(url=url_of(postgres, database="restored"))
+    # Recent versions of pg_dump enclose the script in commands for psql.
+    rows, keys = (re.sub(r"(?m)^\\(un)?restrict .*", "", part) for part in (rows, start + keys))
+    postgres.sql(rows, "restored")
+    with pytest.raises(RegistryError, match="finish or repeat the restore"):
+        await copy.read(1)
+    postgres.sql(keys, "restored")
+    assert (await copy.read(1), await copy.get("key")) == ([b"1"], Item(b"1", version))
+    assert await copy.put("other", b"2") > version
+
+
+@pytest.fixture
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No host counts as silent, however slow the machine is."""
+    monkeypatch.setattr(connections, "HOST_LIMIT_S", 600)
+    monkeypatch.setattr(connections, "GRACE_S", 600)
+    monkeypatch.setattr(connections, "REVIEW_S", 0)
+
+
+@pytest.mark.usefixtures("patient")
+async def test_hosts_are_chosen_by_their_log_and_timeline(
+    postgres: LocalPostgres, opened: Open, tmp_path: Path
+) -> None:
+    with (
+        LocalPostgres(tmp_path / "old") as old,
+        old.standby(tmp_path / "new", is_synchronous=False) as new,
+    ):
+        url, old_host, new_host = url_of(old, new), f"127.0.0.1:{old.port}", f"127.0.0.1:{new.port}"
+        running = opened(url=url)
+        await running.append(await running.claim("a", 600), 1, [b"1"])
+        [warning] = (await running.describe()).warnings
+        assert f"commits on {old_host} are not synchronous" in warning
+
+        # A database without the log loses, although it comes first.
+        postgres.sql(f"CREATE USER both_ SUPERUSER PASSWORD '{old.password}'")
+        old.sql(f"CREATE USER both_ SUPERUSER PASSWORD '{old.password}'")
+        beside = (
+            url_of(old).replace("registry", "both_").replace("@", f"@127.0.0.1:{postgres.port},")
+        )
+        assert await opened(url=beside).read(1) == [b"1"]
+
+        # The former primary still runs, and has the longer log.
+        old.wait_for(new)
+        new.promote()
+        await running.append(1, 2, [b"lost"])
+        waiting = asyncio.gather(running.wait(2))
+        assert await opened(url=url).read(1) == [b"1"]
+        found = await running.describe()
+        assert (found.host, found.generation) == (new_host, 2)
+        assert f"{old_host} accepts writes beside the primary {new_host}" in found.warnings[0]
+        await opened(url=url).append(1, 2, [b"2", b"3"])
+        await waiting
+        assert await running.read(2) == [b"2", b"3"]
+
+        await asyncio.to_thread(new.stop)
+        with pytest.raises(RegistryError):  # the first call may still find a closing connection
+            await running.read(1)
+        with pytest.raises(
+            RegistryError, match=f"{old_host}: it is a former primary.*; {new_host}"
+        ):
+            await running.read(1)
+
+
+@pytest.mark.skipif(bool(missing_pgbouncer()), reason=missing_pgbouncer())
+class TestBehindPgBouncer(LogEngineContract):
+    @pytest.fixture(scope="class")
+    @classmethod
+    def pooler(
+        cls, postgres: LocalPostgres, tmp_path_factory: pytest.TempPathFactory
+    ) -> Iterator[LocalPgBouncer]:
+        """Its database has defaults that the plugin cannot change for a session."""
+        postgres.sql(
+            "CREATE DATABASE pooled; ALTER DATABASE pooled SET synchronous_commit = off;"
+            "ALTER DATABASE pooled SET default_transaction_isolation = 'repeatable read'"
+        )
+        with LocalPgBouncer(tmp_path_factory.mktemp("pgbouncer"), postgres) as pooler:
+            yield pooler
+
+    @pytest.fixture
+    def open_log(self, pooler: LocalPgBouncer) -> Open:
+        return partial(open_log, Settings(url=url_of(pooler, database="pooled"), schema="own"))
+
+    async def test_commits_are_synchronous_and_nothing_stays_in_the_pool(
+        self, postgres: LocalPostgres, opened: Open, tmp_path: Path
+    ) -> None:
+        state = """SELECT pg_backend_pid(), array(SELECT pg_listening_channels()),
+            array(SELECT name FROM pg_prepared_statements),
+            array(SELECT name || setting FROM pg_settings WHERE source <> 'default')"""
+        with LocalPgBouncer(tmp_path, postgres, size=1) as pooler:
+            url = url_of(pooler, database="pooled")
+            other = await asyncpg.connect(url, statement_cache_size=0)
+            before, log = await other.fetchrow(state), opened(url=url)
+            await log.describe()  # creates the tables
+            await other.execute(REFUSE_ASYNCHRONOUS_WRITES)
+            for position in (1, 2):
+                await log.append(await log.claim("a", 600), position, [b"x"])
+            await log.wait(1)
+            await log.trim(1)
+            await log.put("key", b"1")
+            await log.delete("key")
+            await log.claim("a", 0)
+            assert await other.fetchrow(state) == before
+            other.terminate()
+
+    async def test_a_standby_that_takes_the_place_of_the_primary_is_not_read(
+        self, opened: Open, tmp_path: Path
+    ) -> None:
+        with LocalPostgres(tmp_path) as server, LocalPgBouncer(tmp_path, server) as pooler:
+            reader, getter = opened(url=pooler.url), opened(url=pooler.url)
+            assert (await reader.read(1), await getter.get("key")) == ([], None)
+            (server.data_dir / "standby.signal").touch()
+            server.restart()  # the connections to the pooler stay
+            with pytest.raises(RegistryError, match="the pooler now leads to another server"):
+                await reader.read(1)
+            with pytest.raises(RegistryError, match="the pooler now leads to another server"):
+                await getter.get("key")
+            with pytest.raises(RegistryError, match="it is a standby"):
+                await reader.read(1)
 
 
 def serve_tls(postgres: LocalPostgres) -> None:
