@@ -150,7 +150,7 @@ def build_server(
         on_start=cluster.autopilot.begin,
         first=housekeeping.create_identity,
         tasks=(
-            sessions.keep_timers,
+            partial(sessions.keep_timers, cluster.reconciler.grace_s),
             sessions.timers.run,
             housekeeping.reap,
             housekeeping.release_locks,

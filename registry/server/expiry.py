@@ -20,6 +20,7 @@ import asyncio
 import heapq
 import logging
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
@@ -192,12 +193,18 @@ class SessionExpiry:
         self._time_renewal((time.perf_counter() - began_s) * 1000)
         return session
 
-    async def keep_timers(self) -> None:
-        """Start the timers of all sessions, now and after each restore of the state."""
+    async def keep_timers(self, grace_s: Callable[[set[str]], dict[str, float]]) -> None:
+        """Start the timers of all sessions, now and after each restore of the state.
+
+        An agent cannot renew before it has found the servers, so `grace_s` adds time by node.
+        """
         while True:
             with self._machine.topics.waiting((ALL,)) as restored:
                 _, sessions = SessionsWithTtl().run(self._machine.reader)
-                self.timers.reset({s.id: s.ttl_ns / SECOND + HANDOVER_SECONDS for s in sessions})
+                extra_s = defaultdict(float, grace_s({s.node for s in sessions}))
+                self.timers.reset(
+                    {s.id: s.ttl_ns / SECOND + HANDOVER_SECONDS + extra_s[s.node] for s in sessions}
+                )
                 await restored.event.wait()
 
     def observe(self, command: Command, applied: asyncio.Future[Any]) -> None:

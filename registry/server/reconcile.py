@@ -24,7 +24,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from registry.errors import NotLeader, RegistryError, StorageError
@@ -72,6 +72,10 @@ RETRY_S = 2.0
 #: A catalog node is removed after the pool has not known it for this time. If all servers restart
 #: at new addresses, client agents need a while to find them.
 ORPHAN_GRACE_S = 2 * PASS_INTERVAL_S
+
+#: On a log engine, all servers may have been replaced. Until the first client agent has found the
+#: new ones, but at most for this time, the grace of the clients' nodes does not begin.
+FIRST_CLIENT_WAIT_S = 30 * 60.0
 
 #: How many members may have unhandled events. Events beyond it are dropped, and the next pass
 #: handles those members.
@@ -136,6 +140,25 @@ def catalog_command(member: Member, reader: Reader, facts: LocalServerFacts) -> 
     if member.status is MemberStatus.FAILED:
         return _failed(node, reader)
     return None
+
+
+def succession_command(
+    member: Member, reader: Reader, configuration: Configuration
+) -> Register | None:
+    """Free a node's name for the server that has replaced it in a takeover of a log engine.
+
+    It removes the node's id. `catalog_command` would mark the node as failed, which ends its
+    sessions. That remains right for the loss of one server, which is still in the configuration.
+    """
+    is_server = server_of(member) is not None and member.status is MemberStatus.ALIVE
+    node = get_node(reader, member.name) if is_server and configuration.segment.name else None
+    if node is None or not _has_other_id(node, member) or find_server(configuration, node.id):
+        return None
+    if get_service(reader, node.node, SERVER_SERVICE) is None:
+        return None
+    return Register(
+        node=node.node, address=node.address, datacenter=node.datacenter, keep_node_details=True
+    )
 
 
 def _has_other_id(node: Node, member: Member) -> bool:
@@ -272,11 +295,11 @@ def orphans(reader: Reader, members: Sequence[Member]) -> list[Node]:
     """The catalog nodes with a gossip check that are not in the pool (any more), by name."""
     known = {fold(member.name) for member in members}
     _, nodes = ListNodes().run(reader)
-    return [
-        node
-        for node in nodes
-        if fold(node.node) not in known and get_check(reader, node.node, SERF_CHECK_ID) is not None
-    ]
+    return [node for node in nodes if _is_orphan(reader, node.node, known)]
+
+
+def _is_orphan(reader: Reader, node: str, known: set[str]) -> bool:
+    return fold(node) not in known and get_check(reader, node, SERF_CHECK_ID) is not None
 
 
 def is_consul_server_node(reader: Reader, node: Node) -> bool:
@@ -327,6 +350,7 @@ class Reconciler:
         self._wake = asyncio.Event()
         self._is_running = False
         self._orphans: dict[str, float] = {}  # when the pool was first seen without a node, by name
+        self._no_client_since: float | None = None  # see `FIRST_CLIENT_WAIT_S`
         self._awaits_switch = False  # see `_reap_orphans`
         self._too_old: set[str] = set()  # the names of the servers that were logged as such
         #: The number of events that did not fit into the queue.
@@ -353,6 +377,7 @@ class Reconciler:
         """Run until cancelled, when leadership ends. Raises `NotLeader` if it ends earlier."""
         self._events.clear()
         self._orphans.clear()
+        self._no_client_since = None
         self._is_running = True
         loop = asyncio.get_running_loop()
         try:
@@ -412,24 +437,49 @@ class Reconciler:
         """
         members = self.pool.members()
 
-        def read(reader: Reader) -> tuple[list[Node], list[Node]]:
+        def read(reader: Reader) -> tuple[list[Node], list[Node], list[Node]]:
             unknown = orphans(reader, members)
-            return unknown, [node for node in unknown if is_consul_server_node(reader, node)]
+            servers = [node for node in unknown if get_service(reader, node.node, SERVER_SERVICE)]
+            return unknown, servers, [n for n in servers if is_consul_server_node(reader, n)]
 
         # In the background, because it reads every node of the catalog.
-        unknown, old_servers = await read_on_snapshot(self.machine.snapshot(), read)
+        unknown, servers, old_servers = await read_on_snapshot(self.machine.snapshot(), read)
         has_switched = any(is_client(member.tags) for member in members)
         self._awaits_switch = not has_switched and 0 < len(old_servers) < len(unknown)
         if self._awaits_switch:
             self._orphans.clear()
             return True
         now = self.monotonic()
+        if self._awaits_first_client(0 if has_switched else len(unknown) - len(servers), now):
+            unknown = servers
         self._orphans = {node.node: self._orphans.get(node.node, now) for node in unknown}
         gone = [node for node in unknown if now - self._orphans[node.node] >= ORPHAN_GRACE_S]
         if has_switched:
             gone += old_servers
         results = [await self.handle(orphan_member(node, self.facts)) for node in gone]
         return all(results)
+
+    def _awaits_first_client(self, missing: int, now: float) -> bool:
+        """`missing` is the number of clients in the catalog if the pool has none, else 0."""
+        if not missing or not self.consensus.configuration.segment.name:
+            self._no_client_since = None
+            return False
+        if self._no_client_since is None:
+            self._no_client_since = now
+        elif now - self._no_client_since >= PASS_INTERVAL_S:
+            logger.warning(
+                "no client agent has found the servers; correct their retry_join, or run "
+                "`registry join` with the address of one of them: clients=%d",
+                missing,
+            )
+        return now - self._no_client_since < FIRST_CLIENT_WAIT_S
+
+    def grace_s(self, nodes: Iterable[str]) -> dict[str, float]:
+        """On a log engine, the time to find this leader, for each node whose agent has not yet."""
+        if not self.consensus.configuration.segment.name:
+            return {}
+        known, reader = {fold(member.name) for member in self.pool.members()}, self.machine.reader
+        return {node: ORPHAN_GRACE_S for node in nodes if _is_orphan(reader, node, known)}
 
     async def handle(self, member: Member) -> bool:
         """Make the changes that `member` needs. Returns False if they must be tried again."""
@@ -443,7 +493,11 @@ class Reconciler:
             if not await self._change_raft(member):
                 return False
             for _ in range(2):  # the first command may only concern a former node of the same name
-                command = catalog_command(member, self.machine.reader, self.facts)
+                reader = self.machine.reader
+                command = catalog_command(member, reader, self.facts)
+                if command is not None:
+                    configuration = self.consensus.configuration
+                    command = succession_command(member, reader, configuration) or command
                 if command is None or not await self._write(member, command):
                     break
         except (NotLeader, StorageError):

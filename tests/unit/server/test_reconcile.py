@@ -19,10 +19,11 @@ from registry.raft.membership import (
     Remove,
     next_configuration,
 )
-from registry.raft.messages import Configuration, Peer, VotingRole
+from registry.raft.messages import Configuration, Peer, Segment, VotingRole
 from registry.server import reconcile
 from registry.server.members import servers_of
 from registry.server.reconcile import (
+    FIRST_CLIENT_WAIT_S,
     ORPHAN_GRACE_S,
     LocalServerFacts,
     Reconciler,
@@ -96,7 +97,7 @@ class Cluster:
         if self.error is not None:
             raise self.error
         following = next_configuration(self.configuration, change)
-        self.configuration = Configuration(following.servers, self.configuration.index + 1)
+        self.configuration = replace(following, index=self.configuration.index + 1)
         self.changes.append(change)
 
     def reconciler(self, pool: FakePool, **options: Any) -> Reconciler:
@@ -415,6 +416,58 @@ async def test_a_renamed_server_is_not_removed_with_its_old_name(cluster: Cluste
     pool = FakePool(server_member("b2", address="10.0.0.2", id=server_id("b")))
     await cluster.reconciler(pool).handle(server_member("b", REAPED, address="10.0.0.2"))
     assert cluster.changes == []
+
+
+ENGINE = Segment(1, "postgres", "a-log")
+
+
+class TestAfterATakeover:
+    @pytest.mark.parametrize(
+        ("make", "configuration", "kept"),
+        [
+            pytest.param(server_member, replace(ALONE, segment=ENGINE), 1, id="takeover"),
+            pytest.param(server_member, replace(THREE, segment=ENGINE), 0, id="one-lost-server"),
+            pytest.param(server_member, ALONE, 0, id="raft"),
+            pytest.param(client_member, replace(ALONE, segment=ENGINE), 0, id="client"),
+        ],
+    )
+    async def test_the_sessions_of_a_node_whose_name_returns_with_a_new_id(
+        self, cluster: Cluster, make: Callable[..., Member], configuration: Configuration, kept: int
+    ) -> None:
+        reconciler = cluster.reconciler(FakePool())
+        await reconciler.handle(make("b", address="10.0.0.2"))
+        await cluster.propose(SessionCreate(node="b", node_checks=("serfHealth",)))
+        cluster.configuration = configuration
+        await reconciler.handle(make("b", address="10.0.0.22", id=server_id("new")))
+        reader = cluster.backend.machine.reader
+        node = get_node(reader, "b")
+        assert node is not None
+        assert (node.id, node.address) == (server_id("new"), "10.0.0.22")
+        assert cluster.status("b") == "passing"
+        assert len(SessionList().run(reader)[1]) == kept
+
+    @pytest.mark.parametrize("does_one_arrive", [True, False])
+    async def test_the_grace_of_clients_begins_with_the_first_one(
+        self, cluster: Cluster, does_one_arrive: bool, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        before = FakePool(server_member("b", address="::2"), *map(client_member, "cd"))
+        await cluster.reconciler(before).pass_over_all()
+        cluster.configuration, clock = replace(ALONE, segment=ENGINE), [0.0]
+        pool = FakePool(FACTS.as_member())
+        reconciler = cluster.reconciler(pool, monotonic=lambda: clock[0])
+        for clock[0] in (0.0, FIRST_CLIENT_WAIT_S / 2):
+            await reconciler.pass_over_all()
+        assert cluster.nodes() == ["a", "c", "d"]
+        assert "no client agent has found the servers" in caplog.text
+        if does_one_arrive:
+            pool.put(client_member("c"))
+        else:
+            clock[0] = FIRST_CLIENT_WAIT_S
+        await reconciler.pass_over_all()
+        assert cluster.nodes() == ["a", "c", "d"]
+        clock[0] += ORPHAN_GRACE_S
+        await reconciler.pass_over_all()
+        assert cluster.nodes() == (["a", "c"] if does_one_arrive else ["a"])
 
 
 class TestPasses:
