@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from msgspec import msgpack
 
@@ -67,20 +68,20 @@ class PostgresLog:
             pass
 
     async def get(self, key: str) -> Item | None:
-        rows = await self._pool.fetch(statements.GET, self._name, key)
+        rows = await self._on_items(statements.GET, key)
         return Item(*rows[0]) if rows else None
 
     async def put(
         self, key: str, value: bytes, *, version: int | None = None, epoch: int | None = None
     ) -> int:
-        rows = await self._pool.fetch(statements.PUT, self._name, key, value, version, epoch)
+        rows = await self._on_items(statements.PUT, key, value, version, epoch)
         return int(rows[0]["version"]) if rows else 0
 
     async def delete(self, key: str) -> None:
-        await self._pool.fetch(statements.DELETE, self._name, key)
+        await self._on_items(statements.DELETE, key)
 
     async def versions(self, prefix: str) -> Mapping[str, int]:
-        return dict(await self._pool.fetch(statements.VERSIONS, self._name, prefix))
+        return dict(await self._on_items(statements.VERSIONS, prefix))
 
     async def describe(self) -> EngineDescription:
         await self._pool.review()
@@ -97,3 +98,7 @@ class PostgresLog:
     async def close(self) -> None:
         self._listener.close()
         self._pool.close()
+
+    async def _on_items(self, statement: str, *arguments: object) -> list[Any]:
+        await self._pool.review()  # appends and renewals must not wait for that
+        return await self._pool.fetch(statement, self._name, *arguments)

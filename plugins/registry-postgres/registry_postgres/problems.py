@@ -21,6 +21,7 @@ _REMEDIES: Mapping[type[BaseException], str] = {
     asyncpg.InvalidCatalogNameError: "create the database, or correct url",
     asyncpg.InsufficientPrivilegeError: 'see "Permissions" in the README of registry-postgres',
     asyncpg.TooManyConnectionsError: "raise max_connections or the role's limit",
+    asyncpg.ProtocolViolationError: "if this is a pooler, check its log, users and databases",
     asyncpg.DiskFullError: "free space on its disk",
     asyncpg.ReadOnlySQLTransactionError: "url must name the primary",
     asyncpg.LockNotAvailableError: "look for a missing synchronous standby or a long transaction",

@@ -353,7 +353,9 @@ async def test_hosts_are_chosen_by_their_log_and_timeline(
 
         # The former primary still runs, and has the longer log.
         old.wait_for(new)
+        await (of_items := opened(url=url)).get("key")
         new.promote()
+        await opened(url=old.url).put("key", b"lost")
         await running.append(1, 2, [b"lost"])
         waiting = asyncio.gather(running.wait(2))
         assert await opened(url=url).read(1) == [b"1"]
@@ -363,6 +365,7 @@ async def test_hosts_are_chosen_by_their_log_and_timeline(
         await opened(url=url).append(1, 2, [b"2", b"3"])
         await waiting
         assert await running.read(2) == [b"2", b"3"]
+        assert await of_items.get("key") is None
 
         await asyncio.to_thread(new.stop)
         with pytest.raises(RegistryError):  # the first call may still find a closing connection
@@ -375,7 +378,7 @@ async def test_hosts_are_chosen_by_their_log_and_timeline(
 
 @pytest.mark.skipif(bool(missing_pgbouncer()), reason=missing_pgbouncer())
 class TestBehindPgBouncer(LogEngineContract):
-    @pytest.fixture(scope="class")
+    @pytest.fixture(scope="class", autouse=True)
     @classmethod
     def pooler(
         cls, postgres: LocalPostgres, tmp_path_factory: pytest.TempPathFactory
