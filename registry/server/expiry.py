@@ -76,7 +76,7 @@ class SessionTimers:
     clock: Callable[[], float]
     count_locks: Callable[[str], int]
     #: Returns once renewals can reach this server, so that their absence means something.
-    until_reachable: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)
+    until_reachable: Callable[[], Awaitable[object]]
 
     def __post_init__(self) -> None:
         self._deadlines: dict[str, float] = {}

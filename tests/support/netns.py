@@ -88,7 +88,12 @@ class NamespaceNetwork:
         self._cleanup = ExitStack()
 
     def cluster(
-        self, root: Path, *, clients: int, config: Mapping[str, object] | None = None
+        self,
+        root: Path,
+        *,
+        clients: int,
+        config: Mapping[str, object] | None = None,
+        server_arguments: Sequence[str] = (),
     ) -> AgentCluster:
         """Prepare agents on all nodes, `clients` of them client agents, without starting them.
 
@@ -98,7 +103,12 @@ class NamespaceNetwork:
         sockets = self._cleanup.enter_context(TemporaryDirectory(prefix="registry-"))
         servers = len(self.hosts) - clients
         cluster = AgentCluster(
-            root, servers=servers, clients=clients, config=config, hosts=self.hosts
+            root,
+            servers=servers,
+            clients=clients,
+            config=config,
+            hosts=self.hosts,
+            server_arguments=server_arguments,
         )
         for agent in cluster.agents:
             # In the data directory, the path could exceed the length limit of a socket.

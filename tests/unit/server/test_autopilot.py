@@ -311,6 +311,16 @@ class TestPruning:
         some.member(name, status)
         assert next_removal(some.autopilot.inputs()) is None
 
+    async def test_a_leader_that_is_cut_off_removes_none(self) -> None:
+        some = cluster("abcde")
+        some.member("e", FAILED)
+        some.may_judge.clear()
+        await some.autopilot.act()
+        assert some.pool.forced == []
+        some.may_judge.set()
+        await some.autopilot.act()
+        assert some.pool.forced == ["e"]
+
     async def test_a_partition_of_five_servers_removes_none(self) -> None:
         """Scenario 38, over several steps."""
         some = cluster("abcde")

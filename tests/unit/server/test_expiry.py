@@ -25,7 +25,11 @@ class Log:
         self.under_way: dict[str, asyncio.Future[None]] = {}
         self.ended: list[str] = []
         self.is_full = False
-        self.timers = SessionTimers(self._destroy, lambda: self.now, lambda _: locks_each)
+        self.reachable = asyncio.Event()
+        self.reachable.set()
+        self.timers = SessionTimers(
+            self._destroy, lambda: self.now, lambda _: locks_each, self.reachable.wait
+        )
 
     async def _destroy(self, session_id: str) -> None:
         if self.is_full:
@@ -58,6 +62,19 @@ async def running(log: Log) -> AsyncIterator[None]:
         timers = group.create_task(log.timers.run())
         yield
         timers.cancel()
+
+
+async def test_no_session_expires_while_renewals_cannot_arrive() -> None:
+    log = Log()
+    async with running(log):
+        for session in ("renewed", "abandoned"):
+            log.timers.renew(session, 10)
+        log.reachable.clear()
+        await log.advance(100)
+        log.timers.renew("renewed", 10)
+        log.reachable.set()
+        await log.settle()
+        assert list(log.under_way) == ["abandoned"]
 
 
 def names(count: int) -> list[str]:

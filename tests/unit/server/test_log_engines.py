@@ -9,7 +9,9 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from registry.errors import EngineUnavailable, NoLeader, OutcomeUnknown
+from registry.raft.messages import AnyMessage
 from registry.raft.shell.settings import RaftSettings
+from registry.server.peers.raft_transport import RpcTransport
 from registry.state.base import ReadOptions
 from registry.state.kv import KvCas, KvGet, KvSet
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
@@ -124,6 +126,20 @@ async def test_a_server_with_another_database_never_leads() -> None:
         await leader.driver.change_configuration(seal)
         await until(lambda: "the same database" in odd.driver.engine_health.error)
         assert not odd.engines["one"].logs[seal.name].epoch
+
+
+@pytest.mark.parametrize("direction", ["sender", "receiver"])
+async def test_a_leader_that_is_cut_off_resigns(cluster: LocalCluster, direction: str) -> None:
+    leader = await cluster.leader()
+    others = [each for each in cluster.alive if each is not leader]
+    send = RpcTransport.send
+
+    def filtered(transport: RpcTransport, messages: Sequence[AnyMessage]) -> None:
+        send(transport, [each for each in messages if getattr(each, direction) != leader.id])
+
+    with patch.object(RpcTransport, "send", filtered):
+        await until(lambda: not leader.driver.may_judge.is_set())
+        await until(lambda: any(each.driver.is_leader for each in others))
 
 
 async def test_a_transfer(cluster: LocalCluster) -> None:

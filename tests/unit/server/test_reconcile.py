@@ -270,6 +270,17 @@ async def test_a_machine_that_lost_its_disk_keeps_its_name_with_a_new_id(
     assert cluster.status("c") == "passing"
 
 
+@pytest.mark.parametrize("status", [FAILED, MemberStatus.REAPED])
+async def test_a_leader_that_is_cut_off_postpones_verdicts(
+    cluster: Cluster, status: MemberStatus
+) -> None:
+    reconciler = cluster.reconciler(FakePool())
+    cluster.may_judge.clear()
+    assert await reconciler.handle(client_member("c"))
+    assert not await reconciler.handle(client_member("c", status))
+    assert cluster.status("c") == "passing"
+
+
 async def test_a_failed_member_becomes_critical_and_keeps_its_data(cluster: Cluster) -> None:
     reconciler = cluster.reconciler(FakePool())
     await reconciler.handle(client_member("c"))

@@ -649,6 +649,18 @@ def test_a_suspect_of_a_large_pool_is_challenged_by_eight_at_once() -> None:
     assert len(challengers) == 8
 
 
+def test_an_answer_to_a_probe_counts_for_ten_intervals() -> None:
+    core = member_of(3, "n0")
+    core.advance(1000)
+    assert not core.is_answered
+    (packet, *_) = sent(core.take_output())
+    ping = decode_packet_message(next(iter(GossipEnvelope().decode_packet(packet.data))))
+    core.receive_packet(encode(Ack(ping.seq_no)), SOMEBODY, 1001)
+    assert core.is_answered
+    core.advance(11_001)
+    assert not core.is_answered
+
+
 def test_a_suspect_in_a_small_pool_is_not_challenged() -> None:
     for number in range(1, 10):
         core = member_of(10, f"n{number}")
