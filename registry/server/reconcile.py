@@ -77,6 +77,9 @@ ORPHAN_GRACE_S = 2 * PASS_INTERVAL_S
 #: new ones, but at most for this time, the grace of the clients' nodes does not begin.
 FIRST_CLIENT_WAIT_S = 30 * 60.0
 
+#: A living member refutes a rumour of its failure within this time.
+REFUTATION_S = 4.0
+
 #: How many members may have unhandled events. Events beyond it are dropped, and the next pass
 #: handles those members.
 EVENTS_MAX = 256
@@ -339,6 +342,8 @@ class Reconciler:
     on_server_added: Callable[[], None]
     #: Returns why a gossip claim is not accepted; see `registry.server.peers.peer_verifier`.
     change_error: Callable[[ConfigChange], str | None]
+    #: Whether the news of a member's failure may come from a server that was cut off.
+    may_be_rumour: Callable[[Member], bool] = lambda member: False
     interval_s: float = PASS_INTERVAL_S
     retry_s: float = RETRY_S
     monotonic: Callable[[], float] = time.monotonic
@@ -346,6 +351,7 @@ class Reconciler:
 
     def __post_init__(self) -> None:
         self._events: dict[str, Member] = {}  # by name: the latest event of each member
+        self._failed_at_s: dict[str, float] = {}  # by name; see `_is_doubtful`
         self._is_pass_due = False
         self._wake = asyncio.Event()
         self._is_running = False
@@ -376,6 +382,7 @@ class Reconciler:
     async def run(self) -> None:
         """Run until cancelled, when leadership ends. Raises `NotLeader` if it ends earlier."""
         self._events.clear()
+        self._failed_at_s.clear()
         self._orphans.clear()
         self._no_client_since = None
         self._is_running = True
@@ -483,10 +490,20 @@ class Reconciler:
 
     async def handle(self, member: Member) -> bool:
         """Make the changes that `member` needs. Returns False if they must be tried again."""
-        if member.status in _SILENT and not self.consensus.may_judge.is_set():
+        if self._is_doubtful(member):
             return False
         with timed(self.recorder, "leader.reconcileMember"):
             return await self._handle(member)
+
+    def _is_doubtful(self, member: Member) -> bool:
+        """Whether a partition may explain the member's state, so that the verdict must wait."""
+        if member.status is MemberStatus.FAILED and self.may_be_rumour(member):
+            failed_at_s = self._failed_at_s.setdefault(member.name, self.monotonic())
+            if self.monotonic() < failed_at_s + REFUTATION_S:
+                return True
+        else:
+            self._failed_at_s.pop(member.name, None)
+        return member.status in _SILENT and not self.consensus.may_judge.is_set()
 
     async def _handle(self, member: Member) -> bool:
         try:

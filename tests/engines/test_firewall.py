@@ -52,7 +52,7 @@ def drill(network: NamespaceNetwork, cluster: AgentCluster) -> None:
         assert all(after.get(each.name) == before[each.name] for each in others)
         assert client.get("/v1/kv/lock?consistent").json()[0]["Session"] == session
         assert len(client.get("/v1/status/peers").json()) == len(cluster.servers)
-        assert "this server is cut off" in leader.log_path.read_text()
+        wait_until(lambda: "this server is cut off" in leader.log_path.read_text(), "a warning")
 
 
 @pytest.mark.timeout(240)

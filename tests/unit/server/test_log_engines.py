@@ -128,7 +128,7 @@ async def test_a_server_with_another_database_never_leads() -> None:
         assert not odd.engines["one"].logs[seal.name].epoch
 
 
-@pytest.mark.parametrize("direction", ["sender", "receiver"])
+@pytest.mark.parametrize("direction", ["receiver", pytest.param("sender", marks=pytest.mark.slow)])
 async def test_a_leader_that_is_cut_off_resigns(cluster: LocalCluster, direction: str) -> None:
     leader = await cluster.leader()
     others = [each for each in cluster.alive if each is not leader]

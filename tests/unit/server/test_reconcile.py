@@ -281,6 +281,19 @@ async def test_a_leader_that_is_cut_off_postpones_verdicts(
     assert cluster.status("c") == "passing"
 
 
+async def test_a_member_has_time_to_refute_a_rumour(cluster: Cluster) -> None:
+    times_s, seen = [], []
+    reconciler = cluster.reconciler(
+        FakePool(), may_be_rumour=lambda member: True, monotonic=lambda: times_s[-1]
+    )
+    alive, failed = client_member("c"), client_member("c", FAILED)
+    for at_s, member in ((0, alive), (1, failed), (2, alive), (9, failed), (13, failed)):
+        times_s.append(at_s)
+        await reconciler.handle(member)
+        seen.append(cluster.status("c"))
+    assert seen == [*["passing"] * 4, "critical"]
+
+
 async def test_a_failed_member_becomes_critical_and_keeps_its_data(cluster: Cluster) -> None:
     reconciler = cluster.reconciler(FakePool())
     await reconciler.handle(client_member("c"))
