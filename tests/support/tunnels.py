@@ -23,7 +23,7 @@ def _listener(host: Host, port: int) -> socket.socket:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         command = [*host.prefix, sys.executable, "-c", _LISTEN, str(port)]
-        subprocess.run(command, stdin=theirs, check=True)
+        subprocess.run(command, stdin=theirs.fileno(), check=True)
         _, (descriptor,), _, _ = socket.recv_fds(ours, 1, 1)
     return socket.socket(fileno=descriptor)
 
