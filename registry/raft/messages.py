@@ -176,6 +176,7 @@ class HeartbeatRequest(Message, tag="heartbeat", frozen=True, kw_only=True):
 
     commit_index: int = 0
     round: int = 0
+    commit_term: int = 0  # on a log engine: of the entry at `commit_index`
 
 
 class HeartbeatReply(Message, tag="heartbeat-reply", frozen=True, kw_only=True):
@@ -216,6 +217,28 @@ class Probe(Message, tag="probe", frozen=True, kw_only=True):
     """Passes between all servers on a log engine, so that each knows which others it reaches."""
 
     hears_receiver: bool = False
+    generation: int = 0  # of the engine: the highest that the sender knows
+
+
+class LogQuestion(Message, tag="log-question", frozen=True, kw_only=True):
+    """Asks a server on a log engine for a `LogReport` with this random number.
+
+    With `is_challenge`, the server answers only if it finds the number in its engine.
+    """
+
+    number: int
+    is_challenge: bool = False
+
+
+class LogReport(Message, tag="log-report", frozen=True, kw_only=True):
+    """The end of a server's log, and what the server knows about its engine."""
+
+    position: LogPosition
+    number: int = 0  # of the question; 0 without one
+    generation: int = 0  # the highest that it knows
+    is_leader: bool = False
+    is_diverged: bool = False
+    has_lost_entries: bool = False  # the engine's log ends before `position`
 
 
 AnyMessage = (
@@ -230,4 +253,6 @@ AnyMessage = (
     | TimeoutNow
     | Sealed
     | Probe
+    | LogQuestion
+    | LogReport
 )

@@ -11,6 +11,7 @@ answer is lost is sent again. It names its position, so the engine takes it only
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress
@@ -18,9 +19,11 @@ from contextlib import aclosing, suppress
 from registry.errors import EngineUnavailable
 from registry.hooks import AppendRefused, LogTrimmed
 from registry.raft.external_log import records
+from registry.raft.external_log.comparison import EntriesLost
 from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.connectivity import Connectivity
 from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.history import History
 from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
 from registry.raft.external_log.loading import SnapshotLoader
 from registry.raft.external_log.trimming import Trimming
@@ -36,10 +39,8 @@ logger = logging.getLogger("registry.raft")
 #: Within the time of one lease: its renewals, and the attempts after a refusal or a failure.
 _RENEWALS, _ATTEMPTS = 4, 16
 
-_LOST = (
-    "its log {name} does not match this server's entry {index}: it was damaged, or restored from a "
-    'backup; see "If the engine loses entries" in engines.md'
-)
+#: A failover behind a proxy may fail no call, so a leader also compares at every n-th renewal.
+_RENEWALS_PER_COMPARISON = 8
 
 
 class EngineCalls:
@@ -61,6 +62,7 @@ class EngineCalls:
         limit_s = core.patience_ticks * tick_s / 2  # so a leader has a second attempt
         self._engine = LogConnection(parts.open_log, segment.engine, segment.name, limit_s)
         self.connectivity = Connectivity(core, parts, inbox, self._engine, health)
+        self.history = History(core, parts, inbox, health, self._engine, self._lease_s)
         self._holder_name = self._new_holder_name()
         #: Index and checksum of the last entry that both logs have; index 0: not compared yet.
         self._last = 0, 0
@@ -73,16 +75,25 @@ class EngineCalls:
         async with aclosing(self._engine), task_group() as group:
             group.create_task(self._follow_reloads())
             group.create_task(self.connectivity.run())
+            group.create_task(self.history.inquiry.answer_challenges())
             while True:
                 try:
-                    await self._follow()
-                    await self._campaign()
+                    await self._take_part()
                 except EngineUnavailable as error:
                     self._health.failed(error)
                     self._last = 0, 0
                 await asyncio.sleep(self._lease_s / _ATTEMPTS)
 
+    async def _take_part(self) -> None:
+        try:
+            await self._follow()
+            await self._campaign()
+        except EntriesLost as loss:
+            self._last = 0, 0
+            await self.history.repair(loss)
+
     def stepped(self) -> None:
+        self.history.stepped()
         for condition in [each for each in self._alarms if each()]:
             self._alarms.pop(condition)()
 
@@ -106,8 +117,7 @@ class EngineCalls:
 
     def _reopened(self) -> None:
         logger.info("the log engine uses the reloaded settings")
-        self._core.is_overdue = True  # ends the wait for the next entry
-        self._inbox.wake()
+        self.history.doubt()
 
     # -- following ---------------------------------------------------------------------------
 
@@ -143,8 +153,8 @@ class EngineCalls:
         await self._until(lambda: self._core.takes_entries)
         index = self._core.last_index
         try:
-            if self._last[0] != index:
-                await self._compare(index)
+            if self._last[0] != index or self.history.is_in_doubt:
+                self._last = index, await self.history.compare(index)
             found = await self._engine.call(lambda log: log.read(self._position(index) + 1))
             for start in range(0, len(found), BATCH_ENTRIES):
                 batch = found[start : start + BATCH_ENTRIES]
@@ -153,7 +163,7 @@ class EngineCalls:
             await self._load_snapshot(index)
             return 1
         except ValueError:
-            raise self._engine.error(_LOST.format(name=self._segment.name, index=index)) from None
+            raise self.history.damaged(index) from None
         return len(found)
 
     async def _load_snapshot(self, index: int) -> None:
@@ -168,17 +178,6 @@ class EngineCalls:
         except EngineUnavailable as error:
             await self._in_step(lambda: core.fell_behind(index))
             raise self._engine.error(f"it no longer has entry {index}; {error.reason}") from None
-
-    async def _compare(self, index: int) -> None:
-        """Raise `ValueError` unless the engine has this entry of the local log."""
-        found = await self._engine.call(lambda log: log.read(self._position(index)))
-        if not found or index == self._segment.seal.index:
-            await self._engine.validate_exists()
-        elif index == self._core.last_index:  # otherwise a snapshot has replaced the entry
-            found = found if self._core.has_entry(records.decode_record(found[0])) else []
-        if not found:
-            raise ValueError("another entry, or none")
-        self._last = index, records.checksum_of(found[0])
 
     async def _commit(self, entries: Sequence[Entry], last_record: bytes) -> None:
         self._last = entries[-1].index, records.checksum_of(last_record)
@@ -197,6 +196,7 @@ class EngineCalls:
     async def _campaign(self) -> None:
         """Ask for the lease once. If it is granted, lead until that ends."""
         core, name = self._core, self._holder_name
+        await self.history.validate_candidate()
         epoch = 0
         if not self.connectivity.contacts.must_yield:
             epoch = await self._engine.call(lambda log: log.claim(name, self._lease_s))
@@ -207,7 +207,8 @@ class EngineCalls:
         while await self._read():  # earlier leaders are fenced now, so the log has an end
             pass
         self._holder_name = self._new_holder_name()
-        await self._in_step(lambda: core.lead(epoch))
+        if await self.history.may_lead(name, epoch):
+            await self._in_step(lambda: core.lead(epoch))
         if (holder := core.holder) is not None:
             trimming = Trimming(self._engine, self._parts, core, holder, epoch, self._until)
             async with task_group() as group:
@@ -235,10 +236,21 @@ class EngineCalls:
 
     async def _exchange(self, holder: LeaseHolder, epoch: int) -> None:
         """Append a batch, or else read. Either shows the end of the log to the waiting reads."""
+        if self.history.is_in_doubt:
+            await self._compare_as_leader()
         batch, reads = holder.next_batch(), len(holder.reads)
         is_at_end = await self._append(batch, epoch) if batch else not await self._read()
         if is_at_end and reads:
             await self._in_step(lambda: holder.confirm_reads(reads))
+
+    async def _compare_as_leader(self) -> None:
+        """Only a server that does not lead repairs the log, so that it asks the others first."""
+        try:
+            with suppress(LogTrimmed):
+                await self.history.compare(self._core.last_index)
+        except EntriesLost:
+            await self._in_step(lambda: self._core.resign("entries-lost"))
+            raise
 
     async def _append(self, batch: Sequence[Entry], epoch: int) -> bool:
         first = self._position(batch[0].index)
@@ -253,9 +265,12 @@ class EngineCalls:
         return True
 
     async def _renew(self, holder: LeaseHolder, name: str, epoch: int) -> None:
+        attempts = itertools.count(1)
         while self._core.holder is holder:
-            await self._in_step(holder.begin_renewal)
             try:
+                if self.history.is_in_doubt or not next(attempts) % _RENEWALS_PER_COMPARISON:
+                    await self._compare_as_leader()
+                await self._in_step(holder.begin_renewal)
                 found = await self._engine.call(lambda log: log.claim(name, self._lease_s))
             except EngineUnavailable as error:
                 self._health.failed(error)

@@ -8,7 +8,7 @@ from contextlib import aclosing, suppress
 from typing import TypeVar
 
 from registry.errors import EngineUnavailable, RegistryError
-from registry.hooks import AppendRefused, ExternalLog, LogTrimmed
+from registry.hooks import AppendRefused, EngineDescription, ExternalLog, LogTrimmed
 from registry.raft.external_log.records import first_record
 from registry.raft.shell.parts import OpenLog
 
@@ -23,6 +23,7 @@ class LogConnection:
     def __init__(self, open_log: OpenLog, engine: str, name: str, limit_s: float) -> None:
         self._open_log, self._engine, self._name, self._limit_s = open_log, engine, name, limit_s
         self._log: ExternalLog | None = None
+        self._host = ""
 
     async def call(
         self, call: Callable[[ExternalLog], Awaitable[T]], *, is_limited: bool = True
@@ -39,9 +40,20 @@ class LogConnection:
             raise
         except Exception as error:  # a plugin's library has errors of its own
             if limit.expired():
-                raise self.error(f"no answer within {self._limit_s:.1f} s") from None
+                last = f"; its last host was {self._host}" if self._host else ""
+                raise self.error(f"no answer within {self._limit_s:.1f} s{last}") from None
             text = str(error) if isinstance(error, RegistryError) else _described(error)
             raise self.error(text) from error
+
+    @property
+    def host(self) -> str:
+        """For messages: the host that the last `describe` has named."""
+        return self._host or "the database"
+
+    async def describe(self) -> EngineDescription:
+        description = await self.call(lambda log: log.describe())
+        self._host = description.host
+        return description
 
     def error(self, reason: str) -> EngineUnavailable:
         return EngineUnavailable(self._engine, reason)

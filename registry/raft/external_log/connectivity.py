@@ -93,6 +93,7 @@ class Connectivity:
             term=core.term,
             cluster_id=core.config.cluster_id,
             hears_receiver=self.contacts.hears(peer),
+            generation=self._parts.log.engine_notes.highest_generation,
         )
         self._parts.transport.send([probe])
 

@@ -21,6 +21,7 @@ from registry.errors import NotLeader
 from registry.raft.core import RaftCore
 from registry.raft.external_log.holder import BATCH_ENTRIES, LEASE_FACTOR, LeaseHolder
 from registry.raft.invariants import InvariantViolated
+from registry.raft.log import RaftLog
 from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import (
     AnyMessage,
@@ -45,6 +46,9 @@ class ExternalLogCore(RaftCore):
     holder: LeaseHolder | None = None
     #: Whether the engine is late in announcing entries that the leader has committed.
     is_overdue = False
+    #: Whether the engine's log has other entries than this server at some indexes.
+    differs_from_engine = False
+    _differs_from_leader = False  # according to its last heartbeat
     _trimmed_at = 0  # our last index when the engine no longer had the entries after it
     _reported_index = 0
     _awaited: tuple[int, int] | None = None  # commit index and tick of an unreached heartbeat
@@ -52,10 +56,32 @@ class ExternalLogCore(RaftCore):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         """Takes the arguments of `RaftCore`."""
         super().__init__(*arguments, **options)
+        self._gone_at: dict[str, int] = {}  # by peer: the tick when its process was last missed
         # After a crash the log may be ahead of the state, and no further entry follows a seal.
         self._log.commit_to(self._log.last_index)
 
     # -- state -------------------------------------------------------------------------------
+
+    @property
+    def log(self) -> RaftLog:
+        """The local log, for reading."""
+        return self._log
+
+    @property
+    def is_diverged(self) -> bool:
+        """Whether this server has another history than the cluster. It then takes no part."""
+        return self.differs_from_engine or self._differs_from_leader
+
+    def is_gone(self, peer: str) -> bool:
+        """Whether this peer has closed or refused a connection within the last two leases."""
+        since = self._replica.now - 2 * self.engine_lease_ticks
+        return self._gone_at.get(peer, since) > since
+
+    def is_addressee(self, message: AnyMessage) -> bool:
+        return (message.receiver, message.cluster_id) == (self.id, self.config.cluster_id)
+
+    def accepts(self, message: AnyMessage) -> bool:
+        return not self.is_diverged and super().accepts(message)
 
     @property
     def engine_lease_ticks(self) -> int:
@@ -142,6 +168,10 @@ class ExternalLogCore(RaftCore):
         elif self._role is RaftRole.CANDIDATE:
             self._become_follower(self.term, "", "lease-unused")
 
+    def stop_if_diverged(self) -> None:
+        if self.is_diverged:
+            self._become_follower(self.term, "", "diverged")
+
     def resign(self, reason: str) -> None:
         if self.holder is not None and reason:
             self._become_follower(self.term, "", reason)
@@ -160,6 +190,8 @@ class ExternalLogCore(RaftCore):
         return self.holder.ticks_to_work() if self.holder else super().ticks_to_work()
 
     def receive(self, message: AnyMessage) -> None:
+        if isinstance(message, HeartbeatRequest) and self.is_addressee(message):
+            self._compare_with_leader(message)
         if isinstance(message, HeartbeatRequest | HeartbeatReply | SnapshotChunk | TimeoutNow):
             super().receive(message)
 
@@ -193,6 +225,8 @@ class ExternalLogCore(RaftCore):
 
     def gone(self, peer: str) -> None:
         """Ask for the lease at once. The engine grants it when the old one has expired."""
+        self._gone_at = {each: at for each, at in self._gone_at.items() if self.is_gone(each)}
+        self._gone_at[peer] = self._replica.now
         if peer == self._leader_id:
             self.campaign()
 
@@ -231,6 +265,22 @@ class ExternalLogCore(RaftCore):
         if self.holder is None:
             self._reset_election_timer()
             self._change_role(RaftRole.CANDIDATE, "", reason)
+
+    def _may_campaign(self) -> bool:
+        return not self.is_diverged and super()._may_campaign()
+
+    def _compare_with_leader(self, heartbeat: HeartbeatRequest) -> None:
+        """A leader has all entries of earlier terms, so this needs no engine."""
+        if heartbeat.term < self.term:
+            return
+        log, term = self._log, self._log.term(heartbeat.commit_index)
+        is_longer = heartbeat.term > log.last_term and heartbeat.commit_index < log.last_index
+        self._differs_from_leader = is_longer or (
+            term is not None and heartbeat.commit_term not in (0, term)
+        )
+        self.stop_if_diverged()
+        if heartbeat.term == self.term:
+            self.resign("repeated-epoch")
 
     def _count_own_vote(self) -> None:
         """There are no votes."""

@@ -205,9 +205,10 @@ class LeaseHolder:
     def _send_heartbeats(self) -> None:
         replica = self._replica
         self._heartbeat_at = replica.now
+        index, term = replica.log.last_index, replica.log.last_term
         for peer in self.peers:
-            commit_index = replica.log.commit_index
-            replica.send(HeartbeatRequest(**replica.envelope(peer), commit_index=commit_index))
+            envelope = replica.envelope(peer)
+            replica.send(HeartbeatRequest(**envelope, commit_index=index, commit_term=term))
 
     def handle_report(self, reply: HeartbeatReply) -> None:
         """Note a peer's durable index. With 0, the peer asks for a snapshot."""

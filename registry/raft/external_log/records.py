@@ -2,6 +2,9 @@
 
 Each checksum continues the one before it. So a server notices damage, and also a log that was
 restored from a backup and then continued with other entries.
+
+A *gap* record holds the place of an entry that the engine lost and no server could append again.
+Its term is 0 if unknown. A server that needs that entry loads a snapshot.
 """
 
 from __future__ import annotations
@@ -10,11 +13,13 @@ import struct
 import zlib
 from collections.abc import Iterable
 
+from registry.hooks import LogTrimmed
 from registry.raft.messages import Entry, EntryKind
 
 _HEADER = struct.Struct(">QQB")
 _CRC_BYTES = 4
 _DATA_AT = _CRC_BYTES + _HEADER.size
+_GAP = 255
 _KINDS = {kind.value: kind for kind in EntryKind}
 
 
@@ -25,6 +30,25 @@ def first_record(name: str) -> bytes:
 
 def checksum_of(record: bytes) -> int:
     return int.from_bytes(record[:_CRC_BYTES])
+
+
+def is_gap(record: bytes) -> bool:
+    return len(record) == _DATA_AT and record[-1] == _GAP
+
+
+def term_of(record: bytes) -> int:
+    """Of an entry or a gap."""
+    return int(_HEADER.unpack_from(record, _CRC_BYTES)[1])
+
+
+def encode_gap(places: Iterable[tuple[int, int]], checksum: int) -> list[bytes]:
+    """One gap record for each index and term."""
+    records = []
+    for index, term in places:
+        payload = _HEADER.pack(index, term, _GAP)
+        checksum = zlib.crc32(payload, checksum)
+        records.append(checksum.to_bytes(_CRC_BYTES) + payload)
+    return records
 
 
 def encode_records(entries: Iterable[Entry], checksum: int) -> list[bytes]:
@@ -38,9 +62,9 @@ def encode_records(entries: Iterable[Entry], checksum: int) -> list[bytes]:
 
 
 def decode_record(record: bytes) -> Entry:
-    """Does not check the checksum. Raises `ValueError` if the bytes cannot be an entry."""
+    """Does not check the checksum. Raises `LogTrimmed` for a gap, or `ValueError`."""
     if len(record) < _DATA_AT or record[_DATA_AT - 1] not in _KINDS:
-        raise ValueError("not an entry")
+        raise LogTrimmed if is_gap(record) else ValueError("not an entry")
     index, term, kind = _HEADER.unpack_from(record, _CRC_BYTES)
     return Entry(index, term, _KINDS[kind], record[_DATA_AT:])
 

@@ -9,6 +9,7 @@ Everything lives under `registry.storage.keys.RAFT`, in the same store as the re
     r p         pending     a snapshot whose installation has begun and not ended
     r r         recovery    name of the operator's last recovery order that was executed, if any
     r o         origin      birth time of the directory, to detect copies; rules for a copy's votes
+    r e         notes       what this server has found out about its log engine
 
 Every value is framed as `crc32 | payload`. Log and state share one store, and therefore one
 write-ahead log. This gives two guarantees for free (see `docs/architecture.md`):
@@ -49,6 +50,7 @@ from registry.storage.store import Batch, Reader, Store, prefix_stop
 
 _IDENTITY, _HARD_STATE, _BASE, _PENDING = RAFT + b"i", RAFT + b"h", RAFT + b"b", RAFT + b"p"
 _RECOVERY, _ORIGIN = RAFT + b"r", RAFT + b"o"
+_ENGINE_NOTES = RAFT + b"e"
 _LOG = RAFT + b"l"
 _LOG_STOP = prefix_stop(_LOG)
 
@@ -84,6 +86,15 @@ class TrustedStart(msgspec.Struct, frozen=True, array_like=True):
     vote_floor: LogPosition = LogPosition()
 
 
+class EngineNotes(msgspec.Struct, frozen=True):
+    """A server's findings about one log in an engine; see `registry.raft.external_log.history`."""
+
+    log_name: str = ""
+    highest_generation: int = 0
+    matched_generation: int = 0  # the last one that had all entries of this server
+    is_diverged: bool = False
+
+
 #: The id of the base that a manual recovery writes.
 RECOVERED = "recovered"
 
@@ -109,6 +120,7 @@ class DiskLog:
         #: Name of the last recovery order that `recover` executed; "" for none.
         self.recovery = _read(store, _RECOVERY, str) or ""
         self.origin = _read(store, _ORIGIN, TrustedStart) or TrustedStart()
+        self._engine_notes = _read(store, _ENGINE_NOTES, EngineNotes) or EngineNotes()
         self._base = _read(store, _BASE, SnapshotMeta) or _EMPTY_BASE
         # Term and size of every entry: about 12 bytes each. So neither a term nor the index to cut
         # at is ever read back from the store.
@@ -190,6 +202,12 @@ class DiskLog:
     def segment(self) -> Segment:
         """The segment of all entries here: the log is cut at each seal."""
         return self._base.configuration.segment
+
+    @property
+    def engine_notes(self) -> EngineNotes:
+        """The notes on the log of the present segment."""
+        name = self.segment.name
+        return self._engine_notes if self._engine_notes.log_name == name else EngineNotes(name)
 
     def configuration_at(self, index: int) -> Configuration:
         """The configuration in force after the entry at `index`."""
@@ -279,6 +297,11 @@ class DiskLog:
             return
         self._write(_ORIGIN, origin)
         self.origin = origin
+
+    def note(self, notes: EngineNotes) -> None:
+        if notes != self.engine_notes:
+            self._write(_ENGINE_NOTES, notes)
+            self._engine_notes = notes
 
     def _write(self, key: bytes, value: object) -> None:
         batch = Batch()

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 import msgspec
 
 from registry.raft.membership import voter_ids
-from registry.raft.messages import AnyMessage, Probe, SnapshotChunk
+from registry.raft.messages import AnyMessage, LogQuestion, LogReport, Probe, Sealed, SnapshotChunk
 from registry.raft.ready import Ready
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
@@ -142,6 +142,8 @@ class RaftLoop:
 
     def _deliver(self, message: AnyMessage) -> None:
         core = self.state.core
+        if isinstance(message, LogQuestion | LogReport | Probe | Sealed) and self.segments.calls:
+            self.segments.calls.history.receive(message)
         if isinstance(message, Probe):
             self.segments.probed(message)
         elif not core.config.segment.has_term(message.term):

@@ -101,20 +101,6 @@ async def test_a_server_behind_the_trimmed_log_gets_a_snapshot(cluster: LocalClu
     await write(cluster, b"3")
 
 
-async def test_an_engine_that_lost_entries_is_not_continued(cluster: LocalCluster) -> None:
-    log = log_of(cluster)
-    before = cluster.alive[0].driver.configuration.segment.seal.index - 1
-    # The leader's tasks also write, and only a server that has an entry notices its loss.
-    await until(lambda: all(each.driver.commit_index == before + log.end for each in cluster.alive))
-    log.entries.pop()
-    end = log.end
-    with pytest.raises((OutcomeUnknown, NoLeader)):  # a leader task may notice the loss first
-        await write(cluster, b"lost")
-    healths = [each.driver.engine_health for each in cluster.alive]
-    await until(lambda: all("restored from a backup" in each.error for each in healths))
-    assert log.end == end
-
-
 async def test_a_server_with_another_database_never_leads() -> None:
     async with cluster_of(3) as cluster:
         leader, odd = await cluster.leader(), await cluster.follower()

@@ -1,0 +1,142 @@
+"""Compares the end of a server's log with the log in its engine."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from registry.errors import EngineUnavailable
+from registry.hooks import LogTrimmed
+from registry.raft.external_log import records
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.generations import Generations
+from registry.raft.shell.disk import DiskLog
+from registry.raft.shell.inbox import Inbox
+
+#: Two histories can share a term, and then have equal entries, such as barriers, at some indexes.
+_COMPARED_ENTRIES = 32
+
+MANUAL = 'see "If the engine loses entries" in engines.md'
+
+
+class EntriesLost(EngineUnavailable):
+    """The engine has only the beginning of this server's log, or nothing of it."""
+
+
+class Comparison:
+    """Reads the engine's log, and records durably whether this server is diverged."""
+
+    def __init__(
+        self,
+        core: ExternalLogCore,
+        disk: DiskLog,
+        inbox: Inbox,
+        engine: LogConnection,
+        generations: Generations,
+    ) -> None:
+        self._core, self._disk, self._inbox = core, disk, inbox
+        self._engine, self._generations = engine, generations
+        self._segment = core.config.segment
+        self.offset = self._segment.seal.index - 1  # index minus position
+        self.end = 0  # the result of the last `find_end`
+        core.differs_from_engine = disk.engine_notes.is_diverged
+
+    async def compare(self, index: int) -> int:
+        """See `History.compare`."""
+        position = index - self.offset
+        if not (found := await self._records_up_to(position)):
+            end, _ = await self.find_end(position)
+            raise EntriesLost(self._segment.engine, self._lost_text(end))
+        await self._generations.validate()
+        if not await self._agrees(position, found):
+            self._set_diverged(True)
+        elif records.is_gap(found[-1]) and not records.term_of(found[-1]):
+            raise LogTrimmed
+        else:
+            self._set_diverged(False)
+        self.validate_not_diverged()
+        self._generations.matched()
+        return records.checksum_of(found[-1])
+
+    async def _read(self, position: int) -> Sequence[bytes]:
+        return await self._engine.call(lambda log: log.read(position))
+
+    async def _records_up_to(self, position: int) -> list[bytes]:
+        """Some records that end at this position; none if the engine's log ends before it."""
+        first, found = max(1, position - _COMPARED_ENTRIES + 1), list[bytes]()
+        try:
+            while first + len(found) <= position:
+                if not (more := await self._read(first + len(found))):
+                    return []
+                found += more
+        except LogTrimmed:
+            return list((await self._read(position))[:1])
+        return found[: position - first + 1]
+
+    async def _agrees(self, position: int, found: Sequence[bytes]) -> bool:
+        """Whether the local log agrees with the records that end at this position."""
+        if len(found) == position:
+            await self._engine.validate_exists()
+            found = found[1:]
+        log = self._core.log
+        for index, record in enumerate(found, self.offset + position - len(found) + 1):
+            try:
+                if not records.is_gap(record):
+                    entry = records.decode_record(record)
+                    if index >= log.first_index - 1 and not self._core.has_entry(entry):
+                        return False
+            except ValueError:
+                raise self.damaged(index) from None
+            if records.term_of(record) > (log.term(max(index, log.first_index - 1)) or 0):
+                return False
+        return True
+
+    async def find_end(self, beyond: int) -> tuple[int, int]:
+        """Return position and checksum of the engine's last record, which is before `beyond`.
+
+        Raises `EngineUnavailable` unless this server could continue the log from there.
+        """
+        low, high, guess = 1, beyond, self.end
+        while low < high:
+            guess = guess if low <= guess < high else (low + high) // 2
+            try:
+                count = len(await self._read(guess))
+                low, high = (guess + count, high) if count else (low, guess)
+            except LogTrimmed:
+                low = guess + 1
+            guess = low if guess == self.end else 0
+        end = self.end = min(low, beyond) - 1
+        if not end:
+            await self._engine.describe()
+            self.validate_not_diverged()
+            return 0, 0
+        await self._generations.validate()
+        if not (found := await self._records_up_to(end)):
+            raise self._engine.error(f"the log at {self._engine.host} has changed during a read")
+        if not await self._agrees(end, found):
+            self._set_diverged(True)
+        self.validate_not_diverged()
+        return end, records.checksum_of(found[-1])
+
+    def _lost_text(self, end: int) -> str:
+        host, name = self._engine.host, self._segment.name
+        if not end:
+            return f"{host} has no log {name}; all servers need settings for the same database"
+        return f"the log at {host} has lost the entries after {self.offset + end}"
+
+    def damaged(self, index: int) -> EngineUnavailable:
+        where = f"its log {self._segment.name} at {self._engine.host}"
+        return self._engine.error(f"{where} does not continue entry {index} correctly; {MANUAL}")
+
+    def _set_diverged(self, is_diverged: bool) -> None:
+        if is_diverged != self._core.differs_from_engine:
+            self._disk.note(replace(self._disk.engine_notes, is_diverged=is_diverged))
+            self._core.differs_from_engine = is_diverged
+            self._inbox.submit(self._core.stop_if_diverged)
+
+    def validate_not_diverged(self) -> None:
+        if self._core.is_diverged:
+            host = self._engine.host
+            raise self._engine.error(f"the log at {host} is not this server's history; {MANUAL}")

@@ -1,0 +1,87 @@
+"""Tells the present primary of a database from a former one, which may run again.
+
+The engine counts its promotions (`EngineDescription.generation`), but a database that is rebuilt
+from a dump counts from the start. So the log has its own number, in an item that a dump includes,
+and that number rises with the engine's count. Each server keeps the highest number on its disk.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.shell.disk import DiskLog
+
+_KEY = "generation"
+
+_FORMER = (
+    "{host} is a former primary, or has a backup from before a failover: its generation is {found},"
+    " but the servers have used {highest}. Stop it, and let the settings name the present primary."
+    " If that is lost, name an empty database: the servers fill it"
+)
+
+
+class _Stored(msgspec.Struct, frozen=True):
+    of_log: int = 0
+    of_engine: int = 0  # when the item was written
+
+
+class Generations:
+    """One server's knowledge of the generations of one log. All are 0 if the engine has none."""
+
+    def __init__(self, engine: LogConnection, disk: DiskLog) -> None:
+        self._engine, self._disk = engine, disk
+        self._present = 0
+        self._failover_at_s = -math.inf
+
+    @property
+    def highest(self) -> int:
+        return self._disk.engine_notes.highest_generation
+
+    @property
+    def is_new(self) -> bool:
+        """Whether there was a failover since this server last found its entries in the engine."""
+        return 0 < self._disk.engine_notes.matched_generation < self._present
+
+    @property
+    def since_failover_s(self) -> float:
+        """The time since this server learned of the last failover; infinite without one."""
+        return asyncio.get_running_loop().time() - self._failover_at_s
+
+    def learn(self, generation: int) -> None:
+        if generation > self.highest:
+            if self.highest:
+                self._failover_at_s = asyncio.get_running_loop().time()
+            self._disk.note(replace(self._disk.engine_notes, highest_generation=generation))
+
+    def matched(self) -> None:
+        """Record that the present generation has all entries of this server."""
+        self._disk.note(replace(self._disk.engine_notes, matched_generation=self._present))
+
+    async def validate(self) -> None:
+        """Raise `EngineUnavailable` if the engine is a former primary."""
+        if not (count := (await self._engine.describe()).generation):
+            return
+        item = await self._engine.call(lambda log: log.get(_KEY))
+        stored = msgspec.json.decode(item.value, type=_Stored) if item else _Stored()
+        found = stored.of_log + max(0, count - stored.of_engine)
+        if found < self.highest:
+            reason = _FORMER.format(host=self._engine.host, found=found, highest=self.highest)
+            raise self._engine.error(reason)
+        self._present = found
+        self.learn(found)
+        if count != stored.of_engine:
+            await self._store(_Stored(found, count), item.version if item else 0)
+
+    async def begin(self) -> None:
+        """Give an empty database the next generation, before it receives the log."""
+        if count := (await self._engine.describe()).generation:
+            await self._store(_Stored(self.highest + 1, count), None)
+
+    async def _store(self, stored: _Stored, version: int | None) -> None:
+        value = msgspec.json.encode(stored)
+        await self._engine.call(lambda log: log.put(_KEY, value, version=version))

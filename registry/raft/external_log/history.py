@@ -1,0 +1,233 @@
+"""Keeps one history when the engine loses entries that it has acknowledged.
+
+A server compares the end of its log with the engine's, and finds one of three cases:
+
+    the engine has its last entries     it follows, and may lead if no other server is ahead
+    the engine's log ends earlier       the server with the longest log appends the rest again
+    the engine has other entries        it is *diverged*: it keeps its data, and answers nothing
+
+See "An engine that loses entries" in `DESIGN.md`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+
+from registry.errors import EngineUnavailable
+from registry.hooks import AppendRefused, LogTrimmed
+from registry.raft.external_log.comparison import MANUAL, Comparison, EntriesLost
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.generations import Generations
+from registry.raft.external_log.inquiry import Inquiry
+from registry.raft.external_log.refill import Refill
+from registry.raft.membership import find_server, voter_ids
+from registry.raft.messages import LogQuestion, LogReport, Probe, Sealed
+from registry.raft.shell.inbox import Inbox
+from registry.raft.shell.parts import ShellParts
+from registry.raft.shell.reports import EngineHealth
+
+#: After a failover, a new leader waits this many leases for a voter that does not answer.
+_GRACE_LEASES = 3
+
+#: It then skips this many epochs, because that voter may know epochs that the engine has lost.
+_SPARE_EPOCHS = 16
+
+_DIVERGED = (
+    "this server has entries that the log engine has lost, and the cluster has continued without "
+    "them. Its data directory is unchanged: move it aside, and restart the server; " + MANUAL
+)
+
+
+class History:
+    """Compares one server's log with the engine's and with those of the other servers."""
+
+    def __init__(
+        self,
+        core: ExternalLogCore,
+        parts: ShellParts,
+        inbox: Inbox,
+        health: EngineHealth,
+        engine: LogConnection,
+        lease_s: float,
+    ) -> None:
+        self._core, self._parts, self._inbox, self._health = core, parts, inbox, health
+        self._engine, self._lease_s = engine, lease_s
+        self._segment = core.config.segment
+        self._generations = Generations(engine, parts.log)
+        self._comparison = Comparison(core, parts.log, inbox, engine, self._generations)
+        self.inquiry = Inquiry(core, parts, engine, self._generations, lease_s / 2)
+        self._doubts = 0
+        self._compared_at = 0  # the sum of doubts and failures before the last comparison
+        self._spare = 0, 0  # a generation, and the term up to which its epochs are skipped
+        self._is_refusing = False
+        self.stepped()
+
+    # -- input from the loop -----------------------------------------------------------------
+
+    def stepped(self) -> None:
+        if self._core.is_diverged != self._is_refusing:
+            self._is_refusing = self._core.is_diverged
+            if self._is_refusing:
+                self._health.stop_serving("diverged", _DIVERGED)
+            else:
+                self._health.resume_serving("diverged")
+
+    def receive(self, message: LogQuestion | LogReport | Probe | Sealed) -> None:
+        is_other_log = not (isinstance(message, Sealed) or self._segment.has_term(message.term))
+        if is_other_log or not self._core.is_addressee(message):
+            return
+        generation = self._generations.highest
+        is_member = find_server(self._core.configuration, message.sender) is not None
+        if is_member and isinstance(message, LogReport | Probe):
+            self._generations.learn(message.generation)
+        self.inquiry.receive(message)
+        is_alarm = isinstance(message, LogReport) and message.has_lost_entries and self._core.holder
+        is_asked = isinstance(message, LogQuestion)  # there is no leader, perhaps after a failover
+        if is_alarm or is_asked or self._generations.highest > generation:
+            self.doubt()
+
+    def doubt(self) -> None:
+        """Compare again before the next call. Ends a follower's wait for the next entry."""
+        self._doubts += 1
+        self._core.is_overdue = True
+        self._inbox.wake()
+
+    # -- comparing with the engine -----------------------------------------------------------
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the engine may have lost entries since the last comparison."""
+        return self._doubts + self._health.failures != self._compared_at
+
+    async def compare(self, index: int) -> int:
+        """Return the checksum of the engine's record for this entry of the local log.
+
+        Raises `EntriesLost`, `LogTrimmed`, and `EngineUnavailable` for a former primary or another
+        history.
+        """
+        count = self._doubts + self._health.failures
+        try:
+            checksum = await self._comparison.compare(index)
+            self.inquiry.has_lost_entries = False
+        except LogTrimmed:
+            self.inquiry.has_lost_entries = False
+            await self._generations.validate()
+            self._comparison.validate_not_diverged()  # a snapshot would replace its data
+            raise
+        except EngineUnavailable as error:
+            self.inquiry.has_lost_entries = isinstance(error, EntriesLost)
+            leader = self._core.leader_id
+            if self.inquiry.has_lost_entries and leader and leader != self._core.id:
+                self.inquiry.report(leader)
+            raise
+        self._compared_at = count
+        return checksum
+
+    def damaged(self, index: int) -> EngineUnavailable:
+        return self._comparison.damaged(index)
+
+    # -- comparing with the other servers ----------------------------------------------------
+
+    async def validate_candidate(self) -> None:
+        """Raise `EngineUnavailable` while another server is known to have more than the engine.
+
+        This server then leaves the lease to that one, also if it has stopped answering.
+        """
+        if self.inquiry.ahead:
+            await self.inquiry.ask()
+            self._validate_none_ahead()
+
+    async def may_lead(self, holder: str, epoch: int) -> bool:
+        """Whether this server may lead in this epoch. It has the lease and all of the log."""
+        generation = self._generations.highest
+        reports = await self.inquiry.ask()
+        if self.inquiry.ahead or self._generations.highest > generation:
+            return False
+        if any(each.is_leader for each in reports):  # its read lease may outlast a lost renewal
+            return False
+        term, since_s = self._highest_term(reports), self._generations.since_failover_s
+        if since_s < math.inf and self._absent_voters(reports):
+            if since_s < _GRACE_LEASES * self._lease_s:
+                return False
+            if self._spare[0] < generation:
+                self._spare = generation, term + _SPARE_EPOCHS
+        term = max(term, self._spare[1])
+        if self._segment.first_term + epoch > term:
+            return True
+        await self._release(holder)
+        await self._release((await self._claim_after(term))[0])
+        return False
+
+    def _validate_none_ahead(self) -> None:
+        if ahead := self.inquiry.ahead:
+            report = max(ahead, key=lambda each: each.position)
+            raise self._engine.error(
+                f"the log at {self._engine.host} lacks entries up to {report.position.index}, and "
+                f"waits until {self._named([report.sender])} has appended them again; {MANUAL}"
+            )
+
+    def _highest_term(self, reports: Iterable[LogReport]) -> int:
+        terms = (each.term for each in reports if self._segment.has_term(each.term))
+        return max(self._core.term, self._segment.first_term, *terms)
+
+    def _absent_voters(self, reports: Iterable[LogReport]) -> list[str]:
+        present = {self._core.id, *(each.sender for each in reports)}
+        return [each for each in voter_ids(self._core.configuration) if each not in present]
+
+    def _named(self, ids: Sequence[str]) -> str:
+        servers = self._core.configuration.servers
+        return ", ".join(f"the server at {each.address}" for each in servers if each.id in ids)
+
+    async def _claim_after(self, term: int) -> tuple[str, int]:
+        """Return a holder and its epoch of a later term; 0 if another server has the lease."""
+        while True:
+            holder = f"{self._core.id}/{self._parts.rng.getrandbits(64):016x}"
+            epoch = await self._claim(holder, self._lease_s)
+            if not epoch or self._segment.first_term + epoch > term:
+                return holder, epoch
+            await self._release(holder)
+
+    async def _claim(self, holder: str, ttl_s: float) -> int:
+        return await self._engine.call(lambda log: log.claim(holder, ttl_s))
+
+    async def _release(self, holder: str) -> None:
+        await self._claim(holder, 0)
+
+    # -- appending again ---------------------------------------------------------------------
+
+    async def repair(self, loss: EntriesLost) -> None:
+        """Append the lost entries again, if that is this server's task and is safe.
+
+        Raises `EngineUnavailable` with the reason if the log is not repaired.
+        """
+        core = self._core
+        if core.leader_id or core.is_quarantined:
+            raise loss
+        reports = await self.inquiry.ask()
+        self._validate_none_ahead()
+        for each in reports:
+            is_equal = each.has_lost_entries and each.position == core.log.position
+            if each.is_leader or (is_equal and each.sender < core.id):
+                raise loss
+        # Without a failover, the settings of this server may name a copy of the database.
+        is_failover = self._comparison.end and self._generations.is_new
+        if not is_failover and (
+            absent := self._absent_voters(await self.inquiry.ask(with_challenge=True))
+        ):
+            raise self._engine.error(
+                f"{loss.reason}. The servers repair it when all voters run and use this database, "
+                f"but {self._named(absent)} does not; {MANUAL}"
+            )
+        holder, epoch = await self._claim_after(self._highest_term(reports))
+        if not epoch:
+            raise loss
+        with suppress(AppendRefused, LogTrimmed):  # another server has been faster
+            beyond = core.last_index - self._comparison.offset + 1
+            end, checksum = await self._comparison.find_end(beyond)
+            if not end:
+                await self._generations.begin()
+            await Refill(core, self._engine, holder, epoch, self._lease_s).run(end, checksum)
+        await self._release(holder)

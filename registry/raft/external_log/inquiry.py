@@ -1,0 +1,142 @@
+"""Asks the other servers where their logs end, and answers their questions."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from registry.errors import EngineUnavailable
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.generations import Generations
+from registry.raft.messages import (
+    AnyMessage,
+    Envelope,
+    LogPosition,
+    LogQuestion,
+    LogReport,
+    Sealed,
+)
+from registry.raft.shell.parts import ShellParts
+from registry.runtime.tasks import is_set_within
+
+#: A question is sent this many times. A pause of the process costs only one of these rounds.
+_ROUNDS = 8
+
+_CHALLENGE_KEY = "challenge"
+
+
+class Inquiry:
+    """One server's questions and reports. Neither changes a term or a role."""
+
+    def __init__(
+        self,
+        core: ExternalLogCore,
+        parts: ShellParts,
+        engine: LogConnection,
+        generations: Generations,
+        limit_s: float,
+    ) -> None:
+        """`limit_s` is how long an inquiry waits for a silent server."""
+        self._core, self._parts, self._engine, self._generations = core, parts, engine, generations
+        self._round_s = limit_s / _ROUNDS
+        #: Whether the engine lacked entries of this server at the last comparison.
+        self.has_lost_entries = False
+        self._reports: dict[str, LogReport] = {}  # the latest of each server, also of a dead one
+        self._number = 0
+        self._challenges: dict[str, LogQuestion] = {}  # unanswered, by sender
+        self._reported, self._challenged = asyncio.Event(), asyncio.Event()
+
+    @property
+    def ahead(self) -> list[LogReport]:
+        """The last reports of the servers that have entries after those of this server."""
+        own = self._core.log.position
+        reports = (self._reports[peer] for peer in self._peers if peer in self._reports)
+        return [each for each in reports if each.position > own and not each.is_diverged]
+
+    @property
+    def _peers(self) -> list[str]:
+        return [each.id for each in self._core.configuration.servers if each.id != self._core.id]
+
+    async def ask(self, *, with_challenge: bool = False) -> list[LogReport]:
+        """Return the reports of the servers that answer in time.
+
+        `with_challenge` writes a random item first, and only the servers that can read it answer.
+        So they all use the same database.
+        """
+        self._number = number = self._parts.rng.getrandbits(62) + 1
+        if with_challenge:
+            await self._engine.call(lambda log: log.put(_CHALLENGE_KEY, b"%d" % number))
+        for _ in range(_ROUNDS):
+            self._parts.transport.send(
+                [
+                    LogQuestion(**self._envelope(peer), number=number, is_challenge=with_challenge)
+                    for peer in self._silent()
+                ]
+            )
+            self._reported.clear()
+            if self._silent():
+                await is_set_within(self._reported, self._round_s)
+            if all(map(self._core.is_gone, self._silent())):
+                break
+        return [each for each in self._reports.values() if each.number == number]
+
+    def _silent(self) -> list[str]:
+        answered = {peer for peer, each in self._reports.items() if each.number == self._number}
+        return [peer for peer in self._peers if peer not in answered]
+
+    def receive(self, message: AnyMessage) -> None:
+        """Handle a message of another server of this cluster."""
+        if isinstance(message, LogQuestion) and message.is_challenge:
+            self._challenges[message.sender] = message
+            self._challenged.set()
+        elif isinstance(message, LogQuestion):
+            self.report(message.sender, message.number)
+        elif isinstance(message, LogReport):
+            self._keep(message)
+        elif isinstance(message, Sealed) and message.seal.index > self._core.last_index:
+            sender, receiver, term = message.sender, message.receiver, message.term
+            end = LogPosition(term, message.seal.index)
+            self._keep(
+                LogReport(
+                    sender=sender, receiver=receiver, term=term, number=self._number, position=end
+                )
+            )
+
+    def _keep(self, report: LogReport) -> None:
+        peers = self._peers
+        if report.sender in peers and report.number == self._number:
+            self._reports = {peer: each for peer, each in self._reports.items() if peer in peers}
+            self._reports[report.sender] = report
+            if not self._silent():
+                self._reported.set()
+
+    def report(self, peer: str, number: int = 0) -> None:
+        core = self._core
+        report = LogReport(
+            **self._envelope(peer),
+            number=number,
+            position=core.log.position,
+            generation=self._generations.highest,
+            is_leader=core.holder is not None,
+            is_diverged=core.is_diverged,
+            has_lost_entries=self.has_lost_entries,
+        )
+        self._parts.transport.send([report])
+
+    async def answer_challenges(self) -> None:
+        """Runs until cancelled."""
+        while True:
+            await self._challenged.wait()
+            self._challenged.clear()
+            questions, self._challenges = self._challenges, {}
+            with suppress(EngineUnavailable):
+                item = await self._engine.call(lambda log: log.get(_CHALLENGE_KEY))
+                for question in questions.values():
+                    if item is not None and item.value == b"%d" % question.number:
+                        self.report(question.sender, question.number)
+
+    def _envelope(self, peer: str) -> Envelope:
+        core = self._core
+        cluster_id = core.config.cluster_id
+        return Envelope(sender=core.id, receiver=peer, term=core.term, cluster_id=cluster_id)

@@ -1,0 +1,73 @@
+"""Appends the entries that an engine has lost again, from the local log."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+
+from registry.raft.external_log import records
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.holder import BATCH_ENTRIES
+from registry.raft.external_log.snapshots import MANIFEST_KEY
+
+logger = logging.getLogger("registry.raft")
+
+#: A gap is trimmed each time that it has grown by this many records, or it might fill the engine.
+_GAP_RECORDS_MAX = 1 << 16
+
+
+class Refill:
+    """One attempt, under one claim. An interrupted one leaves a valid beginning of the log."""
+
+    def __init__(
+        self, core: ExternalLogCore, engine: LogConnection, holder: str, epoch: int, lease_s: float
+    ) -> None:
+        self._core, self._engine = core, engine
+        self._holder, self._epoch, self._lease_s = holder, epoch, lease_s
+        self._offset = core.config.segment.seal.index - 1  # index minus position
+
+    async def run(self, end: int, checksum: int) -> None:
+        """Continue after the record with this position and checksum. Raises `AppendRefused`."""
+        log, clock = self._core.log, asyncio.get_running_loop().time
+        first, trimmed, renewed_s = self._offset + end + 1, end, clock()
+        has_gap = False
+        while self._offset + end < log.last_index:
+            batch = self._records_after(end, checksum)
+            if records.is_gap(batch[0]) and not has_gap:
+                # The log no longer continues the stored snapshot, so the next leader stores one.
+                await self._engine.call(lambda log: log.delete(MANIFEST_KEY))
+                has_gap = True
+            await self._append(end + 1, batch)
+            end, checksum = end + len(batch), records.checksum_of(batch[-1])
+            if records.is_gap(batch[0]) and end >= trimmed + _GAP_RECORDS_MAX:
+                await self._trim(trimmed := end - 1)
+            if clock() > renewed_s + self._lease_s / 4:
+                renewed_s = clock()
+                await self._engine.call(lambda log: log.claim(self._holder, self._lease_s))
+        if first <= log.last_index:
+            logger.warning(
+                "appended entries again that the log engine had lost: host=%s first=%d last=%d",
+                self._engine.host,
+                first,
+                log.last_index,
+            )
+
+    def _records_after(self, end: int, checksum: int) -> list[bytes]:
+        """The next batch. A gap stands for the entries that the local log no longer has."""
+        log, index = self._core.log, self._offset + end + 1
+        if not end:
+            return [records.first_record(self._core.config.segment.name)]
+        if index < log.first_index:
+            indexes = range(index, min(index + BATCH_ENTRIES, log.first_index))
+            return records.encode_gap([(each, log.term(each) or 0) for each in indexes], checksum)
+        stop = min(index + BATCH_ENTRIES, log.last_index + 1)
+        entries = log.entries(index, stop, self._core.config.max_append_bytes)
+        return records.encode_records(entries, checksum)
+
+    async def _append(self, first: int, batch: Sequence[bytes]) -> None:
+        await self._engine.call(lambda log: log.append(self._epoch, first, batch))
+
+    async def _trim(self, to: int) -> None:
+        await self._engine.call(lambda log: log.trim(to))
