@@ -93,7 +93,7 @@ class Session:
             guard = guard.format(started_us=self.primary.started_us)
             text = statement.format(schema=f'"{self._schema}"', guard=guard)
             # asyncpg sends the text of an unnamed statement with each call.
-            name = "" if self.is_pooled else None
+            name = "" if self.is_pooled else f"registry_{len(self._prepared)}"
             self._prepared[statement] = await self.connection.prepare(text, name=name)
         while True:
             # Behind a pooler the role's isolation level applies. Such a failure has no effect.

@@ -251,6 +251,14 @@ async def test_commits_are_synchronous(
     assert found == used
 
 
+async def test_a_direct_connection_plans_a_statement_once(postgres: LocalPostgres) -> None:
+    pool = connections.PrimaryPool(Settings(**postgres.settings), "log")
+    uses = "SELECT max(generic_plans) FROM pg_prepared_statements"
+    found = [(await pool.fetch(uses))[0][0] for _ in range(3)]
+    pool.close()
+    assert found[-1] == 3
+
+
 async def test_a_wrong_password_is_not_quoted(opened: Open) -> None:
     with pytest.raises(RegistryError, match="password authentication failed") as caught:
         await opened(password="hunter2").read(1)
