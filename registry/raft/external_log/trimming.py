@@ -32,7 +32,7 @@ logger = logging.getLogger("registry.raft")
 
 #: A snapshot is at most this many times as large as the entries that it replaces. So its cost is
 #: proportional to the writes, however large the state is.
-_AMPLIFICATION_MAX = 4
+_AMPLIFICATION_MAX = 2
 
 #: A log that begins this early belongs to a new cluster, whose snapshot takes milliseconds.
 _NEW_CLUSTER_ENTRIES = 32

@@ -194,7 +194,7 @@ async def test_a_large_state_is_not_stored_again_for_a_few_writes(single: LocalC
     await until(lambda: manifest_of(log).meta.size > 400_000)
     first = manifest_of(log)
     await write_until(single, lambda: manifest_of(log) != first)
-    assert (manifest_of(log).meta.index - first.meta.index) * 5000 > 400_000 / 5
+    assert (manifest_of(log).meta.index - first.meta.index) * 5000 > 400_000 / 3
 
 
 async def test_the_pieces_of_a_later_leader_are_spared(single: LocalCluster) -> None:
