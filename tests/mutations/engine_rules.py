@@ -3,6 +3,7 @@
 from mutations.rule import Rule, Seed
 from registry.raft.external_log.calls import EngineCalls
 from registry.raft.external_log.holder import LeaseHolder
+from registry.raft.external_log.trimming import Trimming
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.testing.memory_engine import LogInMemory
 
@@ -29,6 +30,16 @@ ENGINE_RULES = {
             )
         ],
         Seed(0, "--seconds 1 --faults missed_seal"),
+    ),
+    "trim-below-snapshot": Rule(
+        "the leader trims entries that no snapshot in the engine covers",
+        [(Trimming._tidy, "index = min(stored.meta.index, tail, max(", "index = min(tail, max(")],
+        Seed(0, "--seconds 10 --servers 3 --engine etcd"),
+    ),
+    "late-manifest": Rule(
+        "the leader deletes the pieces of a manifest that may still arrive",
+        [(Trimming._publish, "suppress(EngineUnavailable)", "suppress()")],
+        "server/test_engine_snapshots.py::test_a_manifest_that_arrives_late_finds_its_pieces",
     ),
     "lease-end": Rule(
         "a leader answers reads after its lease has expired",

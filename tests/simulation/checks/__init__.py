@@ -2,6 +2,7 @@
 
 from simulation.checks.availability import Availability
 from simulation.checks.base import Check
+from simulation.checks.dumps import Dumps
 from simulation.checks.entries import Entries
 from simulation.checks.leaders import Leaders
 from simulation.checks.leases import Leases
@@ -21,6 +22,7 @@ CHECKS: list[type[Check]] = [
     Quorums,
     Leases,
     Replicas,
+    Dumps,
     Voters,
     Logs,
     Availability,

@@ -7,6 +7,7 @@ import io
 import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from typing import Any
 from unittest.mock import Mock, patch
 
@@ -186,6 +187,27 @@ async def test_the_engine_is_complete_and_bounded_whichever_call_fails(
     with patch.multiple(log, **methods), patch("registry.raft.external_log.trimming._RETRY_S", 0):
         await write_until(single, lambda: len(counts) > 60 and log.trimmed > 10)
     assert (completeness, max(counts)) == ({True}, 2)
+
+
+async def test_a_manifest_that_arrives_late_finds_its_pieces(single: LocalCluster) -> None:
+    log, late, completeness = log_of(single), [], []
+    put, delete = log.put, log.delete
+
+    async def delayed_put(key: str, value: bytes, **conditions: Any) -> int:
+        if key == MANIFEST_KEY and not late:
+            late.append(partial(put, key, value, **conditions))
+            raise TimeoutError
+        return await put(key, value, **conditions)
+
+    async def delete_and_deliver(key: str) -> None:
+        await delete(key)
+        if late:
+            await late[0]()
+            completeness.append(is_complete(log))
+
+    with patch.multiple(log, put=delayed_put, delete=delete_and_deliver):
+        await write_until(single, lambda: bool(completeness))
+    assert all(completeness)
 
 
 async def test_a_large_state_is_not_stored_again_for_a_few_writes(single: LocalCluster) -> None:
