@@ -113,6 +113,13 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
     checksum: str = ""
 
 
+class EngineCondition(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What one server reports about its log engine. The texts are for operators."""
+
+    problem: str = ""  # why it cannot lead
+    warnings: tuple[str, ...] = ()
+
+
 class Message(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
     """Fields of all messages: sender, receiver, the sender's term, and the cluster."""
 
@@ -182,6 +189,9 @@ class HeartbeatRequest(Message, tag="heartbeat", frozen=True, kw_only=True):
 class HeartbeatReply(Message, tag="heartbeat-reply", frozen=True, kw_only=True):
     round: int = 0
     last_index: int = 0
+    #: Only on a log engine: the sender's condition, and the index from which it asks for entries.
+    condition: EngineCondition = EngineCondition()
+    wanted_index: int = 0
 
 
 class SnapshotChunk(Message, tag="snapshot", frozen=True, kw_only=True):

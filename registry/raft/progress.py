@@ -18,6 +18,8 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from registry.raft.messages import EngineCondition
+
 
 class ProgressState(enum.Enum):
     PROBE = "probe"
@@ -76,6 +78,7 @@ class ProgressView(msgspec.Struct, frozen=True):
     ticks_since_heard: int
     is_voter: bool
     is_departing: bool
+    condition: EngineCondition = EngineCondition()
 
 
 @dataclass(slots=True)
@@ -96,6 +99,7 @@ class Progress:
     last_index: int = 0  # its last index, as it last reported; a hint
     since_round: int = 0  # ignore replies to earlier rounds: it may have restarted
     departs_at: int = 0  # if removed: drop it at this tick; 0 = still in the configuration
+    condition: EngineCondition = field(default_factory=EngineCondition)  # as it last reported
 
     @property
     def is_paused(self) -> bool:
@@ -194,4 +198,5 @@ class Progress:
             ticks_since_heard=now - self.heard_at,
             is_voter=is_voter,
             is_departing=self.departs_at > 0,
+            condition=self.condition,
         )

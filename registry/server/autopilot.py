@@ -29,7 +29,7 @@ import msgspec
 
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.raft.membership import Promote, Remove, voter_ids
-from registry.raft.messages import Configuration, Peer, VotingRole
+from registry.raft.messages import Configuration, EngineCondition, Peer, VotingRole
 from registry.raft.quorum import majority
 from registry.raft.shell.reports import FollowerView, LogStatus
 from registry.runtime.tasks import is_set_within
@@ -77,6 +77,7 @@ class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
     healthy: bool
     voter: bool
     stable_since_ms: int
+    condition: EngineCondition = EngineCondition()
 
 
 class Readiness(msgspec.Struct, frozen=True):
@@ -121,6 +122,14 @@ class AutopilotInput(msgspec.Struct, frozen=True, kw_only=True):
     members: Sequence[ServerMember]
     #: Servers that are healthy, or have been unhealthy for less than `UNSEEN_MAX_S`.
     recent: frozenset[str] = frozenset()
+    leader_condition: EngineCondition = EngineCondition()
+
+    def condition(self, server_id: str) -> EngineCondition:
+        """What a server has last reported about its log engine."""
+        if server_id == self.leader_id:
+            return self.leader_condition
+        follower = self.followers.get(server_id)
+        return follower.condition if follower else EngineCondition()
 
     def member(self, server_id: str) -> ServerMember | None:
         """The gossip member with this server id, preferably a live one; None if there is none."""
@@ -132,9 +141,14 @@ class AutopilotInput(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_healthy(inputs: AutopilotInput, server_id: str) -> bool:
-    """Return whether a server is alive, in contact with the leader and up to date (R-61)."""
+    """Return whether a server is alive, in contact with the leader and up to date (R-61).
+
+    On a log engine it must also be able to use that, or it could not replace the leader.
+    """
     member, settings = inputs.member(server_id), inputs.settings
     if member is None or member.status is not MemberStatus.ALIVE:
+        return False
+    if inputs.condition(server_id).problem:
         return False
     if server_id == inputs.leader_id:
         return True
@@ -345,6 +359,7 @@ class Autopilot:
                 for server_id, since in self._since.items()
                 if since.healthy or self.monotonic() - since.at_s < UNSEEN_MAX_S
             ),
+            leader_condition=consensus.engine_health.condition,
         )
 
     def report(self) -> AutopilotReport:
@@ -392,6 +407,7 @@ class Autopilot:
             healthy=since.healthy,
             voter=server.role is VotingRole.VOTER,
             stable_since_ms=since.at_ms,
+            condition=inputs.condition(server.id),
         )
 
     async def act(self) -> None:

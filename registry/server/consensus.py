@@ -133,10 +133,19 @@ class ClusterConsensus(Consensus, Protocol):
 def log_status(consensus: ClusterConsensus) -> LogStatus:
     """Where the log is, and whether this server can use it."""
     segment, health = consensus.configuration.segment, consensus.engine_health
-    error = health.refusal or health.error
+    error = health.condition.problem
     if consensus.outage and not error:
         error = "the new cluster has no log there yet; another server may know the reason"
     epoch = max(0, consensus.term - segment.first_term) if segment.name else 0
     engine = segment.engine or "raft"
-    serving = not health.refusal
-    return LogStatus(engine, not error, segment.name, epoch, error, health.failures, serving)
+    return LogStatus(
+        engine,
+        not error,
+        segment.name,
+        epoch,
+        error,
+        health.failures,
+        serving=not health.refusal,
+        host=health.description.host,
+        warnings=health.description.warnings,
+    )

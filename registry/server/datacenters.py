@@ -22,7 +22,14 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from registry.errors import ConnectionLost, NoPath, OutcomeUnknown, Unavailable, Unreachable
+from registry.errors import (
+    ConnectionLost,
+    NoPath,
+    NotServing,
+    OutcomeUnknown,
+    Unavailable,
+    Unreachable,
+)
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.runtime.shares import CallBudget
@@ -136,7 +143,7 @@ class DatacenterClients:
                 async with asyncio.timeout(limit_s):
                     target = FairTarget(await path.connections.connect(address), path.calls)
                     return await target.call(call.relayed, call.content)
-            except Unreachable as error:
+            except (Unreachable, NotServing) as error:
                 reasons.append(str(error))
             except (ConnectionLost, TimeoutError) as error:
                 reasons.append(str(error) or f"no answer from {address} in {limit_s:g} s")

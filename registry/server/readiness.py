@@ -28,6 +28,8 @@ REACH_S, ANSWER_S = 1.5, 3.0
 #: How long a voter may take to store an entry that a majority already has.
 STORE_S = 0.5
 
+_NO_ENGINE = "cannot use the log engine"
+
 
 class Verdict(msgspec.Struct, frozen=True):
     """Whether an agent can stop. `warnings` do not change the answer."""
@@ -79,7 +81,7 @@ class ReadinessProbe:
         if driver.durable_position.index < call.index:
             await asyncio.sleep(STORE_S)
         if not log_status(driver).available:
-            return Readiness("cannot use the log engine")
+            return Readiness(_NO_ENGINE)
         if driver.is_quarantined or driver.durable_position.index < call.index:
             return Readiness("has not caught up with the log")
         return Readiness(
@@ -117,7 +119,8 @@ def judge(report: AutopilotReport, stopping: ServerHealth) -> Verdict:
     if left < needed:
         return Verdict(False, (count, *problems))
     leads = [f"{name} is the leader. It hands over on SIGTERM."] if stopping.leader else []
-    return Verdict(True, (count, *leads), tuple(problems))
+    warnings = dict.fromkeys(text for each in others for text in each.condition.warnings)
+    return Verdict(True, (count, *leads), (*problems, *warnings))
 
 
 def _name(server: ServerHealth) -> str:
@@ -127,6 +130,8 @@ def _name(server: ServerHealth) -> str:
 def _problem(report: AutopilotReport, server: ServerHealth) -> str:
     if server.serf_status != "alive":
         return f"is not alive in gossip (status: {server.serf_status})"
+    if problem := server.condition.problem:
+        return f"{_NO_ENGINE}: {problem.rstrip('.')}"
     if error := report.readiness.get(server.id, Readiness()).error:
         return error
     return "" if server.healthy else "lags behind the leader"

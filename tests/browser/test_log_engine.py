@@ -17,6 +17,7 @@ def test_the_pages_explain_an_outage_of_the_engine(
     tmp_path: Path,
 ) -> None:
     with agent_with_engine(tmp_path) as agent:
+        (tmp_path / "unsafe").touch()
         agent.client.put("/v1/operator/migrate", {"to": "switched"})
         page = open_window(agent)
         main = page.get_by_role("main")
@@ -24,6 +25,7 @@ def test_the_pages_explain_an_outage_of_the_engine(
         expect(main).to_contain_text("Log engine: switched Epoch 2 Available")
         expect(page.get_by_role("region", name="Servers")).to_be_visible()
         expect(main).not_to_contain_text("Term")
+        expect(main).to_contain_text("db.example has no standby; add one.")
         take_picture(page, "engine")
 
         (tmp_path / "down").touch()
@@ -33,6 +35,7 @@ def test_the_pages_explain_an_outage_of_the_engine(
         expect(main).to_contain_text("The cluster does not answer")
         expect(main).to_contain_text("db.example refuses")
         expect(main).not_to_contain_text("majority")
+        expect(main).to_contain_text("The set-up of the log engine switched is unsafe")
         take_picture(page, "engine-down")
 
         (tmp_path / "down").unlink()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib.util
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, aclosing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -23,6 +23,14 @@ _PLUGIN_FILE = """\
 import sys
 sys.path.append({source!r})
 from registry_{name} import registry_log_engines, registry_settings
+"""
+
+
+_ROTATE = """
+SELECT 'CREATE USER app SUPERUSER' WHERE to_regrole('app') IS NULL \\gexec
+CREATE SCHEMA IF NOT EXISTS app;
+ALTER USER app PASSWORD '{password}';
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app';
 """
 
 
@@ -69,6 +77,29 @@ class RunningEngine:
         settings = msgspec.convert(self.server.settings, plugin.registry_settings())
         log: ExternalLog = engine.open(settings, name)
         return log
+
+    async def set_password(self, password: str) -> dict[str, Any]:
+        """Make the engine demand this password of all connections. Returns the new settings."""
+        if self.name == "postgres":
+            self.server.sql(_ROTATE.format(password=password))
+            url = self.server.url.replace("//registry:", "//app:")
+            return {"url": url, "password": password, "schema": "app"}
+        settings: dict[str, Any] = self.server.settings | {"user": "app", "password": password}
+        root = _module("etcd", ".settings").Settings(**settings | {"user": "root", "password": "r"})
+        calls: list[tuple[str, ...]] = [("UserChangePassword", "app", password)]
+        async with aclosing(_module("etcd", ".client").EtcdClient(root)) as client:
+
+            async def call(method: str, *fields: str) -> Any:
+                request = _module("etcd", ".wire").encode(*enumerate(map(str.encode, fields), 1))
+                return await client.call(f"Auth/{method}", request)
+
+            if b"app" not in await call("UserList"):
+                calls = [("UserAdd", "root", "r", ""), ("UserAdd", "app", password, "")]
+                calls += [("UserGrantRole", user, "root") for user in ("root", "app")]
+                calls = [("RoleAdd", "root"), *calls, ("AuthEnable",)]
+            for each in calls:
+                await call(*each)
+        return settings
 
 
 @contextmanager

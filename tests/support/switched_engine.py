@@ -1,4 +1,7 @@
-"""An agent process with the log engine "switched", which fails while the file `down` exists."""
+"""An agent process with the log engine "switched", which fails while the file `down` exists.
+
+It has a warning while the file `unsafe` exists.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from registry.testing.process import AgentProcess
 _PLUGIN = """
 from pathlib import Path
 
-from registry.hooks import LogEngine, hookimpl
+from registry.hooks import EngineDescription, LogEngine, hookimpl
 from registry.testing.memory_engine import LogInMemory
 
 class Log(LogInMemory):
@@ -20,6 +23,11 @@ class Log(LogInMemory):
     async def read(self, first):
         fail_if_down()
         return await super().read(first)
+
+    async def describe(self):
+        is_unsafe = (Path(__file__).parents[1] / "unsafe").exists()
+        warnings = ("db.example has no standby; add one.",) if is_unsafe else ()
+        return EngineDescription(host="db.example:5432", warnings=warnings)
 
 def fail_if_down():
     if (Path(__file__).parents[1] / "down").exists():

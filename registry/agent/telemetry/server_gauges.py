@@ -59,6 +59,8 @@ class ServerGauges:
         if log.is_on_engine or driver.configuration.segment.number:
             metrics.gauge("log_engine.in_use", float(log.is_on_engine))
             metrics.gauge("log_engine.available", float(log.available))
+            metrics.gauge("log_engine.serving", float(log.serving))
+            metrics.gauge("log_engine.warnings", len(log.warnings))
             metrics.gauge("log_engine.failures", log.failures)
             metrics.gauge("log_engine.epoch", log.epoch)
 

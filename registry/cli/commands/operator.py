@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +31,7 @@ STOP_PATH = "/v1/operator/ok-to-stop"
 def list_peers(call: Invocation) -> None:
     """Lists the servers in the Raft configuration, with the leader and the voters. If a log engine
     replaces Raft, its state follows on standard error: on a terminal, or if the engine fails.
+    So do each server's problem with the engine, and warnings about its set-up.
     """
     with fails_as("Error getting peers: Failed to retrieve raft configuration"):
         found = call.client.get("/v1/operator/raft/configuration").json()
@@ -47,7 +48,11 @@ def list_peers(call: Invocation) -> None:
             row += _progress_cells(progress, server["ID"])
     print(table(rows), flush=True)
     with suppress(RegistryError):  # older agents lack the endpoint
-        _describe_engine(call.client.get(LOG_PATH).json())
+        log = call.client.get(LOG_PATH).json()
+        _describe_engine(log)
+        has_leader = any(server["Leader"] for server in found["Servers"])
+        is_known = has_leader and log["Engine"] != "raft"
+        _describe_conditions(log, _autopilot_state(call)["Servers"].values() if is_known else ())
 
 
 def _progress_cells(state: Any, server_id: str) -> list[str]:
@@ -64,11 +69,25 @@ def _describe_engine(log: Any) -> None:
     """Scripts get the same output as on Raft, as long as the engine works."""
     if log["Engine"] != "raft" and (sys.stderr.isatty() or not log["Available"]):
         state = "available." if log["Available"] else f"unavailable: {log['Problem']}"
+        if not log.get("Serving", True):
+            state = f"not usable for this server, which has stopped answering: {log['Problem']}"
         print(
             f"\nThe log engine {log['Engine']} is {state}\n"
             "It stores each write and decides which voter leads, so one voter is enough.",
             file=sys.stderr,
         )
+
+
+def _describe_conditions(log: Any, servers: Iterable[Any]) -> None:
+    """All servers usually have the same warnings, so each is shown once."""
+    warnings = list(log.get("Warnings", ()))
+    for server in servers:
+        if condition := server.get("LogEngine"):
+            warnings += condition["Warnings"]
+            if problem := condition["Problem"]:
+                print(f"{server['Name']} cannot use the log engine: {problem}", file=sys.stderr)
+    for warning in dict.fromkeys(warnings):
+        print(f"Warning: {warning}", file=sys.stderr)
 
 
 @command(

@@ -14,7 +14,12 @@ from registry.http.bodies import json_body, read_json
 from registry.http.operations import ErrorResponse, SuccessResponse
 from registry.http.params import DATACENTER, NO_UINT, READ, uint_parameter
 from registry.http.schemas.body_readers import json_kind
-from registry.http.schemas.log_status import WithLogStatus, log_field
+from registry.http.schemas.log_status import (
+    EngineConditionObject,
+    WithLogStatus,
+    condition_field,
+    log_field,
+)
 from registry.http.schemas.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.server.autopilot import ServerHealth
@@ -59,10 +64,11 @@ AutopilotObject: Any = TypedDict(  # type: ignore[misc]  # the fields are comput
 _TIMES = {"last_contact_ms": "LastContact", "stable_since_ms": "StableSince"}
 
 
-@derived_from(ServerHealth, **_TIMES)
+@derived_from(ServerHealth, **_TIMES, condition="LogEngine")
 class ServerHealthObject(View, frozen=True):
     last_contact_ms: str
     stable_since_ms: str
+    condition: EngineConditionObject | msgspec.UnsetType
 
 
 class AutopilotHealthObject(View, frozen=True):
@@ -71,7 +77,7 @@ class AutopilotHealthObject(View, frozen=True):
     servers: list[ServerHealthObject]
 
 
-@derived_from(ServerHealthObject, "leader", "voter", **_TIMES)
+@derived_from(ServerHealthObject, "leader", "voter", **_TIMES, condition="LogEngine")
 class AutopilotServerObject(View, frozen=True):
     node_status: str
     read_replica: bool
@@ -199,6 +205,7 @@ def server_health(server: ServerHealth) -> ServerHealthObject:
         server,
         last_contact_ms=format_duration(contact_ns),
         stable_since_ms=since.isoformat(timespec="seconds").replace("+00:00", "Z"),
+        condition=condition_field(server.condition),
     )
 
 

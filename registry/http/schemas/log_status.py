@@ -4,13 +4,26 @@ from __future__ import annotations
 
 from typing import TypedDict
 
+from msgspec import UNSET, UnsetType
+
 from registry.http.schemas.views import View, derived_from
+from registry.raft.messages import EngineCondition
 from registry.raft.shell.reports import LogStatus
 
 
 @derived_from(LogStatus)
 class LogStatusObject(View, frozen=True):
     pass
+
+
+@derived_from(EngineCondition)
+class EngineConditionObject(View, frozen=True):
+    pass
+
+
+def condition_field(condition: EngineCondition) -> EngineConditionObject | UnsetType:
+    """A server's field `LogEngine`. It is missing if there is nothing to report, as on Raft."""
+    return UNSET if condition == EngineCondition() else EngineConditionObject.of(condition)
 
 
 class WithLogStatus(TypedDict, total=False):

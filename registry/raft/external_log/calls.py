@@ -42,6 +42,9 @@ _RENEWALS, _ATTEMPTS = 4, 16
 #: A failover behind a proxy may fail no call, so a leader also compares at every n-th renewal.
 _RENEWALS_PER_COMPARISON = 8
 
+#: The time between two descriptions of the engine, in leases.
+_CHECK_LEASES = 3
+
 
 class EngineCalls:
     """Runs while one segment lasts. The loop calls `stepped` after each of its steps."""
@@ -76,6 +79,7 @@ class EngineCalls:
             group.create_task(self._follow_reloads())
             group.create_task(self.connectivity.run())
             group.create_task(self.history.inquiry.answer_challenges())
+            group.create_task(self._check_engine())
             while True:
                 try:
                     await self._take_part()
@@ -94,6 +98,7 @@ class EngineCalls:
 
     def stepped(self) -> None:
         self.history.stepped()
+        self._health.exchange_with(self._core)
         for condition in [each for each in self._alarms if each()]:
             self._alarms.pop(condition)()
 
@@ -118,6 +123,15 @@ class EngineCalls:
     def _reopened(self) -> None:
         logger.info("the log engine uses the reloaded settings")
         self.history.doubt()
+
+    async def _check_engine(self) -> None:
+        """Keep the warnings current. This also shows an idle follower that the engine is gone."""
+        while True:
+            try:
+                self._health.described(await self._engine.describe())
+            except EngineUnavailable:
+                self.history.doubt()  # makes a follower read, which reports the error
+            await asyncio.sleep(_CHECK_LEASES * self._lease_s)
 
     # -- following ---------------------------------------------------------------------------
 
@@ -181,7 +195,13 @@ class EngineCalls:
 
     async def _commit(self, entries: Sequence[Entry], last_record: bytes) -> None:
         self._last = entries[-1].index, records.checksum_of(last_record)
-        await self._in_step(lambda: self._core.extend(entries))
+        await self._in_step(lambda: self._extend(entries))
+
+    def _extend(self, entries: Sequence[Entry]) -> None:
+        if self._core.contradicts(entries):
+            self._last = 0, 0  # the next read compares the logs
+        else:
+            self._core.extend(entries)
 
     def _position(self, index: int) -> int:
         """The engine counts from 1, where the first record stands for the seal."""

@@ -19,18 +19,24 @@ from typing import Any
 
 from registry.errors import NotLeader
 from registry.raft.core import RaftCore
+from registry.raft.external_log import relay
 from registry.raft.external_log.holder import BATCH_ENTRIES, LEASE_FACTOR, LeaseHolder
+from registry.raft.follower import is_well_formed
 from registry.raft.invariants import InvariantViolated
 from registry.raft.log import RaftLog
 from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import (
     AnyMessage,
+    AppendReply,
+    AppendRequest,
+    EngineCondition,
     Entry,
     EntryKind,
     HeartbeatReply,
     HeartbeatRequest,
-    SnapshotChunk,
-    TimeoutNow,
+    SnapshotReply,
+    VoteReply,
+    VoteRequest,
 )
 from registry.raft.progress import ProgressView
 from registry.raft.ready import RaftRole
@@ -49,6 +55,9 @@ class ExternalLogCore(RaftCore):
     #: Whether the engine's log has other entries than this server at some indexes.
     differs_from_engine = False
     _differs_from_leader = False  # according to its last heartbeat
+    #: Set by the shell: what the leader is told, and whether to ask it for the entries.
+    condition = EngineCondition()
+    wants_relay = False
     _trimmed_at = 0  # our last index when the engine no longer had the entries after it
     _reported_index = 0
     _awaited: tuple[int, int] | None = None  # commit index and tick of an unreached heartbeat
@@ -59,6 +68,7 @@ class ExternalLogCore(RaftCore):
         self._gone_at: dict[str, int] = {}  # by peer: the tick when its process was last missed
         # After a crash the log may be ahead of the state, and no further entry follows a seal.
         self._log.commit_to(self._log.last_index)
+        self._lag = relay.Lag()
 
     # -- state -------------------------------------------------------------------------------
 
@@ -126,6 +136,16 @@ class ExternalLogCore(RaftCore):
             return super().snapshot_floor
         return max(super().snapshot_floor, self.holder.noop_index, self.holder.stored_index)
 
+    @property
+    def is_left_behind(self) -> bool:
+        """Whether this server would answer stale reads, although the others go on without it."""
+        lag_ticks = self._lag.ticks(self._log.last_index)
+        return lag_ticks > self.patience_ticks and self._led_at is not None
+
+    def contradicts(self, entries: Sequence[Entry]) -> bool:
+        """Whether the leader has meanwhile sent other entries with these indexes."""
+        return relay.contradicts(self._log, entries)
+
     def has_entry(self, entry: Entry) -> bool:
         """Whether the local log agrees with this entry, as far as it can tell."""
         log = self._log
@@ -192,7 +212,7 @@ class ExternalLogCore(RaftCore):
     def receive(self, message: AnyMessage) -> None:
         if isinstance(message, HeartbeatRequest) and self.is_addressee(message):
             self._compare_with_leader(message)
-        if isinstance(message, HeartbeatRequest | HeartbeatReply | SnapshotChunk | TimeoutNow):
+        if not isinstance(message, AppendReply | SnapshotReply):
             super().receive(message)
 
     def propose(
@@ -219,7 +239,8 @@ class ExternalLogCore(RaftCore):
 
     def persisted(self, token: int) -> None:
         super().persisted(token)
-        is_due = self._log.durable_index >= self._reported_index + _REPORT_ENTRIES
+        step = 1 if self.wants_relay else _REPORT_ENTRIES  # a report asks for the next batch
+        is_due = self._log.durable_index >= self._reported_index + step
         if is_due and self._leader_id and self.holder is None:
             self._report()
 
@@ -292,6 +313,8 @@ class ExternalLogCore(RaftCore):
         self.is_overdue = self._awaited is not None
         self._awaited = self._awaited or (request.commit_index, self._replica.now)
         self._note_contact()
+        if request.commit_index > self._log.last_index:
+            self._note_lag()
         self._report()
 
     def _note_contact(self) -> None:
@@ -302,10 +325,42 @@ class ExternalLogCore(RaftCore):
         replica, log = self._replica, self._log
         self._reported_index = log.durable_index
         index = 0 if self._trimmed_at == log.last_index else log.durable_index
-        replica.promise(HeartbeatReply(**replica.envelope(self._leader_id), last_index=index))
+        wanted = log.last_index + 1 if self.wants_relay and self.takes_entries else 0
+        envelope = replica.envelope(self._leader_id)
+        replica.promise(
+            HeartbeatReply(
+                **envelope, last_index=index, condition=self.condition, wanted_index=wanted
+            )
+        )
 
     def _on_heartbeat_reply(self, reply: HeartbeatReply) -> None:
         if reply.term > self.term:
             self._become_follower(reply.term, "", "higher-term")
         elif self.holder is not None and reply.term == self.term:
             self.holder.handle_report(reply)
+
+    # -- without the engine: see `relay` -----------------------------------------------------
+
+    def _on_append_request(self, request: AppendRequest) -> None:
+        is_wanted = self.wants_relay and self.takes_entries and self.holder is None
+        is_from_leader = (request.sender, request.term) == (self._leader_id, self.term)
+        is_usable = is_wanted and is_from_leader and is_well_formed(request)
+        if is_usable and relay.continues(self._log, request):
+            self.extend(request.entries)
+
+    def _on_election_timeout(self) -> None:
+        super()._on_election_timeout()
+        if self.wants_relay:
+            relay.ask_whether_behind(self._replica)
+
+    def _on_vote_request(self, request: VoteRequest) -> None:
+        if self._leader_id and request.last_index < self._log.last_index:
+            envelope = self._replica.envelope(request.sender)
+            self._replica.send(VoteReply(**envelope, granted=False, pre=True))
+
+    def _on_vote_reply(self, reply: VoteReply) -> None:
+        self._note_lag()
+
+    def _note_lag(self) -> None:
+        if self.wants_relay:
+            self._lag.note_sign(self._log.last_index, self._replica.now)

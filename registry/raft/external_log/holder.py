@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from registry.errors import Overloaded, TooLarge
+from registry.raft.external_log.relay import relayed_entries
 from registry.raft.log import ENTRY_OVERHEAD_BYTES
 from registry.raft.membership import (
     ChangePending,
@@ -216,7 +217,13 @@ class LeaseHolder:
         if (progress := self.peers.get(reply.sender)) is not None:
             progress.heard_at = self._replica.now
             progress.match = min(reply.last_index, log.last_index)
-            if not reply.last_index and log.applied_index >= self.noop_index:
+            progress.condition = reply.condition
+            if log.first_index <= reply.wanted_index <= log.last_index:
+                self._replica.send(
+                    relayed_entries(self._replica, reply.sender, reply.wanted_index, BATCH_ENTRIES)
+                )
+            is_behind = not reply.last_index or 0 < reply.wanted_index < log.first_index
+            if is_behind and log.applied_index >= self.noop_index:
                 self._replica.snapshots_wanted.append(reply.sender)
 
     def _voters(self) -> dict[str, Progress]:
@@ -231,7 +238,11 @@ class LeaseHolder:
 
     def transfer(self, target: str | None) -> None:
         """Refuse further proposals, and resign when the earlier ones are applied."""
-        self._successor = choose_target(self._voters(), target)
+        voters = self._voters()
+        able = {peer: each for peer, each in voters.items() if not each.condition.problem}
+        if target in voters and target not in able:
+            raise ChangeRejected(f"{target} can not lead: it cannot use the log engine")
+        self._successor = choose_target(able or voters, target)
 
     def end(self) -> None:
         replica = self._replica

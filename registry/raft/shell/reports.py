@@ -8,9 +8,11 @@ import time
 import msgspec
 
 from registry.errors import EngineUnavailable
+from registry.hooks import EngineDescription
 from registry.raft.core import RaftCore
+from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.membership import voter_ids
-from registry.raft.messages import Configuration, VotingRole
+from registry.raft.messages import Configuration, EngineCondition, VotingRole
 from registry.raft.ready import RaftRole
 from registry.raft.shell.disk import DiskLog
 from registry.values.publisher import Publisher
@@ -27,6 +29,12 @@ _REASONS_MAX = 8
 #: fail several times a second while another kind succeeds.
 _QUIET_S = 10.0
 
+_LEFT_BEHIND = "left-behind"
+_LEFT_BEHIND_REASON = (
+    "the other servers go on, but this one gets their entries neither from the log engine nor from "
+    "the leader; mend its connection to either. The engine's error: {error}"
+)
+
 
 class FollowerView(msgspec.Struct, frozen=True):
     """The leader's view of a peer.
@@ -39,6 +47,7 @@ class FollowerView(msgspec.Struct, frozen=True):
     match_term: int  # the term of the entry there; 0 = unknown, or compacted away
     silence_ms: int
     is_voter: bool
+    condition: EngineCondition = EngineCondition()
 
 
 class LogStatus(msgspec.Struct, frozen=True):
@@ -51,6 +60,8 @@ class LogStatus(msgspec.Struct, frozen=True):
     problem: str = ""
     failures: int = 0  # failed calls since the server's start
     serving: bool = True  # False while the server does not answer from its state
+    host: str = ""  # that has last answered this server
+    warnings: tuple[str, ...] = ()
 
     @property
     def is_on_engine(self) -> bool:
@@ -60,6 +71,7 @@ class LogStatus(msgspec.Struct, frozen=True):
         """The block "log_engine" of the agent's `Stats`; there is none on Raft."""
         block = {name: str(value) for name, value in msgspec.structs.asdict(self).items()}
         block.update({name: block[name].lower() for name in ("available", "serving")})
+        block["warnings"] = " ".join(self.warnings)
         return {"log_engine": block} if self.is_on_engine else {}
 
     def public(self) -> LogStatus:
@@ -77,6 +89,7 @@ class EngineHealth:
         #: Each new value of `refusal`.
         self.refusals = Publisher[str]()
         self._refusals: dict[str, str] = {}  # by cause
+        self.description = EngineDescription()  # the last one that the engine has given
         self._logged: set[str] = set()
         self._ended_at_s: float | None = None  # set if the last line said that the outage is over
 
@@ -95,6 +108,31 @@ class EngineHealth:
             logger.info("the log engine is available again")
             self._ended_at_s = time.monotonic()
         self.error = ""
+
+    def described(self, description: EngineDescription) -> None:
+        for warning in description.warnings:
+            if warning not in self.description.warnings:
+                logger.warning("the log engine is set up unsafely: %s", warning)
+        self.description = description
+
+    @property
+    def condition(self) -> EngineCondition:
+        return EngineCondition(self.refusal or self.error, self.description.warnings)
+
+    def exchange_with(self, core: ExternalLogCore) -> None:
+        """Tell the core what to report, and stop serving while it is left behind."""
+        if not core.is_left_behind:
+            self.resume_serving(_LEFT_BEHIND)
+        elif self.error:
+            self.stop_serving(_LEFT_BEHIND, _LEFT_BEHIND_REASON.format(error=self.error))
+        core.condition = self.condition
+        # A server that refuses for another cause may have another history, which it must keep.
+        core.wants_relay = bool(self.error) and self._refusals.keys() <= {_LEFT_BEHIND}
+
+    def segment_ended(self) -> None:
+        self.succeeded()
+        self.resume_serving(_LEFT_BEHIND)
+        self.description = EngineDescription()
 
     def stop_serving(self, cause: str, reason: str) -> None:
         """Refuse all reads and writes with `NotServing`, until `resume_serving(cause)`.
@@ -129,6 +167,7 @@ def follower_views(core: RaftCore, log: DiskLog, tick_ms: float) -> dict[str, Fo
             match_term=log.term(progress.match) or 0,
             silence_ms=int(max(0, progress.ticks_since_heard - beat_ticks) * tick_ms),
             is_voter=progress.is_voter,
+            condition=progress.condition,
         )
         for peer, progress in core.progress.items()
         if not progress.is_departing

@@ -61,7 +61,7 @@ class SegmentWork:
 
     def enter(self, core: RaftCore) -> None:
         """End the calls of the segment before, and start those of this core's segment."""
-        self.health.succeeded()
+        self.health.segment_ended()
         self.calls = None
         self._parts.may_judge.set()
         if core.config.segment.name:

@@ -86,5 +86,17 @@ def test_the_old_log_stays_while_a_server_is_behind(cli: RunCommand, stub: Stub)
     )
 
 
+def test_list_peers_names_the_problems_of_all_servers(cli: RunCommand, stub: Stub) -> None:
+    peer = {"Node": "a", "ID": "1", "Address": "", "Voter": True, "ProtocolVersion": "3"}
+    stub.answer("GET /v1/operator/raft/configuration", {"Servers": [peer | {"Leader": True}]})
+    log = {"Engine": "etcd", "Available": True, "Warnings": ["Unsafe."]}
+    stub.answer("GET /v1/operator/log", log)
+    failing = {"Name": "b", "LogEngine": {"Problem": "wrong password", "Warnings": ["Unsafe."]}}
+    stub.answer("GET /v1/operator/autopilot/state", {"Servers": {"1": {"Name": "a"}, "2": failing}})
+    assert cli("operator", "raft", "list-peers").err == (
+        "b cannot use the log engine: wrong password\nWarning: Unsafe.\n"
+    )
+
+
 def test_the_engine_must_be_named(cli: RunCommand) -> None:
     assert "-to is required" in cli("operator", "migrate").err

@@ -18,6 +18,8 @@ from registry.raft.invariants import InvariantViolated
 from registry.raft.membership import ChangePending, ChangeRejected, Demote, Promote, Remove, Seal
 from registry.raft.messages import (
     AppendRequest,
+    Entry,
+    EntryKind,
     HardState,
     HeartbeatReply,
     HeartbeatRequest,
@@ -283,3 +285,53 @@ def test_a_restarted_server_applies_its_log_without_the_engine() -> None:
         core.config, bench.log, core.hard_state, core.configuration, SEAL, random.Random(1)
     )
     assert bench.step("committed") == list(entries)
+
+
+def relayed(bench: Bench, *data: bytes) -> list[bytes]:
+    """Receive the first entries of the segment from the leader. Returns those that are applied."""
+    entries = [Entry(at, TERM, EntryKind.COMMAND, each) for at, each in enumerate(data, SEAL + 1)]
+    bench.core.receive(
+        AppendRequest(
+            sender="b", receiver="a", term=TERM, prev_index=SEAL, prev_term=2, entries=(*entries,)
+        )
+    )
+    return [entry.data for entry in bench.step("committed")]
+
+
+@pytest.fixture
+def without_engine() -> Bench:
+    bench = Bench()
+    bench.core.wants_relay = True
+    bench.heartbeat(SEAL)
+    return bench
+
+
+def test_relayed_entries_of_another_history_are_dropped(without_engine: Bench) -> None:
+    assert relayed(without_engine, b"1") == [b"1"]
+    assert relayed(without_engine, b"other", b"2") == []
+    assert relayed(without_engine, b"1", b"2") == [b"2"]
+
+
+def test_a_server_with_another_history_asks_for_no_entries(without_engine: Bench) -> None:
+    health = EngineHealth()
+    health.failed(EngineUnavailable("engine", "down"))
+    health.stop_serving("history", "it has diverged")
+    health.exchange_with(without_engine.core)
+    assert relayed(without_engine, b"1") == []
+
+
+def test_only_lasting_signs_of_newer_entries_leave_a_server_behind(without_engine: Bench) -> None:
+    core = without_engine.core
+    without_engine.heartbeat(SEAL + 2)
+    core.tick(core.patience_ticks + 1)
+    assert not core.is_left_behind  # all servers may have lost the engine
+    without_engine.heartbeat(SEAL + 2)
+    assert core.is_left_behind
+    relayed(without_engine, b"1")
+    assert not core.is_left_behind
+
+
+def test_a_follower_that_wants_compacted_entries_gets_a_snapshot(led: Bench) -> None:
+    reply = HeartbeatReply(sender="b", receiver="a", term=TERM, last_index=1, wanted_index=2)
+    led.core.receive(reply)
+    assert led.step("snapshots_wanted") == ["b"]

@@ -12,7 +12,7 @@ import pytest
 from registry.errors import NotLeader, Unavailable
 from registry.raft.membership import ConfigChange, Promote, Remove, next_configuration
 from registry.raft.messages import Configuration, Peer, Segment, VotingRole
-from registry.raft.shell.reports import FollowerView
+from registry.raft.shell.reports import EngineHealth, FollowerView
 from registry.server import autopilot
 from registry.server.autopilot import (
     DEFAULT_SETTINGS,
@@ -58,6 +58,7 @@ class Cluster:
     server_id: str = server_id("a")
     last_index: int = 1000
     last_term: int = 4
+    engine_health: EngineHealth = field(default_factory=EngineHealth)
 
     def __post_init__(self) -> None:
         servers = tuple(

@@ -4,22 +4,49 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 
 from registry.errors import NotServing
+from registry.hooks import EngineDescription
+from registry.raft.membership import ChangeRejected
+from registry.raft.messages import AppendRequest, HeartbeatRequest
 from registry.server.consensus import log_status
+from registry.server.peers.calls import AutopilotCall
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
+from registry.testing.memory_engine import LogInMemory, MemoryEngine
 from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, client_of, cluster_of
 from support.waiting import until
 
 KEY, STALE = KvGet(key=b"a"), ReadOptions(mode="stale")
 
 
+class Access:
+    """One server's way to the shared engine."""
+
+    def __init__(self, engine: MemoryEngine) -> None:
+        self._engine = engine
+        self.is_denied = False
+
+    def open(self, name: str) -> Any:
+        access, log = self, self._engine.open(name)
+
+        class Log:
+            def __getattr__(self, method: str) -> Any:
+                if access.is_denied:
+                    raise PermissionError("wrong password")
+                return getattr(log, method)
+
+        return Log()
+
+
 @pytest.fixture
 async def cluster() -> AsyncIterator[LocalCluster]:
     async with cluster_of(3, engine="one", hold_timeout_s=LONG_HOLD_S) as cluster:
+        for member in cluster.members:
+            member.engines = {"one": Access(cluster.engines["one"])}
         await write(cluster, b"first")
         yield cluster
 
@@ -62,3 +89,79 @@ async def test_a_server_that_stops_serving_answers_nothing(cluster: LocalCluster
 
     health.resume_serving("two")
     assert await stale_value(member) == b"first"
+
+
+def log_of(cluster: LocalCluster) -> LogInMemory:
+    return cluster.engines["one"].logs[cluster.alive[0].driver.configuration.segment.name]
+
+
+async def follower_without_engine(cluster: LocalCluster) -> LocalServer:
+    member = await cluster.follower()
+    member.engines["one"].is_denied = True
+    await write(cluster, b"relayed")
+    await until(lambda: member.driver.engine_health.error)
+    return member
+
+
+async def test_a_follower_without_the_engine_is_current_but_unhealthy(
+    cluster: LocalCluster,
+) -> None:
+    member = await follower_without_engine(cluster)
+    leader = await cluster.leader()
+    await asyncio.gather(*(leader.driver.barrier() for _ in range(600)))  # several batches
+    await write(cluster, b"last")
+    assert await stale_value(member) == b"last"
+
+    report = await member.server.ask(AutopilotCall(with_readiness=True))
+    health = {each.id: each for each in report.servers}
+    assert not health[member.id].healthy
+    assert report.failure_tolerance <= 1
+    assert health[member.id].condition.problem == "PermissionError: wrong password"
+    with pytest.raises(ChangeRejected, match="cannot use the log engine"):
+        await leader.driver.transfer(member.id)
+
+    member.engines["one"].is_denied = False
+    await until(lambda: not any(each.condition.problem for each in followers(cluster)))
+    await write(cluster, b"from the engine")
+
+
+def followers(cluster: LocalCluster) -> list[Any]:
+    return [view for each in cluster.alive for view in each.driver.followers().values()]
+
+
+@pytest.mark.slow
+async def test_the_leader_learns_the_condition_of_idle_followers(cluster: LocalCluster) -> None:
+    log_of(cluster).description = EngineDescription(warnings=("no standby",))
+    await until(
+        lambda: {each.condition.warnings for each in followers(cluster)} == {("no standby",)}
+    )
+    (await cluster.follower()).engines["one"].is_denied = True
+    await until(lambda: any(each.condition.problem for each in followers(cluster)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cut", ["entries", "leader"])
+async def test_a_server_that_is_left_behind_stops_answering(
+    cluster: LocalCluster, cut: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A leader of an older version sends no entries. Without a leader, the other follower tells."""
+    member = await follower_without_engine(cluster)
+    leader, inbox = await cluster.leader(), member.driver._inbox
+    receive = inbox.receive
+    lost = AppendRequest if cut == "entries" else AppendRequest | HeartbeatRequest
+
+    def filtered(message: Any) -> None:
+        if not isinstance(message, lost) and (cut == "entries" or message.sender != leader.id):
+            receive(message)
+
+    monkeypatch.setattr(inbox, "receive", filtered)
+    await leader.server.write(KvSet(key=b"a", value=b"missed"))
+    await until(lambda: member.driver.is_refusing)
+    with pytest.raises(NotServing):
+        await stale_value(member)
+    assert "wrong password" in log_status(member.driver).problem
+
+    monkeypatch.undo()
+    await until(lambda: not member.driver.is_refusing)
+    await cluster.contact(member)
+    assert await stale_value(member) == b"missed"

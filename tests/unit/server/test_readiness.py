@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from registry.errors import EngineUnavailable
+from registry.raft.messages import EngineCondition
 from registry.raft.shell.reports import LogStatus
 from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
 from registry.server.peers.calls import AutopilotCall, ReadinessCall
@@ -65,6 +67,15 @@ def test_the_verdict(report: AutopilotReport, node: str, ok: bool, text: str) ->
     verdict = judge(report, next(each for each in report.servers if each.id == node))
     assert verdict.ok is ok
     assert text in " ".join(verdict.reasons + verdict.warnings)
+
+
+def test_the_verdict_names_the_problems_and_warnings_of_the_engine() -> None:
+    report = report_of("abc", engine="etcd")
+    a, b, c, _ = report.servers
+    b = replace(b, condition=EngineCondition("wrong password", ("No standby.",)))
+    verdict = judge(replace(report, servers=(a, b, c)), a)
+    assert verdict.warnings == ("b cannot use the log engine: wrong password.", "No standby.")
+    assert not judge(replace(report, servers=(a, b)), a).ok
 
 
 @pytest.mark.parametrize("engine", ["", "one"])

@@ -6,6 +6,7 @@ import time
 from typing import TypedDict
 
 import msgspec
+from msgspec import UnsetType
 
 from registry import __version__
 from registry.features.console.state.flapping import FlappingChecks
@@ -17,6 +18,7 @@ from registry.http.endpoints.kv import key_json
 from registry.http.operations import OPEN, ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
+from registry.http.schemas.log_status import EngineConditionObject, condition_field
 from registry.http.schemas.views import View
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.peers.calls import AutopilotCall
@@ -71,6 +73,7 @@ class ServerObject(View, frozen=True):
     lag_entries: int
     last_contact_ms: int
     version: str
+    log_engine: EngineConditionObject | UnsetType
 
 
 class ClusterObject(View, frozen=True):
@@ -238,5 +241,10 @@ def _server(server: ServerHealth, report: AutopilotReport, build: str) -> Server
     version = build.partition(":")[2].replace("-", " ", 1) or server.version
     # Servers apply committed entries at once.
     return ServerObject.of(
-        server, applied_index=committed, commit_index=committed, lag_entries=lag, version=version
+        server,
+        applied_index=committed,
+        commit_index=committed,
+        lag_entries=lag,
+        version=version,
+        log_engine=condition_field(server.condition),
     )

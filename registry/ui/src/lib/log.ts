@@ -9,7 +9,25 @@ export interface LogStatus {
   Name: string;
   Epoch: number;
   Problem: string;
+  /** False while the server answers nothing, not even stale reads. */
+  Serving: boolean;
+  Host: string;
+  Warnings: string[];
 }
+
+/** One server's report about the engine. */
+export interface Condition {
+  Problem: string;
+  Warnings: string[];
+}
+
+/** Returns each warning once: all servers usually have the same ones. */
+export function warningsOf(log: LogStatus | null | undefined, servers: readonly { LogEngine?: Condition }[]): string[] {
+  return [...new Set([log, ...servers.map((server) => server.LogEngine)].flatMap((each) => each?.Warnings ?? []))];
+}
+
+/** Returns what the outage of the engine means for clients. */
+export const downAbout = (log: LogStatus): string => logText(log.Serving ? "downAbout" : "refusing");
 
 /** Returns undefined on Raft. Works without a leader. */
 export async function askEngine(init: RequestInit = {}): Promise<LogStatus | undefined> {
@@ -27,6 +45,10 @@ export const logText = words(
     epoch: "Epoch {epoch}",
     down: "The log engine {engine} is unavailable",
     downAbout: "Nothing can be written unless a voting server reaches the engine. Stale reads still work.",
+    refusing: "This server answers no requests, not even stale reads or DNS.",
+    cannotUse: "{name} cannot use the engine:",
+    unsafe: "The set-up of the log engine {engine} is unsafe",
+    host: "Host",
   },
   {
     title: "日志引擎：{engine}",
@@ -37,5 +59,9 @@ export const logText = words(
     epoch: "纪元 {epoch}",
     down: "日志引擎 {engine} 不可用",
     downAbout: "只有当有投票权的服务器能连接引擎时才能写入。stale 读取仍然可用。",
+    refusing: "此服务器不响应任何请求，包括 stale 读取和 DNS。",
+    cannotUse: "{name} 无法使用引擎：",
+    unsafe: "日志引擎 {engine} 的配置不安全",
+    host: "主机",
   },
 );

@@ -2,7 +2,7 @@
   import { agent } from "../../lib/agent.svelte";
   import { get } from "../../lib/api";
   import { Latest } from "../../lib/connection.svelte";
-  import { askEngine, logText } from "../../lib/log";
+  import { askEngine, downAbout } from "../../lib/log";
   import { router } from "../../lib/router.svelte";
   import Denied from "../../parts/access/Denied.svelte";
   import Notice from "../../parts/Notice.svelte";
@@ -40,9 +40,9 @@
 <div class="head"><h1>{t("title")}</h1></div>
 <div class="stack">
   <Denied />
-  {#if log.value}<Engine log={log.value} />{/if}
+  {#if log.value}<Engine log={log.value} servers={cluster?.Servers ?? []} />{/if}
   {#if cluster}
-    {#if !cluster.Leader}<Notice kind="bad" title={t("noLeader")}>{log.value ? logText("downAbout") : t("noLeaderAbout")}</Notice>{/if}
+    {#if !cluster.Leader}<Notice kind="bad" title={t("noLeader")}>{log.value ? downAbout(log.value) : t("noLeaderAbout")}</Notice>{/if}
     <Servers {cluster} isOnEngine={!!log.value} />
     <div class="columns">
       {#if followers.length}

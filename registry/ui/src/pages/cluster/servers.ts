@@ -1,5 +1,7 @@
 /** The servers as `/v1/internal/ui/cluster` reports them. */
 
+import type { Condition } from "../../lib/log";
+
 export interface Server {
   ID: string;
   Name: string;
@@ -14,6 +16,7 @@ export interface Server {
   /** Negative if there was no contact yet. */
   LastContactMs: number;
   Version: string;
+  LogEngine?: Condition;
 }
 
 export interface Cluster {

@@ -5,7 +5,7 @@ import { SvelteMap } from "svelte/reactivity";
 import { ApiError, get, isDenied, path } from "../../lib/api";
 import { connection } from "../../lib/connection.svelte";
 import { grouped } from "../../lib/groups";
-import { askEngine, type LogStatus } from "../../lib/log";
+import { askEngine, type Condition, type LogStatus } from "../../lib/log";
 import { follow } from "../../lib/stream.svelte";
 
 export interface Check {
@@ -34,6 +34,7 @@ export interface Server {
   LastContact: string;
   Healthy: boolean;
   Status: "leader" | "voter" | "non-voter";
+  LogEngine?: Condition;
 }
 
 export interface Servers {

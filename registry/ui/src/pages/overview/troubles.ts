@@ -2,7 +2,7 @@
 
 import { grouped } from "../../lib/groups";
 import { worst } from "../../lib/health";
-import { logText } from "../../lib/log";
+import { downAbout, logText, warningsOf } from "../../lib/log";
 import { router } from "../../lib/router.svelte";
 import { collator } from "../../lib/shown";
 import type { IconName } from "../../parts/Icon.svelte";
@@ -37,6 +37,7 @@ export function troubles(now: Now): Trouble[] {
     ...checks.filter((check) => isGone(check) && !isNamed(check)).map(goneNode),
     ...fromChecks(checks.filter((check) => !isGone(check))),
     ...expiries.filter((each) => each.tone === "warning"),
+    ...unsafeEngine(now),
     ...flapping(now),
     ...waiting(now),
   ];
@@ -45,7 +46,7 @@ export function troubles(now: Now): Trouble[] {
 function fromServers({ servers, outage, log }: Now): Trouble[] {
   const base = { tone: "critical", icon: "cluster", address: router.to("cluster"), lines: [] } as const;
   if (log && !log.Available) {
-    const lines = [log.Problem, logText("downAbout")].map((text) => ({ id: text, name: "", text, index: 0 }));
+    const lines = [log.Problem, downAbout(log)].map(plainLine);
     return [{ ...base, id: "engine", title: logText("down", { engine: log.Engine }), about: "", lines }];
   }
   if (outage || (servers && !servers.Leader)) {
@@ -59,9 +60,18 @@ function fromServers({ servers, outage, log }: Now): Trouble[] {
       id: `server:${server.ID}`,
       title: server.Name,
       about: t("server"),
-      lines: [{ id: "", name: "", text: contact(server.LastContact), index: 0 }],
+      lines: [plainLine(server.LogEngine?.Problem || contact(server.LastContact))],
     }));
 }
+
+function unsafeEngine({ servers, log }: Now): Trouble[] {
+  const lines = warningsOf(log, Object.values(servers?.Servers ?? {})).map(plainLine);
+  if (!log || !lines.length) return [];
+  const title = logText("unsafe", { engine: log.Engine });
+  return [{ id: "engine-set-up", tone: "warning", icon: "cluster", title, about: "", address: router.to("cluster"), lines }];
+}
+
+const plainLine = (text: string) => ({ id: text, name: "", text, index: 0 });
 
 const contact = (duration: string): string =>
   duration.startsWith("-") ? t("serverNever") : t("serverAbout", { contact: duration });

@@ -1,0 +1,91 @@
+"""Keeps a follower current while it cannot use the engine, or tells it that it is left behind.
+
+    follower                                            leader
+    HeartbeatReply(wanted_index) ─────────────────────>
+                                 <───────────────────── AppendRequest(committed entries)
+
+    follower without a leader                           any server with a leader and more entries
+    VoteRequest(pre) ─────────────────────────────────>
+                                 <───────────────────── VoteReply(refused)
+
+The follower asks for each batch, so the leader keeps no state for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from registry.raft.log import RaftLog
+from registry.raft.messages import AppendRequest, Entry, VoteRequest
+from registry.raft.replica import Replica
+
+
+def relayed_entries(replica: Replica, peer: str, index: int, count: int) -> AppendRequest:
+    """Up to `count` entries of the local log from `index` on, which it must have.
+
+    The entry before them comes too if possible: an engine that lost entries may repeat a term.
+    """
+    log = replica.log
+    high = min(log.last_index + 1, index + count)
+    entries = list(log.entries(index, high, replica.config.max_append_bytes))
+    if index > log.first_index:
+        entries[:0] = log.entries(index - 1, index, 0)
+    before = entries[0].index - 1
+    return AppendRequest(
+        **replica.envelope(peer),
+        prev_index=before,
+        prev_term=log.term(before) or 0,
+        entries=tuple(entries),
+    )
+
+
+def contradicts(log: RaftLog, entries: Sequence[Entry]) -> bool:
+    """Whether the last of these entries that the log has too is another one there."""
+    index = min(log.last_index, entries[-1].index)
+    if index < max(entries[0].index, log.first_index - 1):
+        return False
+    entry = entries[index - entries[0].index]
+    if index < log.first_index:
+        return log.term(index) != entry.term
+    return log.entries(index, index + 1, 0)[0] != entry
+
+
+def continues(log: RaftLog, request: AppendRequest) -> bool:
+    """Whether a well-formed request has new entries, and they belong to this log's history."""
+    if not request.prev_index <= log.last_index < request.prev_index + len(request.entries):
+        return False
+    is_after_ours = log.term(request.prev_index) in (None, request.prev_term)
+    return is_after_ours and not contradicts(log, request.entries)
+
+
+def ask_whether_behind(replica: Replica) -> None:
+    """Send a pre-vote to all servers. None grants it, because the engine chooses the leader."""
+    position = replica.log.position
+    for server in replica.configuration.servers:
+        if server.id != replica.id:
+            envelope = replica.envelope(server.id)
+            replica.send(
+                VoteRequest(
+                    **envelope, last_index=position.index, last_term=position.term, pre=True
+                )
+            )
+
+
+class Lag:
+    """Whether other servers keep showing newer entries while the local log stands still.
+
+    One sign is not enough: in an outage of all servers, some lack the last entries.
+    """
+
+    def __init__(self) -> None:
+        self._index = 0  # the end of the local log at the signs
+        self._first_at = self._last_at = 0  # ticks
+
+    def note_sign(self, last_index: int, now: int) -> None:
+        if last_index != self._index:
+            self._index, self._first_at = last_index, now
+        self._last_at = now
+
+    def ticks(self, last_index: int) -> int:
+        """The time between the first and the last sign since the log has this end."""
+        return self._last_at - self._first_at if last_index == self._index else 0
