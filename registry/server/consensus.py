@@ -147,5 +147,5 @@ def log_status(consensus: ClusterConsensus) -> LogStatus:
         health.failures,
         serving=not health.refusal,
         host=health.description.host,
-        warnings=health.description.warnings,
+        warnings=health.warnings,
     )

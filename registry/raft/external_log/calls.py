@@ -235,7 +235,7 @@ class EngineCalls:
                 tasks = [
                     group.create_task(self._write(holder, epoch, trimming)),
                     group.create_task(self._renew(holder, name, epoch)),
-                    group.create_task(trimming.run()),
+                    group.create_task(trimming.run(self._health)),
                 ]
                 await self._until(lambda: core.holder is None)
                 for task in tasks:

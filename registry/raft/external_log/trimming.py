@@ -26,6 +26,7 @@ from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import LeaseHolder
 from registry.raft.external_log.snapshots import MANIFEST_KEY, PIECES, Manifest
 from registry.raft.shell.parts import ShellParts
+from registry.raft.shell.reports import EngineHealth
 from registry.values.recorder import timed
 
 logger = logging.getLogger("registry.raft")
@@ -64,8 +65,14 @@ class Trimming:
         if not core.last_index == core.config.segment.seal.index <= _NEW_CLUSTER_ENTRIES:
             self.may_append.set()
 
-    async def run(self) -> None:
-        """Work until cancelled. Failed calls are repeated without end."""
+    async def run(self, health: EngineHealth) -> None:
+        """Work until cancelled. Failed calls are repeated without end, and shown in `health`."""
+        try:
+            await self._work(health)
+        finally:
+            health.snapshot_error = ""
+
+    async def _work(self, health: EngineHealth) -> None:
         # Earlier leaders may have trimmed up to here, so an older state would be of no use.
         await self._until(lambda: self._core.applied_index >= self._holder.noop_index - 1)
         interval_s, pause_s = self._parts.settings.compaction_interval_ms / 1000, _RETRY_S
@@ -75,12 +82,14 @@ class Trimming:
                 if self._stored is not None:
                     self.may_append.set()
                     await self._tidy(self._stored)
-                    pause_s = _RETRY_S
                     if not await self._becomes_due(self._stored, interval_s):
+                        health.snapshot_error, pause_s = "", _RETRY_S
                         continue
                 if not await self._store():
                     return
+                health.snapshot_error, pause_s = "", _RETRY_S
             except EngineUnavailable as error:
+                health.snapshot_error = error.reason
                 logger.warning("could not store a snapshot or trim the log: error=%s", error)
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, interval_s)

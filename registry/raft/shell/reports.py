@@ -90,6 +90,7 @@ class EngineHealth:
         self.refusals = Publisher[str]()
         self._refusals: dict[str, str] = {}  # by cause
         self.description = EngineDescription()  # the last one that the engine has given
+        self.snapshot_error = ""  # why this leader fails to store a snapshot or to trim the log
         self._logged: set[str] = set()
         self._ended_at_s: float | None = None  # set if the last line said that the outage is over
 
@@ -116,8 +117,15 @@ class EngineHealth:
         self.description = description
 
     @property
+    def warnings(self) -> tuple[str, ...]:
+        if not self.snapshot_error:
+            return self.description.warnings
+        text = f"the leader cannot store a snapshot or trim the log: {self.snapshot_error}"
+        return (*self.description.warnings, text)
+
+    @property
     def condition(self) -> EngineCondition:
-        return EngineCondition(self.refusal or self.error, self.description.warnings)
+        return EngineCondition(self.refusal or self.error, self.warnings)
 
     def exchange_with(self, core: ExternalLogCore) -> None:
         """Tell the core what to report, and stop serving while it is left behind."""

@@ -16,6 +16,7 @@ import pytest
 
 from registry.errors import EngineUnavailable, TimedOut
 from registry.hooks import ExternalLog, Item
+from registry.raft.external_log import trimming
 from registry.raft.external_log.snapshots import MANIFEST_KEY, PIECES, Manifest
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
@@ -184,7 +185,7 @@ async def test_the_engine_is_complete_and_bounded_whichever_call_fails(
         return call
 
     methods = {name: flaky(getattr(log, name)) for name in ("put", "delete", "trim")}
-    with patch.multiple(log, **methods), patch("registry.raft.external_log.trimming._RETRY_S", 0):
+    with patch.multiple(log, **methods), patch.object(trimming, "_RETRY_S", 0):
         await write_until(single, lambda: len(counts) > 60 and log.trimmed > 10)
     assert (completeness, max(counts)) == ({True}, 2)
 
@@ -208,6 +209,28 @@ async def test_a_manifest_that_arrives_late_finds_its_pieces(single: LocalCluste
     with patch.multiple(log, put=delayed_put, delete=delete_and_deliver):
         await write_until(single, lambda: bool(completeness))
     assert all(completeness)
+
+
+async def test_attempts_at_a_snapshot_become_rarer(single: LocalCluster) -> None:
+    """Each one may write the whole state, into an engine that is nearly full."""
+    log, pauses_s = log_of(single), []
+    put = log.put
+
+    async def limited_put(key: str, value: bytes, **conditions: Any) -> int:
+        if key.startswith(PIECES):
+            raise ConnectionError
+        return await put(key, value, **conditions)
+
+    async def sleep(seconds: float) -> None:
+        pauses_s.append(seconds)
+        await asyncio.sleep(0)
+
+    with (
+        patch.object(log, "put", limited_put),
+        patch.object(trimming, "asyncio", Mock(wraps=asyncio, sleep=sleep)),
+    ):
+        await write_until(single, lambda: len(pauses_s) > 10)
+    assert pauses_s[0] < pauses_s[1] < pauses_s[10] == BY_SIZE.compaction_interval_ms / 1000
 
 
 async def test_a_large_state_is_not_stored_again_for_a_few_writes(single: LocalCluster) -> None:
@@ -275,6 +298,9 @@ async def test_a_migration_is_reported_only_after_the_snapshot() -> None:
             ):
                 await server.ask(MigrateCall(to="one"))
             await write(cluster)
+            health = server.driver.engine_health
+            await until(lambda: "cannot store a snapshot" in "".join(health.warnings))
             is_full = False
             await server.ask(MigrateCall(to="one"))
+            await until(lambda: not health.warnings)
         assert is_complete(log_of(cluster))
