@@ -2,6 +2,7 @@
 
 from mutations.rule import Rule, Seed
 from registry.raft.external_log.calls import EngineCalls
+from registry.raft.external_log.contacts import standing
 from registry.raft.external_log.holder import LeaseHolder
 from registry.raft.external_log.trimming import Trimming
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
@@ -40,6 +41,11 @@ ENGINE_RULES = {
         "the leader deletes the pieces of a manifest that may still arrive",
         [(Trimming._publish, "suppress(EngineUnavailable)", "suppress()")],
         "server/test_engine_snapshots.py::test_a_manifest_that_arrives_late_finds_its_pieces",
+    ),
+    "cut-off": Rule(
+        "a leader that reaches only the engine stays, and marks the other agents as failed",
+        [(standing, "if reaches_majority(own, voters):", "if True:")],
+        Seed(0, "--seconds 1 --servers 3 --faults firewalled_leader"),
     ),
     "lease-end": Rule(
         "a leader answers reads after its lease has expired",
