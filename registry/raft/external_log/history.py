@@ -132,13 +132,22 @@ class History:
     # -- comparing with the other servers ----------------------------------------------------
 
     async def validate_candidate(self) -> None:
-        """Raise `EngineUnavailable` while another server is known to have more than the engine.
+        """Raise `EngineUnavailable` while another server has, or may have, more than the engine.
 
         This server then leaves the lease to that one, also if it has stopped answering.
         """
-        if self.inquiry.ahead:
-            await self.inquiry.ask()
+        if self.inquiry.ahead or self._is_in_grace:
+            absent = self._absent_voters(await self.inquiry.ask())
             self._validate_none_ahead()
+            if absent and self._is_in_grace:
+                raise self._engine.error(
+                    f"{self._engine.host} has just been promoted, so this server waits some seconds"
+                    f" for {self._named(absent)}, which may have later entries"
+                )
+
+    @property
+    def _is_in_grace(self) -> bool:
+        return self._generations.since_failover_s < _GRACE_LEASES * self._lease_s
 
     async def may_lead(self, holder: str, epoch: int) -> bool:
         """Whether this server may lead in this epoch. It has the lease and all of the log."""
@@ -148,9 +157,9 @@ class History:
             return False
         if any(each.is_leader for each in reports):  # its read lease may outlast a lost renewal
             return False
-        term, since_s = self._highest_term(reports), self._generations.since_failover_s
-        if since_s < math.inf and self._absent_voters(reports):
-            if since_s < _GRACE_LEASES * self._lease_s:
+        term = self._highest_term(reports)
+        if self._generations.since_failover_s < math.inf and self._absent_voters(reports):
+            if self._is_in_grace:
                 return False
             if self._spare[0] < generation:
                 self._spare = generation, term + _SPARE_EPOCHS

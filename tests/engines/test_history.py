@@ -1,0 +1,69 @@
+"""Servers on a real engine that loses acknowledged writes."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from registry.testing.agent_cluster import AgentCluster
+from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import skip_without
+from support.engines import running_engine
+from support.history_load import wait_for_equal_state
+
+CONFIG = {"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}}
+KEYS = [f"lost/{number:02}" for number in range(20)]
+
+
+def write_keys(server: AgentProcess) -> None:
+    for key in KEYS:
+        server.client.put(f"/v1/kv/{key}", body=b"1", timeout=60)
+
+
+def assert_repaired(cluster: AgentCluster, asked: AgentProcess) -> None:
+    assert asked.client.get("/v1/kv/lost/?keys&consistent", timeout=60).json() == KEYS
+    asked.client.put("/v1/kv/after", body=b"1", timeout=60)
+    wait_for_equal_state(cluster.running)
+    assert any("appended entries again" in each.log_path.read_text() for each in cluster.servers)
+
+
+def test_a_promoted_standby_gets_the_writes_that_it_lacks(tmp_path: Path) -> None:
+    """One server lacks them too, and the leader dies with the primary."""
+    skip_without("postgres")
+    with running_engine("postgres") as engine:
+        old = engine.server
+        new = old.standby(old.data_dir.parent.parent / "standby", is_synchronous=False)
+        url = old.url.replace(f":{old.port}/", f":{old.port},127.0.0.1:{new.port}/")
+        arguments = (
+            *engine.founding_arguments,
+            f'-hcl=plugins{{settings{{postgres{{url="{url}"}}}}}}',
+        )
+        with new, AgentCluster(tmp_path, config=CONFIG, server_arguments=arguments) as cluster:
+            leader, (late, holder) = cluster.leader(), cluster.followers()
+            leader.client.kv_put("before", b"1")
+            wait_for_equal_state(cluster.servers)
+            late.kill()
+            old.wait_for(new)
+            new.stop()
+            write_keys(leader)
+            wait_for_equal_state([leader, holder])
+            old.stop(crash=True)
+            leader.kill()
+            new.promote()
+            late.start(wait=False)
+            wait_until(late.is_ready, "the server that lacks the writes", seconds=60)
+            assert_repaired(cluster, late)
+
+
+def test_an_emptied_etcd_is_filled_again(tmp_path: Path) -> None:
+    skip_without("etcd")
+    with running_engine("etcd") as engine:
+        arguments = engine.founding_arguments
+        with AgentCluster(
+            tmp_path, servers=2, config=CONFIG, server_arguments=arguments
+        ) as cluster:
+            write_keys(leader := cluster.leader())
+            engine.server.stop()
+            shutil.rmtree(engine.server._directory)
+            engine.server.start()
+            assert_repaired(cluster, leader)
