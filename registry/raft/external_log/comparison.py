@@ -56,6 +56,7 @@ class Comparison:
             raise LogTrimmed
         else:
             self._set_diverged(False)
+            self._core.matches_engine()
         self.validate_not_diverged()
         self._generations.matched()
         return records.checksum_of(found[-1])

@@ -54,7 +54,7 @@ class ExternalLogCore(RaftCore):
     is_overdue = False
     #: Whether the engine's log has other entries than this server at some indexes.
     differs_from_engine = False
-    _differs_from_leader = False  # according to its last heartbeat
+    _contradicted_at: int | None = None  # tick of the last heartbeat, if it named other entries
     #: Set by the shell: what the leader is told, and whether to ask it for the entries.
     condition = EngineCondition()
     wants_relay = False
@@ -80,7 +80,7 @@ class ExternalLogCore(RaftCore):
     @property
     def is_diverged(self) -> bool:
         """Whether this server has another history than the cluster. It then takes no part."""
-        return self.differs_from_engine or self._differs_from_leader
+        return self.differs_from_engine or self._contradicted_at is not None
 
     def is_gone(self, peer: str) -> bool:
         """Whether this peer has closed or refused a connection within the last two leases."""
@@ -187,6 +187,12 @@ class ExternalLogCore(RaftCore):
             self._change_role(RaftRole.LEADER, self.id, "lease-acquired")
         elif self._role is RaftRole.CANDIDATE:
             self._become_follower(self.term, "", "lease-unused")
+
+    def matches_engine(self) -> None:
+        """The engine has the local log. That outweighs a leader that has stopped since."""
+        at = self._contradicted_at
+        if at is not None and self._replica.now - at > self.patience_ticks:
+            self._contradicted_at = None
 
     def stop_if_diverged(self) -> None:
         if self.is_diverged:
@@ -296,9 +302,8 @@ class ExternalLogCore(RaftCore):
             return
         log, term = self._log, self._log.term(heartbeat.commit_index)
         is_longer = heartbeat.term > log.last_term and heartbeat.commit_index < log.last_index
-        self._differs_from_leader = is_longer or (
-            term is not None and heartbeat.commit_term not in (0, term)
-        )
+        is_other = term is not None and heartbeat.commit_term not in (0, term)
+        self._contradicted_at = self._replica.now if is_longer or is_other else None
         self.stop_if_diverged()
         if heartbeat.term == self.term:
             self.resign("repeated-epoch")

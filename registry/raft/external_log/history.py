@@ -152,6 +152,8 @@ class History:
     async def may_lead(self, holder: str, epoch: int) -> bool:
         """Whether this server may lead in this epoch. It has the lease and all of the log."""
         generation = self._generations.highest
+        if await self._claim(holder, self._lease_s) != epoch:  # the inquiry may take half of it
+            return False
         reports = await self.inquiry.ask()
         if self.inquiry.ahead or self._generations.highest > generation:
             return False

@@ -335,3 +335,29 @@ def test_a_follower_that_wants_compacted_entries_gets_a_snapshot(led: Bench) -> 
     reply = HeartbeatReply(sender="b", receiver="a", term=TERM, last_index=1, wanted_index=2)
     led.core.receive(reply)
     assert led.step("snapshots_wanted") == ["b"]
+
+
+@pytest.mark.parametrize(
+    ("index", "term", "is_diverged"),
+    [(SEAL, 2, True), (SEAL + 1, TERM + 1, True), (SEAL + 1, TERM, False), (99, TERM + 1, False)],
+)
+def test_a_heartbeat_shows_another_history(
+    led: Bench, index: int, term: int, is_diverged: bool
+) -> None:
+    core = led.core
+    core.receive(
+        HeartbeatRequest(
+            sender="b", receiver="a", term=TERM + 1, commit_index=index, commit_term=term
+        )
+    )
+    core.matches_engine()
+    assert (core.is_diverged, core.leader_id) == (is_diverged, None if is_diverged else "b")
+    core.tick(core.patience_ticks + 1)
+    assert (core.role is RaftRole.FOLLOWER) == is_diverged
+    core.matches_engine()
+    assert not core.is_diverged
+
+
+def test_a_leader_resigns_to_another_one_with_its_epoch(led: Bench) -> None:
+    led.heartbeat(SEAL + 1)
+    assert led.core.leader_id == "b"
