@@ -70,6 +70,19 @@ class RunningEngine:
         """The flags with which a server starts a new cluster on this engine."""
         return (*self.arguments, f'-hcl=log_engine="{self.name}"')
 
+    @property
+    def testing(self) -> ModuleType:
+        """The plugin's module that starts local servers."""
+        return _module(self.name, ".testing")
+
+    def founding_arguments_with(self, **settings: object) -> tuple[str, ...]:
+        """As `founding_arguments`, with other values for some of the plugin's settings."""
+        lines = (
+            f"{key} = {msgspec.json.encode(value).decode()}" for key, value in settings.items()
+        )
+        block = f"plugins {{ settings {{ {self.name} {{ {', '.join(lines)} }} }} }}"
+        return (*self.founding_arguments, f"-hcl={block}")
+
     def open(self, name: str) -> ExternalLog:
         """Open a log in this process."""
         plugin = _module(self.name)

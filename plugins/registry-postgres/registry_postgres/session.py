@@ -20,6 +20,8 @@ from registry.errors import RegistryError
 from . import statements
 from .settings import Address, Settings, parse_url
 
+_NO_GUARD = "true"
+
 _CREATED_MEANWHILE = (
     asyncpg.UniqueViolationError,
     asyncpg.DuplicateSchemaError,
@@ -51,10 +53,11 @@ class Session:
     """Its methods raise `problems.FAILURES` and `RegistryError`, which do not name the host."""
 
     def __init__(
-        self, connection: asyncpg.Connection, primary: Primary, schema: str, is_pooled: bool
+        self, connection: asyncpg.Connection, primary: Primary, schema: str, guard: str
     ) -> None:
-        self.connection, self.primary, self.is_pooled = connection, primary, is_pooled
-        self._schema = schema
+        self.connection, self.primary = connection, primary
+        self.is_pooled = guard != _NO_GUARD
+        self._schema, self._guard = schema, guard
         self._prepared: dict[str, PreparedStatement] = {}
 
     @classmethod
@@ -75,23 +78,23 @@ class Session:
             if is_read_only:
                 raise RegistryError("it is a standby or read-only (url must name the primary)")
             # A pooler greets its clients with a process id of its own invention.
-            is_pooled = pid != connection.get_server_pid()
-            if not is_pooled:
+            if pid != connection.get_server_pid():
+                guard = statements.POOLED_GUARD.format(started_us=started_us)
+            else:
+                guard = _NO_GUARD
                 await connection.execute(statements.SESSION)
             lineage = 0, 0
             with suppress(*_HIDDEN):
-                lineage = await connection.fetchrow(statements.LINEAGE)
+                lineage = await connection.fetchrow(statements.LINEAGE.format(guard=guard))
         except BaseException:
             connection.terminate()
             raise
-        return cls(connection, Primary(address, started_us, *lineage), settings.schema, is_pooled)
+        return cls(connection, Primary(address, started_us, *lineage), settings.schema, guard)
 
     async def fetch(self, statement: str, *arguments: object) -> list[Any]:
         """Run one of `statements` as its own transaction, and return its rows."""
         if statement not in self._prepared:
-            guard = statements.POOLED_GUARD if self.is_pooled else "true"
-            guard = guard.format(started_us=self.primary.started_us)
-            text = statement.format(schema=f'"{self._schema}"', guard=guard)
+            text = statement.format(schema=f'"{self._schema}"', guard=self._guard)
             # asyncpg sends the text of an unnamed statement with each call.
             name = "" if self.is_pooled else f"registry_{len(self._prepared)}"
             self._prepared[statement] = await self.connection.prepare(text, name=name)

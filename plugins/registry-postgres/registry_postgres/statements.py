@@ -78,7 +78,7 @@ SELECT current_setting('transaction_read_only')::boolean, pg_backend_pid(), {_ST
 #: The name of a WAL file begins with the timeline. That of the last checkpoint would be late.
 LINEAGE = """
 SELECT system_identifier, ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint
-FROM pg_control_system()
+FROM pg_control_system() WHERE {guard}
 """
 
 SETUP = """
