@@ -220,6 +220,7 @@ class AgentParts:
             plugins=self._plugins,
             reload=self._reload,
             leave=leave,
+            take_over_log=role.take_over_log,
             metrics=metrics,
             wants_origin=_wants_origin(config, self._plugins),
             events=self._events,

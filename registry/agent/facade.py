@@ -54,6 +54,8 @@ class AgentFacade:
     reload: Callable[[], Awaitable[ReloadReport]]
     #: For PUT /v1/agent/leave. Leaves the cluster gracefully, then the process ends.
     leave: Callable[[], Awaitable[None]]
+    #: For PUT /v1/agent/take-over, with its `force`. Raises `Rejected`, `EngineUnavailable`.
+    take_over_log: Callable[[bool], Awaitable[None]]
     metrics: Metrics = field(default_factory=Metrics)
     #: Results of `?cached` reads that have no view.
     results: ResultCache = field(default_factory=ResultCache)

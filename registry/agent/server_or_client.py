@@ -33,7 +33,7 @@ from registry.agent.views.local import LocalViews
 from registry.agent.views.remote import RemoteViews
 from registry.agent.views.view import Views
 from registry.config.values import AgentConfig
-from registry.errors import ConfigError, Overloaded, RegistryError
+from registry.errors import ConfigError, Overloaded, RegistryError, Rejected
 from registry.hooks import ExternalLog
 from registry.membership.shell.pool import GossipPool
 from registry.plugins import Plugins
@@ -129,6 +129,10 @@ class AgentRole:
         With `leave`, the caller then leaves the pools and calls `finish_leave`. Without it, the
         other servers expect this agent to return.
         """
+
+    async def take_over_log(self, force: bool) -> None:
+        """See `RaftDriver.take_over`."""
+        raise Rejected("a client agent has no log; send this request to the server itself")
 
     async def finish_leave(self) -> None:
         """After leaving the pools, serve until no other agent depends on this one."""
@@ -395,6 +399,9 @@ class ServerRole(AgentRole):
         if not leave:
             await self._drain_clients("stopping")
 
+    async def take_over_log(self, force: bool) -> None:
+        await self.server.driver.take_over(force=force)
+
     async def finish_leave(self) -> None:
         await self.server.removed()
         await self._drain_clients("leaving")
@@ -474,6 +481,7 @@ def server_settings(
         bootstrap_expect=0 if config.bootstrap else config.bootstrap_expect,
         bootstrap=config.bootstrap or config.dev_mode,
         first_engine=config.first_engine,
+        cluster_name=config.log_engine_name,
     )
 
 

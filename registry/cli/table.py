@@ -88,6 +88,7 @@ COMMANDS = {
     "operator raft list-peers": ("operator", "List the servers in the Raft configuration"),
     "operator raft remove-peer": ("operator", "Remove a server from the Raft configuration"),
     "operator raft transfer-leader": ("operator", "Make another server the leader"),
+    "operator take-over": ("operator", "Make a server take over the log in PostgreSQL or etcd"),
     "operator usage instances": ("usage", "Count nodes, services and instances"),
     "plugins check": ("plugins", "Test plugins without an agent"),
     "plugins info": ("plugins", "Show one plugin of an agent"),

@@ -191,6 +191,8 @@ def _bootstrap(config: AgentConfig) -> _Errors:
         yield "bootstrap", "'bootstrap = true' requires 'server = true'"
     if config.first_engine and not config.server:
         yield "log_engine", "'log_engine' requires 'server = true': a client agent has no log"
+    if not re.fullmatch("[a-z0-9_-]{0,64}", config.log_engine_name):
+        yield "log_engine_name", "use at most 64 lower-case letters, digits, '-' and '_'"
 
 
 def _http_protocol(config: AgentConfig) -> _Errors:

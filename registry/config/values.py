@@ -496,6 +496,7 @@ class AgentConfig(Struct, frozen=True):
     storage_engine: str = ""  # "": rocksdict, or memory with dev_mode
     storage_cache_mb: int = 64
     log_engine: str = "raft"  # of a new cluster; an existing cluster follows its own log
+    log_engine_name: str = ""  # of the cluster in its log engine; "": the datacenter
     feature_level_max: int = 0  # keeps the way back to an older version open; 0: no limit
     #: The Consul version that clients are told. It changes no behaviour of the agent.
     reported_version: Annotated[str, flat("Version")] = COMPATIBLE_VERSION

@@ -302,10 +302,15 @@ def _consensus(
         snapshot_directory=settings.snapshot_directory,
         rng=rng,
         reuses_id=settings.reuses_id,
-        born_at=settings.born_at,
         open_log=host.open_log,
         recorder=host.recorder,
-        node=LocalNode(settings.facts.node_name, host.gossip.is_answered),
+        node=LocalNode(
+            settings.facts.node_name,
+            host.gossip.is_answered,
+            network.hello.address,
+            settings.born_at,
+            settings.cluster_name or settings.facts.datacenter,
+        ),
     )
     driver.configurations.subscribe(host.on_configuration)
     driver.failures.subscribe(host.on_failure)

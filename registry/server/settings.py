@@ -36,3 +36,5 @@ class ServerSettings:
     bootstrap: bool = False
     #: The log engine of a cluster that this server creates with others; "": Raft.
     first_engine: str = ""
+    #: The name of the cluster in a log engine; "": that of the datacenter.
+    cluster_name: str = ""

@@ -118,6 +118,7 @@ def make_facade(
         plugins=plugins or shared_builtin_plugins(),
         reload=more.pop("reload", _nothing_changed),
         leave=more.pop("leave", _nothing),
+        take_over_log=more.pop("take_over_log", lambda force: _nothing()),
         **more,
     )
 

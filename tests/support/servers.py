@@ -66,14 +66,17 @@ class LocalServer:
         raft: RaftSettings,
         engines: Engines,
         first_engine: str,
+        cluster_id: str,
+        cluster_name: str,
     ) -> None:
+        self.cluster_name = cluster_name
         self.engines = engines
         self.number = number
         self.limit: RequestLimit = lambda request, consistency, is_leader: None
         self.store = MemoryStore()
         me = servers[number]
         first = Configuration(tuple(servers), segment=Segment(engine=first_engine))
-        bootstrap(self.store, first, ServerIdentity(me.id, ""))
+        bootstrap(self.store, first, ServerIdentity(me.id, cluster_id))
         self._hold_timeout_s, self._raft = hold_timeout_s, raft
         #: Creation time of its data directory, if it had one.
         self.born_at = 1
@@ -90,6 +93,7 @@ class LocalServer:
             LOCAL_POOL,
             raft=self._raft,
             born_at=self.born_at,
+            cluster_name=self.cluster_name,
             hold_timeout_s=self._hold_timeout_s,
         )
         self.server = server = server_without_agent(
@@ -122,14 +126,22 @@ class LocalCluster:
         raft: RaftSettings,
         engine: str = "",
         engines: Engines | None = None,
+        installation: int = 0,
+        name: str = "",
     ) -> None:
+        """Clusters that share an engine need different numbers as `installation`, for their ids."""
         self.engines = engines or {"one": MemoryEngine(), "two": MemoryEngine()}
         self._servers = servers = tuple(
-            RaftServer(f"0000000{number}-1111-2222-3333-444444444444", f"127.0.0.1:{port}")
+            RaftServer(
+                f"{installation:07}{number}-1111-2222-3333-444444444444", f"127.0.0.1:{port}"
+            )
             for number, port in enumerate(free_ports(count), 1)
         )
+        cluster_id = f"cluster-{installation}" if installation else ""
         self.members = [
-            LocalServer(number, servers, hold_timeout_s, raft, self.engines, engine)
+            LocalServer(
+                number, servers, hold_timeout_s, raft, self.engines, engine, cluster_id, name
+            )
             for number in range(count)
         ]
         self.tasks: asyncio.TaskGroup | None = None
@@ -199,11 +211,19 @@ async def cluster_of(
     raft: RaftSettings | None = None,
     engine: str = "",
     engines: Engines | None = None,
+    installation: int = 0,
+    name: str = "",
 ) -> AsyncIterator[LocalCluster]:
     """Run a cluster until the block ends."""
     raft = raft or RaftSettings(election_timeout_ms=300)
     cluster = LocalCluster(
-        count, hold_timeout_s=hold_timeout_s, raft=raft, engine=engine, engines=engines
+        count,
+        hold_timeout_s=hold_timeout_s,
+        raft=raft,
+        engine=engine,
+        engines=engines,
+        installation=installation,
+        name=name,
     )
     async with asyncio.TaskGroup() as group:
         cluster.tasks = group

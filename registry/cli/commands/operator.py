@@ -160,6 +160,25 @@ def migrate(call: Invocation) -> int:
     return 2 if behind else 0
 
 
+@command(
+    "operator take-over [options]",
+    switch("force", "Also if other servers are alive. They stop answering."),
+    http="client",
+)
+def take_over(call: Invocation) -> int:
+    """Makes the server at -http-addr take over its cluster's log in PostgreSQL or etcd. Use it if
+    the cluster's servers are gone for good, and this server's log asks for it. The former servers
+    stop answering if they return.
+
+    It refuses while other servers are alive in the engine. With access control it needs the token
+    acl.tokens.agent_recovery of that server.
+    """
+    with fails_as("Error taking over"):
+        call.client.put("/v1/agent/take-over", {"force": call["force"]})
+    print("This server has taken over the log. It serves as soon as it has loaded the state.")
+    return 0
+
+
 @command("operator ok-to-stop [options] NODE", no_client=NO_CLIENT, flags_anywhere=True)
 def ok_to_stop(call: Invocation) -> int:
     """Tells whether the cluster keeps accepting writes if the agent NODE stops now, and why. The

@@ -23,7 +23,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
 from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport
-from registry.errors import ConfigError, NotFound, RegistryError
+from registry.errors import ConfigError, EngineUnavailable, NotFound, RegistryError, Rejected
 from registry.http.api import (
     TEXT_TYPE,
     ApiRequest,
@@ -329,6 +329,20 @@ async def force_leave(request: ApiRequest) -> None:
 async def leave(request: ApiRequest) -> None:
     """Leave the gossip pool and stop the agent."""
     await request.agent.leave()
+
+
+_FORCE = QueryFlag("force", "Also if other servers are alive. They stop answering.", is_strict=True)
+_NO_TAKEOVER = ErrorResponse(400, "cannot take over: …")
+
+
+# Not `operator`: without a cluster only the agent's recovery token works.
+@routes.put("/v1/agent/take-over", _FORCE, _NO_TAKEOVER, AGENT_WRITE)
+async def take_over(request: ApiRequest) -> None:
+    """Make this server take its cluster's log in a log engine from the former servers."""
+    try:
+        await request.agent.take_over_log(_FORCE.of(request))
+    except (Rejected, EngineUnavailable) as error:
+        raise _NO_TAKEOVER.error(getattr(error, "reason", str(error))) from error
 
 
 @routes.put(

@@ -26,6 +26,7 @@ from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.history import History
 from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
 from registry.raft.external_log.loading import SnapshotLoader
+from registry.raft.external_log.seats import SeatKeeper
 from registry.raft.external_log.trimming import Trimming
 from registry.raft.messages import Entry
 from registry.raft.ready import RaftRole
@@ -66,6 +67,7 @@ class EngineCalls:
         self._engine = LogConnection(parts.open_log, segment.engine, segment.name, limit_s)
         self.connectivity = Connectivity(core, parts, inbox, self._engine, health)
         self.history = History(core, parts, inbox, health, self._engine, self._lease_s)
+        self._seat = SeatKeeper(self._engine, parts, core, health, self.history.generations)
         self._holder_name = self._new_holder_name()
         #: Index and checksum of the last entry that both logs have; index 0: not compared yet.
         self._last = 0, 0
@@ -78,6 +80,18 @@ class EngineCalls:
         async with aclosing(self._engine), task_group() as group:
             group.create_task(self._follow_reloads())
             group.create_task(self.connectivity.run())
+            while True:
+                await self._seat.take()
+                async with task_group() as seated:
+                    work = seated.create_task(self._run_seated())
+                    await self._seat.keep()
+                    work.cancel()
+                await self._in_step(lambda: self._core.resign("seat-lost"))
+
+    async def _run_seated(self) -> None:
+        self._last = 0, 0
+        async with task_group() as group:
+            group.create_task(self.connectivity.use_engine())
             group.create_task(self.history.inquiry.answer_challenges())
             group.create_task(self._check_engine())
             while True:
@@ -223,6 +237,8 @@ class EngineCalls:
         if not epoch:
             self._health.succeeded()
             return
+        if not await self._seat.renew():  # a takeover has ended before this claim was granted
+            return
         self._last = 0, 0
         while await self._read():  # earlier leaders are fenced now, so the log has an end
             pass
@@ -236,6 +252,7 @@ class EngineCalls:
                     group.create_task(self._write(holder, epoch, trimming)),
                     group.create_task(self._renew(holder, name, epoch)),
                     group.create_task(trimming.run(self._health)),
+                    group.create_task(self._seat.lead()),
                 ]
                 await self._until(lambda: core.holder is None)
                 for task in tasks:

@@ -20,7 +20,7 @@ from registry.raft.external_log.contacts import (
 )
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.presence import Presence, Survey, announce
-from registry.raft.membership import find_server, voter_ids
+from registry.raft.membership import voter_ids
 from registry.raft.messages import Probe
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
@@ -53,12 +53,11 @@ class Connectivity:
 
     def own(self) -> Presence:
         core, parts = self._core, self._parts
-        entry = find_server(core.configuration, core.id)
         return Presence(
             id=core.id,
             process=self._process,
             name=parts.node.name,
-            address=entry.address if entry else "",
+            address=parts.node.address,
             reaches=self.contacts.reaches,
             has_gossip=parts.node.has_gossip(),
             problem=self._health.refusal
@@ -67,16 +66,19 @@ class Connectivity:
         )
 
     async def run(self) -> None:
+        while True:
+            for server in self._core.configuration.servers:
+                if server.id != self._core.id:
+                    self._probe(server.id)
+            self._assess()
+            await asyncio.sleep(self._lease_s / ROUNDS_PER_LEASE)
+            self.contacts.next_round()
+
+    async def use_engine(self) -> None:
+        """The part that only a server with a seat runs."""
         async with task_group() as group:
             group.create_task(announce(self._engine, self._lease_s, self.own))
-            group.create_task(self._watch_engine())
-            while True:
-                for server in self._core.configuration.servers:
-                    if server.id != self._core.id:
-                        self._probe(server.id)
-                self._assess()
-                await asyncio.sleep(self._lease_s / ROUNDS_PER_LEASE)
-                self.contacts.next_round()
+            await self._watch_engine()
 
     def receive(self, probe: Probe) -> None:
         core = self._core

@@ -56,9 +56,9 @@ class History:
         self._core, self._parts, self._inbox, self._health = core, parts, inbox, health
         self._engine, self._lease_s = engine, lease_s
         self._segment = core.config.segment
-        self._generations = Generations(engine, parts.log)
-        self._comparison = Comparison(core, parts.log, inbox, engine, self._generations)
-        self.inquiry = Inquiry(core, parts, engine, self._generations, lease_s / 2)
+        self.generations = Generations(engine, parts.log)
+        self._comparison = Comparison(core, parts.log, inbox, engine, self.generations)
+        self.inquiry = Inquiry(core, parts, engine, self.generations, lease_s / 2)
         self._doubts = 0
         self._compared_at = 0  # the sum of doubts and failures before the last comparison
         self._spare = 0, 0  # a generation, and the term up to which its epochs are skipped
@@ -79,14 +79,14 @@ class History:
         is_other_log = not (isinstance(message, Sealed) or self._segment.has_term(message.term))
         if is_other_log or not self._core.is_addressee(message):
             return
-        generation = self._generations.highest
+        generation = self.generations.highest
         is_member = find_server(self._core.configuration, message.sender) is not None
         if is_member and isinstance(message, LogReport | Probe):
-            self._generations.learn(message.generation)
+            self.generations.learn(message.generation)
         self.inquiry.receive(message)
         is_alarm = isinstance(message, LogReport) and message.has_lost_entries and self._core.holder
         is_asked = isinstance(message, LogQuestion)  # there is no leader, perhaps after a failover
-        if is_alarm or is_asked or self._generations.highest > generation:
+        if is_alarm or is_asked or self.generations.highest > generation:
             self.doubt()
 
     def doubt(self) -> None:
@@ -114,7 +114,7 @@ class History:
             self.inquiry.has_lost_entries = False
         except LogTrimmed:
             self.inquiry.has_lost_entries = False
-            await self._generations.validate()
+            await self.generations.validate()
             self._comparison.validate_not_diverged()  # a snapshot would replace its data
             raise
         except EngineUnavailable as error:
@@ -147,20 +147,20 @@ class History:
 
     @property
     def _is_in_grace(self) -> bool:
-        return self._generations.since_failover_s < _GRACE_LEASES * self._lease_s
+        return self.generations.since_failover_s < _GRACE_LEASES * self._lease_s
 
     async def may_lead(self, holder: str, epoch: int) -> bool:
         """Whether this server may lead in this epoch. It has the lease and all of the log."""
-        generation = self._generations.highest
+        generation = self.generations.highest
         if await self._claim(holder, self._lease_s) != epoch:  # the inquiry may take half of it
             return False
         reports = await self.inquiry.ask()
-        if self.inquiry.ahead or self._generations.highest > generation:
+        if self.inquiry.ahead or self.generations.highest > generation:
             return False
         if any(each.is_leader for each in reports):  # its read lease may outlast a lost renewal
             return False
         term = self._highest_term(reports)
-        if self._generations.since_failover_s < math.inf and self._absent_voters(reports):
+        if self.generations.since_failover_s < math.inf and self._absent_voters(reports):
             if self._is_in_grace:
                 return False
             if self._spare[0] < generation:
@@ -224,7 +224,7 @@ class History:
             if each.is_leader or (is_equal and each.sender < core.id):
                 raise loss
         # Without a failover, the settings of this server may name a copy of the database.
-        is_failover = self._comparison.end and self._generations.is_new
+        is_failover = self._comparison.end and self.generations.is_new
         if not is_failover and (
             absent := self._absent_voters(await self.inquiry.ask(with_challenge=True))
         ):
@@ -239,6 +239,6 @@ class History:
             beyond = core.last_index - self._comparison.offset + 1
             end, checksum = await self._comparison.find_end(beyond)
             if not end:
-                await self._generations.begin()
+                await self.generations.begin()
             await Refill(core, self._engine, holder, epoch, self._lease_s).run(end, checksum)
         await self._release(holder)

@@ -33,7 +33,7 @@ class Presence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: Random. A restarted server has another one, and so has a copy of its data directory.
     process: str
     name: str = ""
-    address: str = ""  # "ip:port" of its RPC listener; "" until the list of servers has it
+    address: str = ""  # "ip:port" of its RPC listener
     #: The ids of the other servers with which it exchanges messages in both directions.
     reaches: tuple[str, ...] = ()
     #: Whether any agent answers its gossip probes.

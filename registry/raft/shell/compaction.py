@@ -90,7 +90,7 @@ class Compaction:
             parts.executor,
             self._acknowledge_chunk,
             self.offer,
-            is_needed=lambda meta: meta.index > self._state.core.commit_index,
+            is_needed=self.is_needed,
         )
         #: The snapshot that the core may install next, with its staged data.
         self._prepared: tuple[SnapshotMeta, Staged] | None = None
@@ -173,6 +173,11 @@ class Compaction:
 
     # -- receiving ---------------------------------------------------------------------------
 
+    def is_needed(self, meta: SnapshotMeta) -> bool:
+        """The indexes of a cluster that waits for its engine say nothing about an existing log."""
+        is_first = self._parts.log.is_founding and meta.configuration.segment.number > 0
+        return is_first or meta.index > self._state.core.commit_index
+
     def _acknowledge_chunk(
         self, sender: str, meta: SnapshotMeta, offset: int, refused: bool
     ) -> None:
@@ -198,7 +203,7 @@ class Compaction:
     async def _offer(self, meta: SnapshotMeta, sender: str) -> None:
         began_s = time.perf_counter()
         prepared: Staged | None = None
-        if meta.index > self._state.core.commit_index:
+        if self.is_needed(meta):
             prepared = await asyncio.get_running_loop().run_in_executor(
                 self._parts.executor, self._prepare, meta
             )

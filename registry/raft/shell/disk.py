@@ -209,6 +209,11 @@ class DiskLog:
         name = self.segment.name
         return self._engine_notes if self._engine_notes.log_name == name else EngineNotes(name)
 
+    @property
+    def is_founding(self) -> bool:
+        """Whether this is a new cluster that has not reached the engine of its first entry yet."""
+        return not self.segment.number and bool(self.configuration_at(1).segment.engine)
+
     def configuration_at(self, index: int) -> Configuration:
         """The configuration in force after the entry at `index`."""
         for configuration in reversed(self._configurations):

@@ -64,7 +64,6 @@ class RaftDriver:
         rng: random.Random | None = None,
         clock: Callable[[], float] | None = None,
         reuses_id: bool = False,
-        born_at: int = 0,
         open_log: OpenLog = open_no_log,
         recorder: Recorder | None = None,
         node: LocalNode | None = None,
@@ -73,7 +72,7 @@ class RaftDriver:
 
         Snapshots for peers are written to `snapshot_directory`, or kept in memory if it is None.
         `clock` returns seconds, never goes back, and keeps running while the machine sleeps.
-        `reuses_id` and `born_at` decide whether the server starts in quarantine, see `CoreStartup`.
+        `reuses_id` and `node.born_at` decide whether it starts in quarantine, see `CoreStartup`.
 
         Raises `Corrupt` if log and state are inconsistent, `StorageError` if the store belongs to
         another server.
@@ -99,7 +98,9 @@ class RaftDriver:
             recorder,
             node=node or LocalNode(),
         )
-        self._startup = startup = CoreStartup(parts, reuses_id=reuses_id, born_at=born_at)
+        self._startup = startup = CoreStartup(
+            parts, reuses_id=reuses_id, born_at=parts.node.born_at
+        )
         self._state = state = ShellState(startup.recover())
         self._metrics = metrics = RaftMetrics(recorder, log.first_index)
         self._inbox = inbox = Inbox(settings.messages_max)
@@ -289,6 +290,18 @@ class RaftDriver:
             future.set_result(None)
 
         await self._request(begin)
+
+    async def take_over(self, *, force: bool) -> None:
+        """Take the log in an engine from its former servers, as an operator has ordered.
+
+        Raises `Rejected` if that makes no sense here, or if one of them is alive and `force` is not
+        set. Raises `EngineUnavailable`; then the call can be repeated.
+        """
+        if self.leader_id:
+            raise Rejected("this server's cluster has a leader")
+        await self._segments.take_over(self._state.core, force=force)
+        if self.is_quarantined:
+            await self.resume(self.term, LogPosition())  # an engine counts no votes
 
     async def _replace_core(self, new_core: Callable[[], RaftCore]) -> None:
         """Replace the core of a blank server with `new_core()`, which may change the stored state.

@@ -89,6 +89,10 @@ class LocalNode:
     name: str = ""
     #: Whether any agent answers its gossip probes.
     has_gossip: Callable[[], bool] = lambda: False
+    address: str = ""  # "ip:port" of its RPC listener
+    #: The birth time of its data directory, see `registry.storage.birth`.
+    born_at: int = 0
+    cluster_name: str = "dc1"
 
 
 @dataclass(frozen=True, slots=True)

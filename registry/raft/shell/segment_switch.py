@@ -44,6 +44,7 @@ class SegmentSwitch:
         self._startup = startup
         self._commit = commit
         self._applier = applier
+        self._compaction = compaction
         self._segments = segments
         self._cross_segment = cross_segment
         self._transitions = transitions
@@ -72,7 +73,7 @@ class SegmentSwitch:
         meta = snapshot.meta
         if meta.configuration.segment.number > self._log.segment.number:
             is_idle = self._applier.is_idle and self._commit.is_idle
-            if not is_idle or meta.index <= self._state.core.commit_index:
+            if not is_idle or not self._compaction.is_needed(meta):
                 return  # the leader sends it again if necessary
             self._commit.install(meta)
             self._enter_segment()

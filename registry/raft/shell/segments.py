@@ -5,19 +5,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 
+from registry.errors import Rejected
 from registry.raft.core import RaftCore
 from registry.raft.external_log.calls import EngineCalls
 from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.founding import Founding
 from registry.raft.external_log.loading import Install, SnapshotLoader
 from registry.raft.external_log.migration import (
     connected,
-    create_log,
-    found_on_engine,
+    create_named_log,
     validate_log,
     wait_for_snapshot,
 )
+from registry.raft.external_log.takeover import take_over_with_data
 from registry.raft.membership import Seal
-from registry.raft.messages import Probe, Segment
+from registry.raft.messages import Probe, Segment, SnapshotMeta
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
@@ -35,7 +37,7 @@ class SegmentWork:
     ) -> None:
         """`append` proposes a seal, and returns once it is committed."""
         self._parts, self._inbox, self._append = parts, inbox, append
-        self._loader = SnapshotLoader(parts, install)
+        self._install, self._loader = install, SnapshotLoader(parts, install)
         self.health = EngineHealth()
         self.calls: EngineCalls | None = None  # None under Raft
         self._tasks: asyncio.TaskGroup | None = None
@@ -43,9 +45,7 @@ class SegmentWork:
 
     @property
     def is_founding(self) -> bool:
-        """Whether this is a new cluster that has not reached the engine of its first entry yet."""
-        log = self._parts.log
-        return not log.segment.number and bool(log.configuration_at(1).segment.engine)
+        return self._parts.log.is_founding
 
     @property
     def outage(self) -> str:
@@ -84,7 +84,26 @@ class SegmentWork:
 
     def found(self, core: RaftCore) -> None:
         """Start to move a new cluster to its engine. This server has won the Raft election."""
-        self._replace_task(found_on_engine(self._parts, core, self.health, self._append))
+        founding = Founding(self._parts, core, SnapshotLoader(self._parts, self._install_first))
+        self._replace_task(founding.run(self.health, self._append))
+
+    async def _install_first(self, meta: SnapshotMeta) -> None:
+        self._task = None  # or `enter` would cancel this task before it has cleaned up
+        await self._install(meta)
+
+    async def take_over(self, core: RaftCore, *, force: bool) -> None:
+        if self.is_founding:
+            await Founding(self._parts, core, self._loader).take_over(force=force)
+        elif isinstance(core, ExternalLogCore):
+            async with connected(self._parts, core.config.segment) as engine:
+                await take_over_with_data(engine, self._parts, core, force=force)
+        elif core.configuration.servers:
+            raise Rejected("this cluster keeps its log on Raft; see raft/peers.info")
+        else:
+            raise Rejected(
+                "this server waits for other servers; set log_engine, and set bootstrap_expect to "
+                "the number of new servers"
+            )
 
     def _replace_task(self, work: Coroutine[None, None, None] | None) -> None:
         assert self._tasks is not None, "the loop is running"
@@ -95,7 +114,7 @@ class SegmentWork:
     async def prepare_seal(self, core: RaftCore, engine: str) -> Seal:
         if not engine:
             return Seal(based_on=core.configuration.index)
-        return await create_log(self._parts, core, engine)
+        return await create_named_log(self._parts, core, engine)
 
     async def validate_seal(self, seal: Seal) -> None:
         if seal.engine:

@@ -172,6 +172,7 @@ _AGENT = [
     AccessRow("PUT /v1/agent/join/127.0.0.1:1", AGENT_W, allowed=500),
     AccessRow("PUT /v1/agent/token/replication", AGENT_W, {"Token": "<token>"}),
     AccessRow("PUT /v1/agent/reload", AGENT_W),
+    AccessRow("PUT /v1/agent/take-over", AGENT_W, allowed=400),
 ]
 
 _ACL = [

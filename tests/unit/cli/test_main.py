@@ -179,6 +179,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "operator raft list-peers": ("detailed", SERVER_FLAGS),
     "operator raft remove-peer": ("address id", SERVER_FLAGS),
     "operator raft transfer-leader": ("id", SERVER_FLAGS),
+    "operator take-over": ("force", CLIENT_FLAGS),
     "operator usage instances": ("all-datacenters billable connect", SERVER_FLAGS),
     "plugins check": ("", set()),
     "plugins info": ("", CLIENT_FLAGS),

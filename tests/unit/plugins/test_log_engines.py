@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import msgspec
 import pytest
@@ -16,6 +16,7 @@ from registry.config.flags import parse_agent_flags
 from registry.errors import ConfigError
 from registry.hooks import LogEngine, hookimpl
 from registry.plugins import Plugins
+from registry.raft.external_log.names import NAMES_LOG
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
 from support.waiting import until
@@ -33,6 +34,11 @@ class Database:
         self.passwords = {"old", "new"}
         self.opened: dict[str, Any] = {}
 
+    @property
+    def log(self) -> LogInMemory:
+        (log,) = (each for name, each in self.engine.logs.items() if name != NAMES_LOG)
+        return log
+
     @hookimpl
     def registry_settings(self) -> type[Settings]:
         return Settings
@@ -44,6 +50,8 @@ class Database:
     def open(self, settings: Settings, name: str) -> Any:
         assert threading.current_thread().name.startswith("plugin-db-")
         log = self.engine.open(name) if settings.password in self.passwords else LogInMemory()
+        if name == NAMES_LOG:
+            return log
         self.opened[settings.password] = AsyncMock(wraps=log)
         return self.opened[settings.password]
 
@@ -69,7 +77,7 @@ async def test_registry_log_engines(caplog: pytest.LogCaptureFixture) -> None:
     async with agent_in_process({"db": (db := Database())}, config=ON_DB) as agent:
         await put(agent, "kv/greeting")
         assert (await agent.http.get("/v1/operator/raft/configuration")).json()["Index"] == 0
-    (log,) = db.engine.logs.values()
+    log = db.log
     assert any(b"greeting" in entry for entry in log.entries)
     assert "the cluster keeps its log" not in caplog.text
 
@@ -79,7 +87,7 @@ async def test_new_settings_replace_the_old_ones_once_they_work(
 ) -> None:
     async with agent_in_process({"db": (db := Database())}, config=ON_DB) as agent:
         await put(agent, "kv/a")
-        (log,) = db.engine.logs.values()
+        log = db.log
         epoch = log.epoch
         await set_password(agent, "early")
         await until(lambda: "keeps its settings until the new ones work" in caplog.text)
@@ -94,14 +102,17 @@ async def test_new_settings_replace_the_old_ones_once_they_work(
 async def test_a_development_agent_migrates_after_a_reload(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async with agent_in_process({"db": (db := Database())}) as agent:
+    async with agent_in_process({"db": Database()}) as agent:
         refused = await agent.http.put("/v1/operator/migrate?to=db")
         assert refused.status_code == 400
         assert "lacks settings: plugins.settings.db" in refused.text
         await set_password(agent, "new")
-        await put(agent, "operator/migrate?to=db")
-        await put(agent, "kv/a")
-        _, claim_s = db.opened["new"].claim.call_args.args
+        with patch.object(
+            LogInMemory, "claim", autospec=True, side_effect=LogInMemory.claim
+        ) as claim:
+            await put(agent, "operator/migrate?to=db")
+            await put(agent, "kv/a")
+        _, _, claim_s = claim.call_args.args
     assert claim_s >= 1
     assert caplog.text.count("registry operator migrate -to=raft") == 1
 

@@ -1,0 +1,146 @@
+"""What blank servers do with `log_engine`, after they have elected a leader on Raft.
+
+    the name leads to    no log             create one, take the name, and append the seal
+                         living servers     wait, and say so
+                         a log without any  take it over, and load its snapshot
+
+Only that leader acts: servers with different databases would otherwise each have their own log. The
+other servers follow it as after a migration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+
+import msgspec
+
+from registry.errors import EngineUnavailable, RegistryError, Rejected
+from registry.raft.core import RaftCore
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.holder import LEASE_FACTOR
+from registry.raft.external_log.loading import SnapshotLoader
+from registry.raft.external_log.migration import LIMIT_S, create_log
+from registry.raft.external_log.names import ClusterName, NameRecord, length_up_to_two
+from registry.raft.external_log.presence import living_servers
+from registry.raft.external_log.seats import read_item
+from registry.raft.external_log.takeover import Takeover, listed
+from registry.raft.membership import Seal
+from registry.raft.ready import RaftRole
+from registry.raft.shell.parts import ShellParts
+from registry.raft.shell.reports import EngineHealth
+
+#: New servers that have seen the cluster alive for this many leases are *strangers*: they were not
+#: started to replace it, so they must not take over when its servers restart.
+STRANGER_LEASES = 5
+
+#: The item with the cluster ids of the latest strangers, which so stay strangers after a restart.
+_STRANGERS_KEY, _STRANGERS_MAX = "strangers", 64
+
+_RETRIES_PER_LEASE = 4
+
+
+class Founding:
+    """Brings a new cluster to the engine that its first entry names."""
+
+    def __init__(self, parts: ShellParts, core: RaftCore, loader: SnapshotLoader) -> None:
+        self._parts, self._core, self._loader = parts, core, loader
+        self._engine, self._cluster_id = core.configuration.segment.engine, core.config.cluster_id
+        self._lease_s = LEASE_FACTOR * core.config.stickiness_ticks * parts.settings.tick_ms / 1000
+        self._seal: Seal | None = None
+        self._alive_since_s: float | None = None
+
+    async def run(self, health: EngineHealth, append: Callable[[Seal], Awaitable[None]]) -> None:
+        """Return when this server has a log, or no longer leads. `append` commits a seal."""
+        core, term = self._core, self._core.term
+        while core.role is RaftRole.LEADER and core.term == term and not core.is_sealed:
+            try:
+                if await self._find_or_create():
+                    assert self._seal is not None
+                    await append(self._seal)
+            except EngineUnavailable as error:
+                health.failed(error)
+                await asyncio.sleep(self._lease_s / _RETRIES_PER_LEASE)
+            except RegistryError:  # the first entry of this term is not committed yet
+                await asyncio.sleep(self._parts.settings.tick_ms / 1000)
+            if self._parts.log.segment.number:
+                return
+
+    async def take_over(self, *, force: bool) -> None:
+        """Take over on an operator's order. Raises `Rejected` and `EngineUnavailable`."""
+        async with aclosing(ClusterName(self._parts, self._engine, LIMIT_S)) as name:
+            if (record := await name.read()) is None:
+                raise Rejected(f'{self._engine} has no cluster with the name "{name.text}"')
+            async with name.connect(record.log) as engine:
+                takeover = self._takeover(engine)
+                if not await takeover.is_done():
+                    await takeover.read_unsealed(await self._loader.find(engine))
+                    await takeover.evict(force=force)
+                    await self._perform(takeover)
+
+    def _takeover(self, engine: LogConnection) -> Takeover:
+        return Takeover(engine, self._parts, self._cluster_id, self._lease_s)
+
+    async def _perform(self, takeover: Takeover) -> None:
+        manifest, servers = (
+            await self._loader.find(takeover.engine),
+            self._core.configuration.servers,
+        )
+        await takeover.perform(manifest.meta.configuration.segment, manifest, servers)
+
+    async def _find_or_create(self) -> bool:
+        """Return True if the name leads to a new log, for which `_seal` is to be appended."""
+        async with aclosing(ClusterName(self._parts, self._engine, LIMIT_S)) as name:
+            record = await name.read()
+            if record is not None and self._seal is not None and record.log == self._seal.name:
+                return True
+            if record is not None:
+                async with name.connect(record.log) as engine:
+                    if await self._has_data(engine, record, name.text):
+                        await self._inherit(engine, name.text)
+                        return False
+            self._seal = self._seal or await create_log(self._parts, self._core, self._engine)
+            await name.write(NameRecord(self._seal.name, self._cluster_id))
+            return True
+
+    async def _has_data(self, engine: LogConnection, record: NameRecord, name: str) -> bool:
+        length = await length_up_to_two(engine)
+        if length == 1 and record.cluster_id != self._cluster_id:
+            await self._validate_dead(engine, name)  # its founders may be about to use it
+            length = await length_up_to_two(engine)
+        return length > 1
+
+    async def _inherit(self, engine: LogConnection, name: str) -> None:
+        takeover = self._takeover(engine)
+        if not await takeover.is_done():
+            await self._validate_dead(engine, name)
+            strangers, _ = await read_item(engine, _STRANGERS_KEY, list[str])
+            if self._cluster_id in (strangers or ()):
+                raise engine.error(
+                    f'the servers of the cluster "{name}" are down, but they have run beside this '
+                    "one; if they are gone for good, run: registry operator take-over"
+                )
+            if not await takeover.is_done():  # an operator may have ordered it meanwhile
+                await self._perform(takeover)
+        await self._loader.load(engine, await self._loader.find(engine))
+
+    async def _validate_dead(self, engine: LogConnection, name: str) -> None:
+        if not (alive := await living_servers(engine, self._lease_s, lambda _: True)):
+            return
+        now_s = asyncio.get_running_loop().time()
+        if self._alive_since_s is None:
+            self._alive_since_s = now_s
+        if now_s - self._alive_since_s >= STRANGER_LEASES * self._lease_s:
+            await self._become_stranger(engine)
+        raise engine.error(
+            f'a cluster with the name "{name}" is running there, on {listed(alive[:1])}; to join '
+            "it, empty this data directory and use retry_join without bootstrap or "
+            "bootstrap_expect; for a separate cluster, set log_engine_name"
+        )
+
+    async def _become_stranger(self, engine: LogConnection) -> None:
+        known, version = await read_item(engine, _STRANGERS_KEY, list[str])
+        if self._cluster_id not in (known or ()):
+            value = msgspec.json.encode([*(known or ()), self._cluster_id][-_STRANGERS_MAX:])
+            await engine.call(lambda log: log.put(_STRANGERS_KEY, value, version=version))

@@ -1,0 +1,128 @@
+"""The names of clusters in an engine. A name leads a blank server to its cluster's present log.
+
+All names are items of the log `names`, which has no entries. A record only points to a log. Whether
+that log is still in use is read from the log itself, so no crash can leave a record that revives a
+log which its cluster has left. All calls raise `EngineUnavailable`.
+"""
+
+from __future__ import annotations
+
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+
+import msgspec
+
+from registry.hooks import LogTrimmed
+from registry.raft.external_log import records
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.snapshots import Manifest, read_manifest
+from registry.raft.membership import decode_configuration
+from registry.raft.messages import Configuration, Entry, EntryKind
+from registry.raft.shell.parts import ShellParts
+
+NAMES_LOG = "names"
+
+
+class NameRecord(msgspec.Struct, frozen=True):
+    """Stored as JSON."""
+
+    log: str
+    cluster_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class LogEnd:
+    """The last record of a log, and the configuration that is in force after it."""
+
+    position: int
+    checksum: int
+    configuration: Configuration
+
+
+async def read_end(
+    engine: LogConnection, manifest: Manifest, known: LogEnd | None = None
+) -> LogEnd:
+    """Read a log from its snapshot on, or from an earlier end."""
+    try:
+        if known is None:
+            found = await engine.call(lambda log: log.read(manifest.position))
+            checksum = records.checksum_of(found[0])
+            known = LogEnd(manifest.position, checksum, manifest.meta.configuration)
+        while found := await _read_after(engine, known):
+            entries = records.decode_records(found, known.checksum)
+            configuration = _latest_configuration(entries) or known.configuration
+            checksum = records.checksum_of(found[-1])
+            known = LogEnd(known.position + len(found), checksum, configuration)
+    except (LogTrimmed, IndexError, ValueError):
+        raise engine.error("the entries after its snapshot are missing or damaged") from None
+    return known
+
+
+async def _read_after(engine: LogConnection, end: LogEnd) -> list[bytes]:
+    return list(await engine.call(lambda log: log.read(end.position + 1)))
+
+
+def _latest_configuration(entries: list[Entry]) -> Configuration | None:
+    found = [entry for entry in entries if entry.kind is EntryKind.CONFIGURATION]
+    return decode_configuration(found[-1]) if found else None
+
+
+async def length_up_to_two(engine: LogConnection) -> int:
+    """0 if the log does not exist, 1 if it has only its first record, and 2 if it has entries."""
+    with suppress(LogTrimmed):
+        if not await engine.call(lambda log: log.read(2)):
+            return len(await engine.call(lambda log: log.read(1)))
+    return 2
+
+
+async def _is_in_use(engine: LogConnection) -> bool:
+    """Whether the log has entries, and no seal has ended it."""
+    if await length_up_to_two(engine) < 2:
+        return False
+    if (manifest := await read_manifest(engine)) is None:
+        return True
+    end = await read_end(engine, manifest)
+    return end.configuration.segment == manifest.meta.configuration.segment
+
+
+class ClusterName:
+    """The name that this server is configured with, in one engine. Use it with `aclosing`."""
+
+    def __init__(self, parts: ShellParts, engine: str, limit_s: float) -> None:
+        self._parts, self._engine, self._limit_s = parts, engine, limit_s
+        self._names = LogConnection(parts.open_log, engine, NAMES_LOG, limit_s)
+        self.text = parts.node.cluster_name
+        self._key = self.text.replace("_", ".")
+        self._version = 0
+
+    def connect(self, log: str) -> aclosing[LogConnection]:
+        return aclosing(LogConnection(self._parts.open_log, self._engine, log, self._limit_s))
+
+    async def read(self) -> NameRecord | None:
+        item = await self._names.call(lambda log: log.get(self._key))
+        self._version = item.version if item else 0
+        try:
+            return msgspec.json.decode(item.value, type=NameRecord) if item else None
+        except msgspec.DecodeError:
+            raise self._names.error(f'its record of the name "{self.text}" is damaged') from None
+
+    async def write(self, record: NameRecord) -> None:
+        """Replace the record that `read` has returned last. Raises if that has changed since."""
+        value, version = msgspec.json.encode(record), self._version
+        if not await self._names.call(lambda log: log.put(self._key, value, version=version)):
+            raise self._names.error(f'another server has just taken the name "{self.text}"')
+
+    async def conflict(self, record: NameRecord | None, cluster_id: str) -> str:
+        """Why a cluster that has its own data must not replace this record; "" if it may."""
+        if record is None or record.cluster_id == cluster_id:
+            return ""
+        async with self.connect(record.log) as engine:
+            if not await _is_in_use(engine):
+                return ""
+        return (
+            f'the name "{self.text}" belongs to the log {record.log}; give this cluster its own '
+            "log_engine_name, or delete that log if no cluster needs it"
+        )
+
+    async def aclose(self) -> None:
+        await self._names.aclose()

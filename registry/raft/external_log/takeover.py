@@ -1,0 +1,141 @@
+"""Gives a log to other servers, after its own ones were lost.
+
+A takeover happens in the engine alone: it claims the log, appends a list of servers, and names the
+new owner. The new servers then load the snapshot and follow the log like any server that is behind,
+and are voters when they reach that list. All calls raise `EngineUnavailable`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass
+
+import msgspec
+
+from registry.errors import Rejected
+from registry.hooks import AppendRefused
+from registry.raft.external_log import records
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.names import LogEnd, read_end
+from registry.raft.external_log.presence import Presence, living_servers
+from registry.raft.external_log.seats import OWNER_KEY, Owner, Seat, own_seat, read_item, seat_key
+from registry.raft.external_log.snapshots import Manifest, read_manifest
+from registry.raft.membership import encode_configuration, voter_ids
+from registry.raft.messages import Configuration, Entry, EntryKind, Peer, Segment
+from registry.raft.shell.parts import ShellParts
+
+logger = logging.getLogger("registry.raft")
+
+#: A leader notices within two leases that it has lost its seat, and its claim lasts another one.
+_CLAIM_LEASES, _ATTEMPTS_PER_LEASE = 5, 8
+
+#: The term of a forced takeover until it has the claim. No leader has a higher one.
+_FORCING_TERM = 1 << 62
+
+
+def listed(servers: list[Presence]) -> str:
+    return ", ".join(sorted({f"{each.name or each.id} at {each.address}" for each in servers}))
+
+
+@dataclass(frozen=True, slots=True)
+class Takeover:
+    """The takeover of one log by this server's cluster."""
+
+    engine: LogConnection
+    parts: ShellParts
+    cluster_id: str
+    lease_s: float
+
+    async def evict(self, *, force: bool) -> None:
+        """With `force`, make the log's servers stop. Without, raise `Rejected` if one is alive."""
+        if force:
+            value = msgspec.json.encode(Owner(self.cluster_id, _FORCING_TERM))
+            await self.engine.call(lambda log: log.put(OWNER_KEY, value))
+            return
+        address = self.parts.node.address
+
+        def is_other(each: Presence) -> bool:
+            return (each.id, each.address) != (self.parts.server_id, address)
+
+        alive = await living_servers(self.engine, self.lease_s, is_other)
+        if others := list(filter(is_other, alive)):
+            raise Rejected(
+                f"these servers are alive in the engine: {listed(others)}; stop them first, or "
+                "add -force to make them stop answering"
+            )
+
+    async def is_done(self) -> bool:
+        """Whether this blank server has taken over, and only has to load the state."""
+        owner, _ = await read_item(self.engine, OWNER_KEY, Owner)
+        seat, _ = await read_item(self.engine, seat_key(self.parts.server_id), Seat)
+        if owner is None or (seat is not None and seat.owner_term == owner.term):
+            return False
+        return owner.cluster_id == self.cluster_id and self.parts.server_id in owner.heirs
+
+    async def read_unsealed(self, manifest: Manifest, known: LogEnd | None = None) -> LogEnd:
+        end = await read_end(self.engine, manifest, known)
+        segment, following = manifest.meta.configuration.segment, end.configuration.segment
+        if following != segment:
+            raise self.engine.error(
+                f"the cluster has moved to {following.engine or 'raft'}, so its log {segment.name} "
+                "is outdated; correct log_engine, or delete that log to start an empty cluster"
+            )
+        return end
+
+    async def perform(
+        self, segment: Segment, manifest: Manifest | None, heirs: tuple[Peer, ...] = ()
+    ) -> Owner:
+        """Give the log to these blank servers. Without any, make sure that this one is a voter."""
+        end = await self.read_unsealed(manifest) if manifest else None  # may outlast a claim
+        holder = f"{self.parts.server_id}/{self.parts.rng.getrandbits(64):016x}"
+        epoch = await self._claim(holder)
+        term = segment.first_term + epoch
+        if manifest is not None:
+            end = await self.read_unsealed(manifest, end)
+            if servers := heirs or self._alone_unless_voter(end.configuration):
+                await self._append(Configuration(servers, segment=segment), end, epoch)
+        owner = Owner(self.cluster_id, term, tuple(server.id for server in heirs))
+        value = msgspec.json.encode(owner)
+        if not await self.engine.call(lambda log: log.put(OWNER_KEY, value, epoch=epoch)):
+            raise self.engine.error("another server has claimed the log during the takeover")
+        await self.engine.call(lambda log: log.claim(holder, 0))
+        logger.warning("took over the log from its former servers: log=%s", segment.name)
+        return owner
+
+    def _alone_unless_voter(self, configuration: Configuration) -> tuple[Peer, ...]:
+        own = Peer(self.parts.server_id, self.parts.node.address)
+        return () if own.id in voter_ids(configuration) else (own,)
+
+    async def _claim(self, holder: str) -> int:
+        for _ in range(_CLAIM_LEASES * _ATTEMPTS_PER_LEASE):
+            if epoch := await self.engine.call(lambda log: log.claim(holder, self.lease_s)):
+                return epoch
+            await asyncio.sleep(self.lease_s / _ATTEMPTS_PER_LEASE)
+        raise self.engine.error("another server still leads on this log; stop it")
+
+    async def _append(self, configuration: Configuration, end: LogEnd, epoch: int) -> None:
+        segment = configuration.segment
+        index, term = segment.seal.index + end.position, segment.first_term + epoch
+        entry = Entry(index, term, EntryKind.CONFIGURATION, encode_configuration(configuration))
+        raw = records.encode_records([entry], end.checksum)
+        try:
+            await self.engine.call(lambda log: log.append(epoch, end.position + 1, raw))
+        except AppendRefused:
+            raise self.engine.error(
+                "another server has claimed the log during the takeover"
+            ) from None
+
+
+async def take_over_with_data(
+    engine: LogConnection, parts: ShellParts, core: ExternalLogCore, *, force: bool
+) -> None:
+    """Take over for a copy, a replaced server or a learner. Also raises `Rejected`."""
+    lease_s = core.engine_lease_ticks * parts.settings.tick_ms / 1000
+    takeover = Takeover(engine, parts, core.config.cluster_id, lease_s)
+    await engine.validate_exists()
+    await takeover.evict(force=force)
+    owner = await takeover.perform(core.config.segment, await read_manifest(engine))
+    value = msgspec.json.encode(own_seat(parts, owner, core.durable_index))
+    await engine.call(lambda log: log.put(seat_key(core.id), value))

@@ -1,0 +1,212 @@
+"""Names in an engine: blank servers, copies, strangers, and the operator's takeover."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+
+import msgspec
+import pytest
+
+from registry.errors import EngineUnavailable, NotServing, Rejected
+from registry.raft.external_log.seats import Misfit, Owner, Seat, misfit
+from registry.raft.messages import Peer
+from registry.raft.ready import RaftRole
+from registry.state.base import ReadOptions
+from registry.state.kv import KvGet, KvSet
+from registry.storage.memory import MemoryStore
+from registry.storage.store import Batch
+from registry.testing.memory_engine import LogInMemory, MemoryEngine
+from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
+from support.waiting import until
+
+slow = pytest.mark.slow  # a server counts as dead after 1.8 s
+
+
+@pytest.fixture
+def engine() -> MemoryEngine:
+    return MemoryEngine()
+
+
+def servers(
+    engine: MemoryEngine, installation: int, count: int = 1, *, name: str = "", first: str = "one"
+) -> AbstractAsyncContextManager[LocalCluster]:
+    return cluster_of(
+        count,
+        engine=first,
+        engines={"one": engine},
+        installation=installation,
+        name=name,
+        hold_timeout_s=LONG_HOLD_S,
+    )
+
+
+@pytest.fixture
+async def old(engine: MemoryEngine) -> AsyncIterator[LocalCluster]:
+    async with servers(engine, 1) as cluster:
+        await write(cluster.members[0], b"old")
+        yield cluster
+
+
+async def write(member: LocalServer, value: bytes) -> None:
+    await until(lambda: member.driver.leader_id)
+    await member.server.write(KvSet(key=b"a", value=value))
+
+
+async def read(member: LocalServer, mode: str = "consistent") -> bytes | None:
+    found = (await member.server.read(KvGet(key=b"a"), ReadOptions(mode=mode))).value
+    return found and found.value
+
+
+async def says(member: LocalServer, text: str) -> None:
+    health = member.driver.engine_health
+    await until(lambda: text in health.refusal + health.error, text)
+
+
+def log_of(engine: MemoryEngine, member: LocalServer) -> LogInMemory:
+    return engine.logs[member.driver.configuration.segment.name]
+
+
+@asynccontextmanager
+async def copy_of(
+    engine: MemoryEngine, store: MemoryStore, *, born_at: int
+) -> AsyncIterator[LocalServer]:
+    """Run the server of installation 1 on this store, at another address."""
+    async with servers(MemoryEngine(), 1) as other:
+        member = other.members[0]
+        await until(lambda: member.driver.is_leader)
+        await other.kill(member)
+        member.store, member.born_at, member.engines = store, born_at, {"one": engine}
+        member.prepare(Peer(member.id, member.address))
+        other.start(member)
+        yield member
+
+
+def copied(member: LocalServer) -> MemoryStore:
+    store, batch = MemoryStore(), Batch()
+    for key, value in member.store.scan(b""):
+        batch.put(key, value)
+    store.write(batch)
+    return store
+
+
+OWN = Seat(owner_term=0, born_at=1, address="a:1", index=9)
+
+
+@pytest.mark.parametrize(
+    ("stored", "owner", "expected"),
+    [
+        (None, None, None),
+        (Seat(0, 1, "a:1", 7), None, None),
+        (Seat(0, 2, "a:1", 7), None, Misfit.COPY),
+        (Seat(0, 1, "a:1", 10), None, Misfit.COPY),
+        (Seat(0, 1, "b:1", 9), None, Misfit.MOVED),
+        (None, Owner("other", 5), Misfit.REPLACED),
+        (OWN, Owner("ours", 5), Misfit.REPLACED),
+        (Seat(0, 2, "b:1", 99), Owner("ours", 5, ("s",)), None),
+        (Seat(5, 2, "a:1", 9), Owner("ours", 5, ("s",)), Misfit.COPY),
+    ],
+)
+def test_seats(stored: Seat | None, owner: Owner | None, expected: Misfit | None) -> None:
+    assert misfit(OWN, stored, owner, "s", "ours") is expected
+
+
+async def test_each_name_has_its_own_cluster(engine: MemoryEngine, old: LocalCluster) -> None:
+    async with servers(engine, 2, name="other") as other:
+        assert await read(await other.leader()) is None
+    async with servers(engine, 3, first="") as on_raft:
+        with pytest.raises(EngineUnavailable, match=r'"dc1" belongs to .* log_engine_name'):
+            await (await on_raft.leader()).driver.prepare_seal("one")
+
+
+@slow
+@pytest.mark.parametrize("count", [1, 3])
+async def test_blank_servers_take_over(engine: MemoryEngine, old: LocalCluster, count: int) -> None:
+    former = old.members[0]
+    await old.kill(former)
+    async with servers(engine, 2, count) as new:
+        await until(lambda: all(each.driver.leader_id for each in new.members))
+        assert [await read(each) for each in new.members] == [b"old"] * count
+        listed = (await new.leader()).driver.configuration.servers
+        assert [each.id for each in listed] == [each.id for each in new.members]
+        old.restart(former)
+        await says(former, "other servers have taken over")
+        with pytest.raises(NotServing):
+            await read(former, "stale")
+
+
+@slow
+async def test_a_stranger_needs_the_command(engine: MemoryEngine, old: LocalCluster) -> None:
+    async with servers(engine, 2) as new:
+        stranger = new.members[0]
+        await says(stranger, '"dc1" is running there, on s1 at')
+        with pytest.raises(Rejected, match="alive in the engine: s1 at"):
+            await stranger.driver.take_over(force=False)
+        await until(lambda: "strangers" in log_of(engine, old.members[0]).items)
+        await old.kill(old.members[0])
+        await new.kill(stranger)
+        new.restart(stranger)  # its own log is now longer than the engine's snapshot
+        await says(stranger, "run: registry operator take-over")
+        await stranger.driver.take_over(force=False)
+        assert await read(stranger) == b"old"
+
+
+@slow
+async def test_a_log_that_was_left_is_not_revived(engine: MemoryEngine, old: LocalCluster) -> None:
+    driver, name = old.members[0].driver, old.members[0].driver.configuration.segment.name
+    await driver.change_configuration(await driver.prepare_seal(""))
+    async with servers(engine, 2) as new:
+        await says(new.members[0], "the cluster has moved to raft")
+        del engine.logs[name]
+        assert await read(new.members[0]) is None
+
+
+@slow
+@pytest.mark.parametrize("born_at", [2, 1], ids=["cp", "cloned disk"])
+async def test_a_copy_never_claims(engine: MemoryEngine, old: LocalCluster, born_at: int) -> None:
+    original = old.members[0]
+    store, log = copied(original), log_of(engine, original)
+    seat, index = f"seats/{original.id}", original.driver.last_index
+    await write(original, b"later")
+    await until(lambda: msgspec.json.decode(log.items[seat].value, type=Seat).index > index)
+    await old.kill(original)
+    before = log.epoch, dict(log.items)
+    async with copy_of(engine, store, born_at=born_at) as copy:
+        await says(copy, "its data directory is a copy")
+        await until(lambda: copy.driver.role is RaftRole.CANDIDATE)
+        assert (log.epoch, log.items) == before
+        old.restart(original)
+        assert await read(original) == b"later"
+
+
+@slow
+async def test_a_server_may_move_with_its_disk(engine: MemoryEngine, old: LocalCluster) -> None:
+    await old.kill(old.members[0])
+    async with copy_of(engine, old.members[0].store, born_at=1) as moved:
+        assert await read(moved) == b"old"
+
+
+@slow
+async def test_a_forced_takeover_stops_the_original(
+    engine: MemoryEngine, old: LocalCluster
+) -> None:
+    original = old.members[0]
+    with pytest.raises(Rejected, match="has a leader"):
+        await original.driver.take_over(force=True)
+    async with copy_of(engine, copied(original), born_at=2) as copy:
+        await says(copy, "it has seen the other running")
+        await copy.driver.take_over(force=True)
+        await until(lambda: copy.driver.is_leader)
+        assert await read(copy) == b"old"
+        await says(original, "replaced by one")
+
+
+async def test_a_leader_names_a_cluster_without_a_name(
+    engine: MemoryEngine, old: LocalCluster
+) -> None:
+    await old.kill(old.members[0])
+    names = engine.logs["names"].items
+    record = names.pop("dc1").value
+    old.restart(old.members[0])
+    await until(lambda: "dc1" in names)
+    assert names["dc1"].value == record
