@@ -65,7 +65,8 @@ def test_a_follower_with_the_old_password_is_current_and_unhealthy(
         for server in cluster.servers:
             configure(server, old)
         with cluster:
-            leader, (follower,) = cluster.leader(), cluster.followers()
+            leader = cluster.leader()
+            follower = next(each for each in cluster.servers if each is not leader)
             register(leader, "10.0.0.1")
             token = leader.client.put("/v1/acl/token", ROOT, json_body={}).json()
             wait_until(lambda: addresses(follower) == ["10.0.0.1"], "the first address")

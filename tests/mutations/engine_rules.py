@@ -1,8 +1,10 @@
 """The rules of log engines and of migrations."""
 
 from mutations.rule import Rule, Seed
+from registry.raft.external_log import relay
 from registry.raft.external_log.calls import EngineCalls
 from registry.raft.external_log.contacts import standing
+from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import LeaseHolder
 from registry.raft.external_log.trimming import Trimming
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
@@ -46,6 +48,16 @@ ENGINE_RULES = {
         "a leader that reaches only the engine stays, and marks the other agents as failed",
         [(standing, "if reaches_majority(own, voters):", "if True:")],
         Seed(0, "--seconds 1 --servers 3 --faults firewalled_leader"),
+    ),
+    "relay": Rule(
+        "a follower without the engine gets no entries from the leader",
+        [(ExternalLogCore._report, "self.wants_relay and self.takes_entries", "False")],
+        "server/test_engine_followers.py::test_a_follower_without_the_engine_is_current_but_unhealthy",
+    ),
+    "relay-history": Rule(
+        "a follower takes the leader's entries of another history",
+        [(relay.continues, " and not contradicts(log, request.entries)", "")],
+        "raft/test_external_log.py::test_relayed_entries_of_another_history_are_dropped",
     ),
     "lease-end": Rule(
         "a leader answers reads after its lease has expired",

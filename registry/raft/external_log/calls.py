@@ -143,6 +143,7 @@ class EngineCalls:
         while True:
             try:
                 self._health.described(await self._engine.describe())
+                await self._engine.call(lambda log: log.get("none"))  # `describe` may need no login
             except EngineUnavailable:
                 self.history.doubt()  # makes a follower read, which reports the error
             await asyncio.sleep(_CHECK_LEASES * self._lease_s)
