@@ -114,6 +114,8 @@ class TokenResolver:
     async def permissions(self, token: str, *, for_cache_hit: bool = False) -> Permissions:
         """Return the permissions of a token; "" is anonymous. Raises `TokenNotFound`, `Overloaded`.
 
+        On a server that has stopped answering it raises `NotServing`.
+
         `for_cache_hit`: they only decide whether the token gets a result that it has had before.
         Then `extend-cache` applies as soon as the servers are slow, and not after the hold time.
         """
@@ -173,9 +175,9 @@ class TokenResolver:
         return kept.permissions
 
     def _while_down(self, token: str, error: Unavailable) -> Permissions:
-        policy = self._acl.down_policy
         if self._is_server and isinstance(error, NotServing):
-            policy = "deny"  # this is no outage: the other servers may have deleted the token
+            raise error  # this is no outage: the other servers may have deleted the token
+        policy = self._acl.down_policy
         if self._log_limiter.admits():
             logger.warning("cannot resolve tokens: down_policy=%s error=%s", policy, error)
         if policy == "allow":

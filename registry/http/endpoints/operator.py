@@ -128,7 +128,7 @@ async def transfer_leader(request: ApiRequest) -> TransferObject:
 async def log_status(request: ApiRequest) -> LogStatusObject:
     """Return the log engine and its state as one server sees it, also without a leader."""
     facts = await request.agent.backend.ask(FactsCall())
-    if facts.log.serving:  # otherwise all tokens are denied; the server has hidden the details
+    if facts.log.serving:  # otherwise only `FactsCall` can check the token
         (await request.agent.permissions()).validate("operator", "", "read")
     return LogStatusObject.of(facts.log)
 

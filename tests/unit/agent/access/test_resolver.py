@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from registry.agent.access.resolver import TokenResolver
 from registry.agent.access.tokens import AgentTokens
 from registry.config.values import Acl, AgentConfig, Tokens
-from registry.errors import NoLeader, Overloaded, TokenNotFound
+from registry.errors import NoLeader, NotServing, Overloaded, TokenNotFound
 from registry.state.acl.grants import Grant, ResolveToken, RuleText
 from registry.state.base import ReadOptions, ReadResult
 from support.local_agent import SECOND, running
@@ -87,6 +87,15 @@ async def test_the_state_of_a_server_without_leader_is_a_cache(policy: str, allo
     cluster = Cluster(server=True, down_policy=policy)
     cluster.has_leader = False
     assert await cluster.allows() == allowed
+
+
+@pytest.mark.parametrize("policy", ["allow", "extend-cache"])
+async def test_a_server_that_has_stopped_answering_accepts_no_token(policy: str) -> None:
+    cluster = Cluster(server=True, down_policy=policy)
+    assert await cluster.allows()
+    cluster.error = NotServing()
+    with pytest.raises(NotServing):
+        await cluster.allows()
 
 
 async def test_async_cache_answers_first_and_renews_afterwards() -> None:
