@@ -5,6 +5,8 @@ from registry.raft.external_log import relay
 from registry.raft.external_log.calls import EngineCalls
 from registry.raft.external_log.contacts import standing
 from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.generations import Generations
+from registry.raft.external_log.history import History
 from registry.raft.external_log.holder import LeaseHolder
 from registry.raft.external_log.trimming import Trimming
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
@@ -58,6 +60,22 @@ ENGINE_RULES = {
         "a follower takes the leader's entries of another history",
         [(relay.continues, " and not contradicts(log, request.entries)", "")],
         "raft/test_external_log.py::test_relayed_entries_of_another_history_are_dropped",
+    "lost-tail": Rule(
+        "a new leader does not ask the other servers where their logs end",
+        [
+            (
+                History.validate_candidate,
+                "if self.inquiry.ahead or self._is_in_grace:",
+                "if False:",
+            ),
+            (History.may_lead, "generation = self._generations.highest", "return True"),
+        ],
+        Seed(0, "--seconds 1 --servers 3 --faults lost_tail"),
+    ),
+    "former-primary": Rule(
+        "a server uses a primary of an earlier generation",
+        [(Generations.validate, "if found < self.highest:", "if False:")],
+        Seed(1, "--seconds 1 --servers 3 --faults former_primary"),
     ),
     "lease-end": Rule(
         "a leader answers reads after its lease has expired",
