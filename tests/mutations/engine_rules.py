@@ -60,6 +60,7 @@ ENGINE_RULES = {
         "a follower takes the leader's entries of another history",
         [(relay.continues, " and not contradicts(log, request.entries)", "")],
         "raft/test_external_log.py::test_relayed_entries_of_another_history_are_dropped",
+    ),
     "lost-tail": Rule(
         "a new leader does not ask the other servers where their logs end",
         [

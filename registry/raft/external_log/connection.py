@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from typing import TypeVar
 
+import msgspec
+
 from registry.errors import EngineUnavailable, RegistryError
 from registry.hooks import AppendRefused, EngineDescription, ExternalLog, LogTrimmed
 from registry.raft.external_log.records import first_record
@@ -91,6 +93,16 @@ class LogConnection:
             self._limit_s = _CLOSE_LIMIT_S
             with suppress(EngineUnavailable):
                 await self.call(lambda log: log.close())
+
+
+async def read_item(engine: LogConnection, key: str, kind: type[T]) -> tuple[T | None, int]:
+    """The value of an item in JSON and its version, or else None and 0."""
+    if (item := await engine.call(lambda log: log.get(key))) is None:
+        return None, 0
+    try:
+        return msgspec.json.decode(item.value, type=kind), item.version
+    except msgspec.DecodeError:
+        raise engine.error(f"its item {key} is damaged; delete it") from None
 
 
 def _described(error: Exception) -> str:

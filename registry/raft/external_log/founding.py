@@ -18,13 +18,12 @@ import msgspec
 
 from registry.errors import EngineUnavailable, RegistryError, Rejected
 from registry.raft.core import RaftCore
-from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.connection import LogConnection, read_item
 from registry.raft.external_log.holder import LEASE_FACTOR
 from registry.raft.external_log.loading import SnapshotLoader
 from registry.raft.external_log.migration import LIMIT_S, create_log
 from registry.raft.external_log.names import ClusterName, NameRecord, length_up_to_two
 from registry.raft.external_log.presence import living_servers
-from registry.raft.external_log.seats import read_item
 from registry.raft.external_log.takeover import Takeover, listed
 from registry.raft.membership import Seal
 from registry.raft.ready import RaftRole

@@ -13,7 +13,8 @@ import math
 import msgspec
 from msgspec.structs import replace
 
-from registry.raft.external_log.connection import LogConnection
+from registry.hooks import LogTrimmed
+from registry.raft.external_log.connection import LogConnection, read_item
 from registry.raft.shell.disk import DiskLog
 
 _KEY = "generation"
@@ -66,8 +67,10 @@ class Generations:
         """Raise `EngineUnavailable` if the engine is a former primary."""
         if not (count := (await self._engine.describe()).generation):
             return
-        item = await self._engine.call(lambda log: log.get(_KEY))
-        stored = msgspec.json.decode(item.value, type=_Stored) if item else _Stored()
+        item, version = await read_item(self._engine, _KEY, _Stored)
+        if item is None and await self._is_empty():  # it gets its generation from `begin`
+            return
+        stored = item or _Stored()
         found = stored.of_log + max(0, count - stored.of_engine)
         if found < self.highest:
             reason = _FORMER.format(host=self._engine.host, found=found, highest=self.highest)
@@ -75,12 +78,18 @@ class Generations:
         self._present = found
         self.learn(found)
         if count != stored.of_engine:
-            await self._store(_Stored(found, count), item.version if item else 0)
+            await self._store(_Stored(found, count), version)
 
     async def begin(self) -> None:
         """Give an empty database the next generation, before it receives the log."""
         if count := (await self._engine.describe()).generation:
             await self._store(_Stored(self.highest + 1, count), None)
+
+    async def _is_empty(self) -> bool:
+        try:
+            return not await self._engine.call(lambda log: log.read(1))
+        except LogTrimmed:
+            return False
 
     async def _store(self, stored: _Stored, version: int | None) -> None:
         value = msgspec.json.encode(stored)

@@ -17,13 +17,12 @@ import logging
 from collections.abc import Awaitable
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 
 from registry.errors import EngineUnavailable
 from registry.hooks import ExternalLog
-from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.connection import LogConnection, read_item
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.generations import Generations
 from registry.raft.external_log.names import ClusterName, NameRecord
@@ -33,8 +32,6 @@ from registry.raft.shell.reports import EngineHealth
 from registry.runtime.tasks import is_set_within
 
 logger = logging.getLogger("registry.raft")
-
-T = TypeVar("T")
 
 OWNER_KEY, _SEATS = "owner", "seats/"
 
@@ -93,16 +90,6 @@ def misfit(
     if stored.born_at != own.born_at or stored.index > own.index:
         return Misfit.COPY
     return Misfit.MOVED if stored.address != own.address else None
-
-
-async def read_item(engine: LogConnection, key: str, kind: type[T]) -> tuple[T | None, int]:
-    """The value of an item in JSON and its version, or else None and 0."""
-    if (item := await engine.call(lambda log: log.get(key))) is None:
-        return None, 0
-    try:
-        return msgspec.json.decode(item.value, type=kind), item.version
-    except msgspec.DecodeError:
-        raise engine.error(f"its item {key} is damaged; delete it") from None
 
 
 def seat_key(server_id: str) -> str:

@@ -16,11 +16,11 @@ import msgspec
 from registry.errors import Rejected
 from registry.hooks import AppendRefused
 from registry.raft.external_log import records
-from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.connection import LogConnection, read_item
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.names import LogEnd, read_end
 from registry.raft.external_log.presence import Presence, living_servers
-from registry.raft.external_log.seats import OWNER_KEY, Owner, Seat, own_seat, read_item, seat_key
+from registry.raft.external_log.seats import OWNER_KEY, Owner, Seat, own_seat, seat_key
 from registry.raft.external_log.snapshots import Manifest, read_manifest
 from registry.raft.membership import encode_configuration, voter_ids
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, Segment

@@ -159,9 +159,10 @@ async def test_a_snapshot_replaces_entries_that_no_server_has(is_empty: bool) ->
 
 async def test_no_server_fills_a_copy_that_only_it_uses() -> None:
     async with scene_of(2) as scene:
-        copy, (first, second) = scene.database.copy("copy", 1), scene.cluster.members
+        copy = scene.database.copy("copy", 1)
         await scene.write()
         await scene.stop()
+        second, first = sorted(scene.cluster.members, key=lambda each: each.driver.last_index)
         log = scene.log_in(copy)
         before = log.end, log.epoch
         with patch.object(scene.log_in(scene.database), "claim", AsyncMock(return_value=0)):
@@ -221,3 +222,19 @@ async def test_a_leader_on_a_former_primary_learns_of_the_failover() -> None:
         await asyncio.gather(
             reports(leader, "first is a former primary"), until(lambda: not leader.driver.is_leader)
         )
+
+
+async def test_a_server_does_not_continue_a_log_that_has_lost_its_seal() -> None:
+    async with scene_of() as scene:
+        await scene.cluster.kill(late := await scene.cluster.follower())
+        standby = scene.database.copy("standby", 2)
+        driver = (await scene.cluster.leader()).driver
+        await driver.change_configuration(await driver.prepare_seal(""))
+        await scene.write()
+        log = standby.open(late.driver.configuration.segment.name)
+        end = log.end
+        with patch("registry.raft.shell.compaction.Compaction.send_snapshots"):
+            scene.start(standby, late)
+            await reports(late, "lacks entries up to")
+        await until(lambda: not scene.missing(late))
+        assert log.end == end
