@@ -53,12 +53,15 @@ JOBS_MAX = 12
 ALLOWED = {"enable_script_checks": True, "disable_remote_exec": False}
 # It waits a minute until a token expires, so only the campaign replays it.
 SLOW_AREA = "token-expiry"
+# A replay starts several servers with one command, and each must begin with an empty log.
+OWN_NAME = shlex.join(["sh", "-c", r'exec "$@" -hcl=log_engine_name=\"$(date +%s)-$$\"', "sh"])
 
 
 def agent_command(program: str, mode: str) -> str:
     if mode == "dev" and CHOSEN != "raft":
         pytest.skip(f"only servers with a data directory are replayed on {CHOSEN}")
-    return f"{program} {MODES[mode]} {shlex.join(chosen_arguments())}"
+    prefix = "" if CHOSEN == "raft" else f"{OWN_NAME} "
+    return f"{prefix}{program} {MODES[mode]} {shlex.join(chosen_arguments())}"
 
 
 def engine_case() -> list[Recording]:

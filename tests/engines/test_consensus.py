@@ -12,7 +12,7 @@ from registry.errors import NotLeader, OutcomeUnknown
 from registry.raft.shell.settings import RaftSettings
 from registry.state.base import ReadOptions
 from registry.state.kv import KvCas, KvGet, KvSet
-from support.chosen_engine import shared_engine
+from support.chosen_engine import new_name, shared_engine
 from support.servers import LocalCluster, LocalServer, cluster_of
 from support.waiting import until
 
@@ -31,7 +31,7 @@ async def cluster(
 ) -> AsyncIterator[LocalCluster]:
     name = "" if request.param == "raft" else request.param
     engines = {name: shared_engine(name)} if name else {}
-    async with cluster_of(3, raft=timing, engine=name, engines=engines) as cluster:
+    async with cluster_of(3, raft=timing, engine=name, engines=engines, name=new_name()) as cluster:
         leader = await cluster.leader()
         await leader.server.write(KvSet(key=b"a", value=b"first"))
         assert leader.driver.configuration.segment.engine == name

@@ -16,7 +16,7 @@ import pytest
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.campaign import IS_LONG, assert_in_time
-from support.chosen_engine import shared_engine
+from support.chosen_engine import name_argument, shared_engine
 from support.engines import engine_of
 from support.history_load import HistoryLoad, wait_for_equal_state
 from support.kv_load import RetryingClient
@@ -58,6 +58,7 @@ async def migrate(cluster: AgentCluster, load: HistoryLoad, agent: AgentProcess,
 @pytest.mark.parametrize("multiplier", [DEFAULT_MULTIPLIER, *([1] if IS_LONG else [])])
 async def test_clients_see_only_a_short_pause(tmp_path: Path, multiplier: int) -> None:
     arguments = shared_engine("postgres").arguments + shared_engine("etcd").arguments
+    arguments += (name_argument(),)
     config = {"performance": {"raft_multiplier": multiplier}}
     with AgentCluster(tmp_path, clients=1, config=config, server_arguments=arguments) as cluster:
         client = cluster.clients[0].client

@@ -5,9 +5,11 @@ from registry.raft.external_log import relay
 from registry.raft.external_log.calls import EngineCalls
 from registry.raft.external_log.contacts import standing
 from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.founding import Founding
 from registry.raft.external_log.generations import Generations
 from registry.raft.external_log.history import History
 from registry.raft.external_log.holder import LeaseHolder
+from registry.raft.external_log.seats import misfit
 from registry.raft.external_log.trimming import Trimming
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.testing.memory_engine import LogInMemory
@@ -69,7 +71,7 @@ ENGINE_RULES = {
                 "if self.inquiry.ahead or self._is_in_grace:",
                 "if False:",
             ),
-            (History.may_lead, "generation = self._generations.highest", "return True"),
+            (History.may_lead, "generation = self.generations.highest", "return True"),
         ],
         Seed(0, "--seconds 1 --servers 3 --faults lost_tail"),
     ),
@@ -77,6 +79,16 @@ ENGINE_RULES = {
         "a server uses a primary of an earlier generation",
         [(Generations.validate, "if found < self.highest:", "if False:")],
         Seed(1, "--seconds 1 --servers 3 --faults former_primary"),
+    ),
+    "seat": Rule(
+        "a copy of a data directory uses the log of its original",
+        [(misfit, "stored.born_at != own.born_at or stored.index > own.index", "False")],
+        Seed(1, "--seconds 1 --faults copied_cluster"),
+    ),
+    "name": Rule(
+        "blank servers start an empty cluster beside a complete log",
+        [(Founding._has_data, "return length > 1", "return False")],
+        "server/test_engine_takeover.py::test_blank_servers_take_over",
     ),
     "lease-end": Rule(
         "a leader answers reads after its lease has expired",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import uuid
 from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
@@ -38,9 +39,18 @@ def shared_engine(name: str) -> RunningEngine:
     return stack.enter_context(running_engine(name))
 
 
+def new_name() -> str:
+    """For a cluster on a shared engine, which would otherwise take over an earlier test's log."""
+    return uuid.uuid4().hex
+
+
+def name_argument() -> str:
+    return f'-hcl=log_engine_name="{new_name()}"'
+
+
 def chosen_arguments() -> tuple[str, ...]:
     """The flags with which a server starts a new cluster on the chosen engine."""
-    return () if CHOSEN == "raft" else shared_engine(CHOSEN).founding_arguments
+    return () if CHOSEN == "raft" else (*shared_engine(CHOSEN).founding_arguments, name_argument())
 
 
 class ClusterOnChosenEngine(AgentCluster):

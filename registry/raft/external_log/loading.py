@@ -35,7 +35,7 @@ class SnapshotLoader:
         return manifest
 
     async def load(self, engine: LogConnection, manifest: Manifest) -> None:
-        """Replace the local state and log. The server must belong to the manifest's cluster."""
+        """Replace the local state and log."""
         meta = manifest.meta
         if manifest != self._damaged:
             logger.info("loading a snapshot from the log engine; index=%d", meta.index)

@@ -8,6 +8,7 @@ clock, so no clocks are compared, and it must watch for a while before it knows 
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -113,10 +114,13 @@ class Survey:
         That takes half a lease if all are alive, and `SILENT_LEASES` if one is dead. Raises
         `EngineUnavailable`.
         """
-        await self.look()
-        while not (self.is_complete or any(map(is_enough, self.alive))):
-            await asyncio.sleep(self._pause_s)
+        for looks in itertools.count(1):
             await self.look()
+            # What has stalled this reader may have stalled the writers too, so time is no proof.
+            is_sure = self.is_complete and (looks > _LOOKS or not self._dead)
+            if is_sure or any(map(is_enough, self.alive)):
+                return
+            await asyncio.sleep(self._pause_s)
 
     async def delete_dead(self) -> None:
         """Delete the items of dead processes. One that was only paused writes its item again."""

@@ -26,7 +26,7 @@ from registry.raft.external_log.connection import LogConnection, read_item
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.generations import Generations
 from registry.raft.external_log.names import ClusterName, NameRecord
-from registry.raft.external_log.presence import Survey
+from registry.raft.external_log.presence import Presence, Survey
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
 from registry.runtime.tasks import is_set_within
@@ -115,7 +115,9 @@ class SeatKeeper:
         self._engine, self._parts, self._core, self._health = engine, parts, core, health
         self._lease_s = core.engine_lease_ticks * parts.settings.tick_ms / 1000
         self._survey: Survey | None = None  # while the seat does not fit
-        self._has_twin = False
+        #: The renewals that another process with this id has made meanwhile, up to two. A single
+        #: one may be a late call of this server's previous run.
+        self._twin_signs: list[Presence] = []
         self._misfit: Misfit | None = None
         self._generations = generations
         self._lost = asyncio.Event()
@@ -159,7 +161,7 @@ class SeatKeeper:
             lambda log: log.put(key, value, version=version)
         ):
             return await self.renew()
-        self._survey, self._has_twin = None, False
+        self._survey, self._twin_signs = None, []
         self._health.resume_serving(_CAUSE)
         return True
 
@@ -169,11 +171,13 @@ class SeatKeeper:
         self._survey = survey = self._survey or Survey(self._engine, self._lease_s)
         await survey.look()
         address = self._parts.node.address
-        self._has_twin |= any(
-            each.id == core.id and each.address != address for each in survey.alive
-        )
-        if self._has_twin:
-            return Misfit.TWIN if found is not Misfit.REPLACED else found
+        twin = next((e for e in survey.alive if e.id == core.id and e.address != address), None)
+        if twin and len(self._twin_signs) < 2 and all(twin is not e for e in self._twin_signs):
+            self._twin_signs.append(twin)
+        if len(self._twin_signs) == 2 and found is not Misfit.REPLACED:
+            return Misfit.TWIN
+        if twin or len(self._twin_signs) == 2:
+            return found
         # A leader has a seat itself, and sends its heartbeats to one process for each id.
         is_led = core.leader_id not in (None, core.id) and core.term > (owner.term if owner else 0)
         return None if is_led or (found is Misfit.MOVED and survey.is_complete) else found

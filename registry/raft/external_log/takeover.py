@@ -132,6 +132,8 @@ async def take_over_with_data(
     engine: LogConnection, parts: ShellParts, core: ExternalLogCore, *, force: bool
 ) -> None:
     """Take over for a copy, a replaced server or a learner. Also raises `Rejected`."""
+    if core.is_diverged:
+        raise Rejected("this server has another history than the engine; see its log")
     lease_s = core.engine_lease_ticks * parts.settings.tick_ms / 1000
     takeover = Takeover(engine, parts, core.config.cluster_id, lease_s)
     await engine.validate_exists()

@@ -184,15 +184,6 @@ class RaftDriver:
         """Return once the engine of this segment holds the whole state."""
         await self._segments.wait_for_snapshot(segment)
 
-    async def load_from_engine(self, engine: str, name: str) -> None:
-        """Give a blank server the cluster id, the state and the list of servers of this log's
-        snapshot. It then follows the log. Repeat the call if the server is still blank.
-
-        Raises `EngineUnavailable`, also if the log has no usable snapshot, and `Rejected` if this
-        server belongs to another cluster.
-        """
-        await self._segments.load_snapshot(Segment(engine=engine, name=name), self.adopt_cluster)
-
     @property
     def outage(self) -> str:
         """Why the log engine keeps this server from writing, for any client; "" if it does not."""

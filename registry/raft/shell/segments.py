@@ -123,11 +123,3 @@ class SegmentWork:
     async def wait_for_snapshot(self, segment: Segment) -> None:
         async with connected(self._parts, segment) as engine:
             await wait_for_snapshot(engine, self._loader)
-
-    async def load_snapshot(
-        self, segment: Segment, adopt: Callable[[str], Awaitable[None]]
-    ) -> None:
-        async with connected(self._parts, segment) as engine:
-            manifest = await self._loader.find(engine)
-            await adopt(manifest.cluster_id)
-            await self._loader.load(engine, manifest)

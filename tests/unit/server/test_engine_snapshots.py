@@ -17,6 +17,7 @@ import pytest
 from registry.errors import EngineUnavailable, TimedOut
 from registry.hooks import ExternalLog, Item
 from registry.raft.external_log import trimming
+from registry.raft.external_log.migration import connected
 from registry.raft.external_log.snapshots import MANIFEST_KEY, PIECES, Manifest
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
@@ -101,7 +102,10 @@ class Blank:
         )
 
     async def load(self) -> None:
-        await self.driver.load_from_engine(self._segment.engine, self._segment.name)
+        """Load as after a takeover, but without waiting for the former servers' silence."""
+        loader = self.driver._segments._loader
+        async with connected(self.driver._parts, self._segment) as engine:
+            await loader.load(engine, await loader.find(engine))
 
 
 @asynccontextmanager
