@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
+from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.chosen_engine import skip_without
@@ -20,9 +22,16 @@ def write_keys(server: AgentProcess) -> None:
         server.client.put(f"/v1/kv/{key}", body=b"1", timeout=60)
 
 
+def has(server: AgentProcess, key: str) -> bool:
+    with suppress(ApiError):
+        return bool(server.client.get(f"/v1/kv/{key}?stale").json())
+    return False
+
+
 def assert_repaired(cluster: AgentCluster, asked: AgentProcess) -> None:
     assert asked.client.get("/v1/kv/lost/?keys&consistent", timeout=60).json() == KEYS
     asked.client.put("/v1/kv/after", body=b"1", timeout=60)
+    wait_until(lambda: all(has(each, "after") for each in cluster.running), "the last key")
     wait_for_equal_state(cluster.running)
     assert any("appended entries again" in each.log_path.read_text() for each in cluster.servers)
 
@@ -41,12 +50,12 @@ def test_a_promoted_standby_gets_the_writes_that_it_lacks(tmp_path: Path) -> Non
         with new, AgentCluster(tmp_path, config=CONFIG, server_arguments=arguments) as cluster:
             leader, (late, holder) = cluster.leader(), cluster.followers()
             leader.client.kv_put("before", b"1")
-            wait_for_equal_state(cluster.servers)
+            wait_until(lambda: has(late, "before"), "a follower with a key")
             late.kill()
             old.wait_for(new)
             new.stop()
             write_keys(leader)
-            wait_for_equal_state([leader, holder])
+            wait_until(lambda: has(holder, KEYS[-1]), "a follower with all keys")
             old.stop(crash=True)
             leader.kill()
             new.promote()
