@@ -12,6 +12,7 @@ from registry.raft.external_log.holder import LeaseHolder
 from registry.raft.external_log.seats import misfit
 from registry.raft.external_log.trimming import Trimming
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
+from registry.raft.shell.reports import EngineHealth
 from registry.testing.memory_engine import LogInMemory
 
 _APPEND_RULE = "(epoch, first) != (self.epoch, self.end + 1)"
@@ -52,6 +53,11 @@ ENGINE_RULES = {
         "a leader that reaches only the engine stays, and marks the other agents as failed",
         [(standing, "if reaches_majority(own, voters):", "if True:")],
         Seed(0, "--seconds 1 --servers 3 --faults firewalled_leader"),
+    ),
+    "left-behind": Rule(
+        "a follower without the engine serves its old state without end",
+        [(EngineHealth.exchange_with, "bool(self.error) and", "False and")],
+        Seed(0, "--seconds 1 --faults follower_without_engine"),
     ),
     "relay": Rule(
         "a follower without the engine gets no entries from the leader",

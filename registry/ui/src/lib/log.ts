@@ -48,6 +48,7 @@ export const logText = words(
     refusing: "This server answers no requests, not even stale reads or DNS.",
     cannotUse: "{name} cannot use the engine:",
     unsafe: "The set-up of the log engine {engine} is unsafe",
+    without: "Without the engine",
     host: "Host",
   },
   {
@@ -62,6 +63,7 @@ export const logText = words(
     refusing: "此服务器不响应任何请求，包括 stale 读取和 DNS。",
     cannotUse: "{name} 无法使用引擎：",
     unsafe: "日志引擎 {engine} 的配置不安全",
+    without: "无法使用引擎",
     host: "主机",
   },
 );

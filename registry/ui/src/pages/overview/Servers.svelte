@@ -10,6 +10,7 @@
   const list = $derived(Object.values(servers.Servers).sort((a, b) => collator.compare(a.Name, b.Name)));
 
   function role(server: Server): string {
+    if (server.LogEngine?.Problem) return logText("without");
     if (!server.Healthy) return t("unhealthy");
     return t(server.Status === "leader" ? "leader" : server.Status === "voter" ? "follower" : "nonvoter");
   }

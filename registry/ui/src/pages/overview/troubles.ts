@@ -59,7 +59,7 @@ function fromServers({ servers, outage, log }: Now): Trouble[] {
       ...base,
       id: `server:${server.ID}`,
       title: server.Name,
-      about: t("server"),
+      about: server.LogEngine?.Problem ? logText("without") : t("server"),
       lines: [plainLine(server.LogEngine?.Problem || contact(server.LastContact))],
     }));
 }
