@@ -115,6 +115,14 @@ CAMPAIGNS = {
     "engine-conformance": Campaign(
         "the recorded HTTP conversations and the cluster tests on PostgreSQL and etcd", _on_engines
     ),
+    "engine-disaster": Campaign(
+        "all servers and their disks are lost under load; new ones serve 100,000 keys in 30 s",
+        _tests("tests/engines/test_disaster.py -s"),
+    ),
+    "engine-size": Campaign(
+        "30 minutes of writes each on PostgreSQL and a default etcd; their size stays bounded",
+        _tests("tests/engines/test_size.py -s"),
+    ),
     "failover": Campaign(
         "kill the leader 50 times under load, and restart each agent 10 times",
         _tests("tests/cluster/test_failover.py tests/cluster/test_server_kill.py -s"),

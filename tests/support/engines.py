@@ -116,7 +116,7 @@ class RunningEngine:
 
 
 @contextmanager
-def running_engine(name: str, **options: int) -> Iterator[RunningEngine]:
+def running_engine(name: str, **options: Any) -> Iterator[RunningEngine]:
     """Run a new "postgres" or "etcd" until the block ends."""
     with ExitStack() as stack:
         root = Path(stack.enter_context(TemporaryDirectory(prefix=f"registry-{name}-")))

@@ -80,7 +80,8 @@ class LocalEtcd:
 
     def size_bytes(self, member: int = 0) -> int:
         """The size of a member's database, which the quota limits."""
-        return (self._directory / f"etcd-{member}/member/snap/db").stat().st_size
+        metrics = self._get(member, "/metrics")
+        return int(float(metrics.split("\netcd_mvcc_db_total_size_in_bytes ")[1].split()[0]))
 
     def kill(self, member: int) -> None:
         process = self._processes.pop(member)
