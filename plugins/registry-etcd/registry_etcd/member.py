@@ -66,9 +66,9 @@ class EtcdRefused(EtcdError):
 def read_quota_bytes(endpoint: str, settings: Settings) -> int:
     """Return a member's quota, or 0 if it is unknown; blocks.
 
-    Before etcd 3.6, only the metrics have it.
+    Before etcd 3.6, only the metrics have it. Raises `TimeoutError` if the member is slow.
     """
-    with suppress(OSError, HTTPException, ValueError):
+    try:
         address = urlsplit(endpoint).netloc
         connection = HTTPConnection(address, timeout=1)
         if settings.uses_tls:
@@ -80,6 +80,10 @@ def read_quota_bytes(endpoint: str, settings: Settings) -> int:
             connection.request("GET", "/metrics")
             if found := _QUOTA_METRIC.search(connection.getresponse().read(4 << 20)):
                 return int(float(found[1]))
+    except TimeoutError:
+        raise
+    except (OSError, HTTPException, ValueError):
+        pass  # a proxy may pass only gRPC
     return 0
 
 

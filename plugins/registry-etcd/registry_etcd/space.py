@@ -9,6 +9,7 @@ under one prefix share it.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import msgspec
 
@@ -41,7 +42,10 @@ class Space:
     def __init__(self, client: EtcdClient, settings: Settings) -> None:
         self._client, self._settings = client, settings
         self._key = settings.prefix.encode() + b"compaction"
-        self._quota: tuple[object, int] = (None, 0)  # a connection, and its member's quota
+        self._quota: tuple[object, int] = (
+            None,
+            _DEFAULT_QUOTA_BYTES,
+        )  # a connection, and its member's quota
         self._checked_revision = 0
         self._refusal = ""
         self._task: asyncio.Task[None] | None = None
@@ -108,6 +112,7 @@ class Space:
         status = wire.status(await self._client.call("Maintenance/Status", b""))
         member = await self._client.member()
         if self._quota[0] is not member:
-            found = await asyncio.to_thread(read_quota_bytes, member.endpoint, self._settings)
-            self._quota = member, found or self._quota[1] or _DEFAULT_QUOTA_BYTES
+            with suppress(TimeoutError):  # the next call asks again
+                found = await asyncio.to_thread(read_quota_bytes, member.endpoint, self._settings)
+                self._quota = member, found or self._quota[1]
         return status, self._quota[1]

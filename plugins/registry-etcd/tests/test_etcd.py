@@ -7,8 +7,10 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, aclosing, suppress
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -243,6 +245,12 @@ async def test_without_compactions_a_warning_comes_first(tmp_path: Path, log_on:
         assert await has_history(etcd, first)
 
 
+async def test_a_late_quota_is_read_again(etcd: LocalEtcd, log_on: Opener) -> None:
+    log = log_on(etcd)
+    with patch("registry_etcd.space.read_quota_bytes", side_effect=[TimeoutError, 1]):
+        assert [len((await log.describe()).warnings) for _ in range(3)] == [0, 1, 1]
+
+
 async def test_a_user_with_permissions_for_the_prefix(tmp_path: Path, log_on: Opener) -> None:
     user = {"user": "registry", "password": "sesame"}
     with LocalEtcd(tmp_path, arguments=["--bcrypt-cost=4"]) as etcd:
@@ -312,7 +320,8 @@ async def test_tls_verifies_both_sides(tmp_path: Path, log_on: Opener) -> None:
     with LocalEtcd(tmp_path, arguments=arguments) as etcd:
         await (await begin(log_on(etcd, **good))).wait(0)
         [url] = etcd.settings["endpoints"]
-        assert read_quota_bytes(url, Settings(**etcd.settings | good)) == 2 << 30
+        read_quota = partial(read_quota_bytes, url, Settings(**etcd.settings | good))
+        assert await retried(lambda: asyncio.to_thread(read_quota)) == 2 << 30
         for wrong, reason in [
             (good | {"ca_file": other["ca_file"]}, "CERTIFICATE_VERIFY_FAILED"),
             (good | {"endpoints": [url.replace("127.0.0.1", "localhost")]}, "localhost"),
