@@ -344,7 +344,9 @@ class RaftCore:
         next sync, which makes the change of the segment durable."""
         self._handed_hard_state = self._replica.durable_hard_state = HardState()
         self._abstains_until = former._abstains_until - former._replica.now
-        if (ticks := former.last_contact_ticks) is not None:
+        # Contact among blank servers says nothing about the age of a state that they take over.
+        was_blank = former.configuration.segment.engine and not former.configuration.segment.name
+        if (ticks := former.last_contact_ticks) is not None and not was_blank:
             self._led_at = -ticks
         has_led = former.role is RaftRole.LEADER or self._replica.voters == (self.id,)
         # Stickiness protects a lease, and no leader can have one before the segment's first term.

@@ -88,7 +88,7 @@ ENGINE_RULES = {
     ),
     "seat": Rule(
         "a copy of a data directory uses the log of its original",
-        [(misfit, "stored.born_at != own.born_at or stored.index > own.index", "False")],
+        [(misfit, "if stored is None:", "if True:")],
         Seed(1, "--seconds 1 --faults copied_cluster"),
     ),
     "name": Rule(

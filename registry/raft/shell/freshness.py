@@ -49,7 +49,7 @@ class Freshness:
             if self._state.is_leader:
                 return 0
             ticks = self._state.core.last_contact_ticks
-            if ticks is None or not self._state.is_running:
+            if ticks is None or not self._state.is_serving:
                 return NEVER_MS
             self._contact_at_s = self._ticks.time_of(ticks)
         return int((self._clock() - self._contact_at_s) * 1000)

@@ -844,7 +844,7 @@ class TestThreeServers:
         snapshots, meta = driver._parts.snapshots, SnapshotMeta("2-9-ab", 9, 2, later)
         meta = write_snapshot(snapshots, meta, source.dump(store.snapshot()))
         async with running(driver):
-            await driver._loop.compaction._snapshot_received(meta, "b")
+            await driver._loop.compaction.offer(meta, "b")
             assert trio.words("a") == [b"x"]
             await until(lambda: snapshots.latest() is None)
 
@@ -937,11 +937,11 @@ class TestThreeServers:
             view = store.snapshot()
             meta = write_snapshot(snapshots, ahead, WordMachine(store).dump(view))
             # This server leads now, so it does not need the prepared snapshot.
-            await leader._loop.compaction._snapshot_received(meta, "b")
+            await leader._loop.compaction.offer(meta, "b")
             assert isinstance(store, CountingStore)
             assert store.staged == 1
             old = msgspec.structs.replace(meta, index=1)
-            await leader._loop.compaction._snapshot_received(old, "b")
+            await leader._loop.compaction.offer(old, "b")
             assert store.staged == 1, "an old snapshot is not staged"
             await leader.propose(b"y")
 

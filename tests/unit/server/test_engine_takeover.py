@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 import msgspec
 import pytest
 
-from registry.errors import EngineUnavailable, NotServing, Rejected
+from registry.errors import EngineUnavailable, NoLeader, NotServing, Rejected
 from registry.raft.external_log.seats import Misfit, Owner, Seat, misfit
 from registry.raft.messages import Peer
 from registry.raft.ready import RaftRole
@@ -149,6 +149,20 @@ async def test_a_stranger_needs_the_command(engine: MemoryEngine, old: LocalClus
         await says(stranger, "run: registry operator take-over")
         await stranger.driver.take_over(force=False)
         assert await read(stranger) == b"old"
+
+
+@slow
+@pytest.mark.parametrize("count", [1, 3])
+async def test_waiting_servers_do_not_answer_from_their_empty_state(
+    engine: MemoryEngine, old: LocalCluster, count: int
+) -> None:
+    async with cluster_of(
+        count, engine="one", engines={"one": engine}, installation=2, hold_timeout_s=0.01
+    ) as new:
+        await until(lambda: any(each.driver.engine_health.error for each in new.members))
+        for member in new.members:
+            with pytest.raises(NoLeader):
+                await read(member, "stale")
 
 
 @slow
