@@ -38,10 +38,8 @@ def seed_range(text: str) -> range:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("python -m simulation", description=__doc__)
-    add, faults = (
-        parser.add_argument,
-        [fault.__name__ for fault in (*FAULTS, *DRILLS, *ENGINE_DRILLS, *STARTS)],
-    )
+    add = parser.add_argument
+    faults = [fault.__name__ for fault in (*FAULTS, *DRILLS, *ENGINE_DRILLS, *STARTS)]
     add("--seeds", type=seed_range, default="0-99", help="such as 7, 0-99 (default) or 100-")
     add("--minutes", type=float, default="inf", help="start no further seed after this time")
     add("--jobs", type=int, default=os.cpu_count(), help="processes; default: one per core")
@@ -53,6 +51,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--servers", type=int, choices=range(1, 8))
     add("--engine", choices=("raft", *ENGINES), help="where the cluster starts")
     add("--restores", choices=("yes", "no"), help="restore snapshots under load")
+    add("--drills", choices=("engine",), help="end each run with a drill on an engine")
     add("--faults", nargs="+", choices=faults, metavar="FAULT", help="only these: %(choices)s")
     add("--without", nargs="+", choices=RULES, metavar="RULE", help="remove: %(choices)s")
     add("--logs", nargs="?", const="info", choices=("debug", "info", "warning"), help="show a run")

@@ -9,6 +9,7 @@ import random
 import sys
 import warnings
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 from unittest.mock import patch
@@ -53,6 +54,7 @@ class Options:
     servers: int = 0
     engine: str = ""
     restores: str = ""
+    drills: str = ""
     faults: tuple[str, ...] = ()
     without: tuple[str, ...] = ()
     logs: str = ""
@@ -79,7 +81,7 @@ def _server_keys(rng: random.Random, options: Options) -> dict[str, Any]:
 
 
 def _has_restores(scheduler: Scheduler, options: Options) -> bool:
-    if options.restores or options.faults:
+    if options.restores or options.faults or options.drills:
         return options.restores == "yes"
     return scheduler.rng("restores").random() < 0.1
 
@@ -124,15 +126,18 @@ class Scenario:
             await check.verify()
         for workload in self._workloads:
             await workload.verify()
-        drills = [
-            each for each in (*DRILLS, *ENGINE_DRILLS) if each.__name__ in self._options.faults
-        ]
-        # A restore with an unknown outcome could still undo the writes of a drill.
-        if drills or (
-            not (self._options.faults or self._has_restores) and self._rng.random() < 0.1
-        ):
-            await self._rng.choice(drills or DRILLS)(cluster)
+        if drills := self._drills():
+            await self._rng.choice(drills)(cluster)
         self._scheduler.has_ended = True
+
+    def _drills(self) -> Sequence[Fault]:
+        """The drills of which one ends this run."""
+        if self._options.drills == "engine":
+            return ENGINE_DRILLS
+        if named := self._options.faults:
+            return [each for each in (*DRILLS, *ENGINE_DRILLS) if each.__name__ in named]
+        # A restore with an unknown outcome could still undo the writes of a drill.
+        return DRILLS if not self._has_restores and self._rng.random() < 0.1 else ()
 
     def _choose_start(self) -> Fault:
         if named := self._options.faults:

@@ -49,6 +49,13 @@ def _simulation(scale: float) -> Iterator[str]:
         yield f"simulation --seeds 10000-{9_999 + count} --seconds 1200 --keep-going"
 
 
+def _engine_simulation(scale: float) -> Iterator[str]:
+    count = math.ceil(1000 * scale)
+    for first, engine in ((0, "postgres"), (count, "etcd")):
+        options = f"--engine {engine} --seconds 5 --drills engine --keep-going --counts"
+        yield f"simulation --seeds {first}-{first + count - 1} {options}"
+
+
 def _on_engines(_scale: float) -> Iterator[str]:
     files = _files_with("ClusterOnChosenEngine", "tests/conformance", "tests/cluster")
     for engine in ("postgres", "etcd"):
@@ -118,6 +125,10 @@ CAMPAIGNS = {
     "engine-disaster": Campaign(
         "all servers and their disks are lost under load; new ones serve 100,000 keys in 30 s",
         _tests("tests/engines/test_disaster.py -s"),
+    ),
+    "engine-simulation": Campaign(
+        "2,000 simulated clusters on an engine; each ends with a disaster, such as a lost tail",
+        _engine_simulation,
     ),
     "engine-size": Campaign(
         "30 minutes of writes each on PostgreSQL and a default etcd; their size stays bounded",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
+from registry.raft.external_log.records import decode_record
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import Mishap
 from simulation.faults.links import CUT, links_of
@@ -65,3 +66,31 @@ async def revoked_lease(cluster: Cluster) -> None:
                 cluster.leases_void_until_s = max(cluster.leases_void_until_s, ends_s)
                 log.expires_s = now_s
         await cluster.linger()
+
+
+async def failover(cluster: Cluster) -> None:
+    """A standby takes over. It lacks the last entries only if each server has them."""
+    engines = cluster.engines
+    primary, lagging = engines.primary, engines.standby()
+    await cluster.linger()
+    if engines.primary is not primary or not _all_have_the_log(cluster):
+        engines.promote(engines.standby())
+        return
+    cluster.note("lagging standby promoted")
+    # The standby has also missed the renewals of the lease.
+    cluster.leases_void_until_s = max(cluster.leases_void_until_s, cluster.scheduler.now_s + 5)
+    engines.has_misled = True
+    engines.promote(lagging)
+
+
+def _all_have_the_log(cluster: Cluster) -> bool:
+    if cluster.lacks_disk or cluster.removals or not (leader := cluster.leader()):
+        return False
+    segment = leader.driver.configuration.segment
+    log = cluster.engines.primary.logs.get((segment.engine, segment.name))
+    if log is None or log.end < 2:
+        return False
+    index = decode_record(log.entries[-1]).index
+    return all(
+        each.is_running and each.driver.durable_position.index == index for each in cluster.servers
+    )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 
 from simulation.cluster.agent import Agent
@@ -32,6 +33,14 @@ async def partition(cluster: Cluster) -> None:
     cluster.note(f"partition {shape}", [f"{one.name}>{two.name}" for one, two in shapes[shape]])
     with cluster.network.disturbed(shapes[shape], CUT):
         await cluster.linger()
+
+
+async def long_partition(cluster: Cluster) -> None:
+    """The leader is alone for longer than the others may go without writes."""
+    if leader := cluster.leader():
+        cluster.note("leader cut off", leader.name)
+        with cluster.network.disturbed(links_of(cluster, leader), CUT):
+            await asyncio.sleep(cluster.rng.uniform(15, 35))
 
 
 async def bad_links(cluster: Cluster) -> None:
