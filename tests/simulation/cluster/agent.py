@@ -42,6 +42,7 @@ from simulation.world.process import Process
 from simulation.world.substitutes import PRETENDED_LEVEL
 
 if TYPE_CHECKING:
+    from simulation.checks.base import Check
     from simulation.cluster.cluster import Cluster
 
 DATA_DIR = f"{ROOT}/data"
@@ -86,7 +87,7 @@ class Agent(Host):
         rate = 1 + cluster.rng.uniform(-_DRIFT_MAX, _DRIFT_MAX)
         super().__init__(cluster.network, name, ip, rate)
         self.cluster, self.disk = cluster, StoreDisk()
-        #: They observe the next start. A server outside the cluster's history has none.
+        #: A server outside the cluster's history has none.
         self.checks = cluster.checks
         #: The configuration of the next start.
         self.keys = {"node_name": name, "data_dir": DATA_DIR, **keys}
@@ -102,6 +103,12 @@ class Agent(Host):
     def has_consensus(self) -> bool:
         """Whether `driver` belongs to a process that is alive, though perhaps paused."""
         return self._driver_process is not None and self._driver_process.is_alive
+
+    @property
+    def _observers(self) -> Sequence[Check]:
+        """Blank servers that replace a cluster first elect a leader in a log of their own."""
+        is_founding = self.cluster.has_lost_all_servers and not self.driver._log.segment.number
+        return () if is_founding else self.checks
 
     def sees_alive(self, server_id: str) -> bool:
         """Whether this server's gossip lists the other one as alive."""
@@ -157,13 +164,13 @@ class Agent(Host):
 
     def observe(self, driver: Any) -> None:
         """Call the checks after these methods."""
-        self.driver, machine, checks = driver, driver._parts.machine, self.checks
+        self.driver, machine = driver, driver._parts.machine
         loop = driver._loop
         apply_now, change_role = loop.applier._apply_now, loop.transitions.change_role
         send, install = loop.transport.send, machine.install
 
         def sent(messages: Sequence[AnyMessage]) -> None:
-            for check in checks:
+            for check in self._observers:
                 for message in messages:
                     check.sent(self, message)
             send(messages)
@@ -174,12 +181,12 @@ class Agent(Host):
             apply_now(entries)
             if is_overtaken:
                 return
-            for check in checks:
+            for check in self._observers:
                 check.applied(self, entries)
 
         def role_changed(change: RoleChange) -> None:
             change_role(change)
-            for check in checks:
+            for check in self._observers:
                 check.role_changed(self, change)
 
         def installed(prepared: object) -> None:
@@ -192,7 +199,7 @@ class Agent(Host):
 
     def _observe_core(self, driver: Any) -> None:
         self._driver_process = process = self.process
-        step, save, checks = driver._loop.step, driver._log.save, self.checks
+        step, save = driver._loop.step, driver._log.save
         core, state = driver._state.core, core_state(driver)
         last_mark: object = None
 
@@ -200,7 +207,7 @@ class Agent(Host):
             save(hard_state, entries)
             if entries:
                 previous_term = driver._log.term(entries[0].index - 1)
-                for check in checks:
+                for check in self._observers:
                     check.appended(self, entries, previous_term)
 
         def stepped() -> None:
@@ -212,7 +219,7 @@ class Agent(Host):
             mark = new, new._role, new._replica.hard_state, positions
             if mark != last_mark and process.is_alive:
                 before, state = state, core_state(driver)
-                for check in checks if new is core else ():
+                for check in self._observers if new is core else ():
                     check.stepped(self, before, state)
                 core, last_mark = new, mark
 
@@ -221,24 +228,24 @@ class Agent(Host):
     def observe_leader_tasks(self, server: Any) -> None:
         """Call the checks before the proposals of a leader."""
         self.server, self.feature_level = server, server.settings.facts.feature_level
-        driver, autopilot, checks = server.driver, server.autopilot, self.checks
+        driver, autopilot = server.driver, server.autopilot
         submit, propose, remove = driver.submit, driver.change_configuration, autopilot._remove
 
         def submitted(data: bytes, kind: EntryKind = EntryKind.COMMAND) -> Any:
             if driver.is_leader and kind is EntryKind.COMMAND:
-                for check in checks:
+                for check in self._observers:
                     check.submitted(self, data)
             return submit(data, kind)
 
         def decided(change: ConfigChange | Seal) -> Any:
             is_asked = sys._getframe(1).f_code is ClusterHandlers.remove_server.__code__
             if driver.is_leader and change.based_on == driver.configuration.index and not is_asked:
-                for check in checks:
+                for check in self._observers:
                     check.decided(self, change)
             return propose(change)
 
         def pruned(removal: Removal) -> Any:
-            for check in checks:
+            for check in self._observers:
                 check.pruned(self, removal.server.id)
             return remove(removal)
 

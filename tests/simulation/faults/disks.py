@@ -130,10 +130,10 @@ def wipe(server: Agent) -> None:
     server.disk, server.files = StoreDisk(), FileSystem(server.wall)
 
 
-def copy_data(original: Agent, target: Agent) -> None:
-    """Copy the data directory, as `cp` does."""
+def copy_data(original: Agent, target: Agent, *, is_cloned: bool = False) -> None:
+    """Copy the data directory, as `cp` does. A cloned disk also keeps the birth times."""
     target.disk, target.files.inodes = original.disk.copy(), copy.deepcopy(original.files.inodes)
-    for inode in target.files.inodes.values():
+    for inode in () if is_cloned else target.files.inodes.values():
         inode.born_s = target.wall()
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from registry.raft.external_log.records import decode_record
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import Mishap
 from simulation.faults.links import CUT, links_of
@@ -69,28 +68,26 @@ async def revoked_lease(cluster: Cluster) -> None:
 
 
 async def failover(cluster: Cluster) -> None:
-    """A standby takes over. It lacks the last entries only if each server has them."""
+    """A standby of PostgreSQL takes over. It lacks entries only if each server has them."""
     engines = cluster.engines
     primary, lagging = engines.primary, engines.standby()
     await cluster.linger()
-    if engines.primary is not primary or not _all_have_the_log(cluster):
-        engines.promote(engines.standby())
-        return
-    cluster.note("lagging standby promoted")
-    # The standby has also missed the renewals of the lease.
-    cluster.leases_void_until_s = max(cluster.leases_void_until_s, cluster.scheduler.now_s + 5)
-    engines.has_misled = True
-    engines.promote(lagging)
+    standby = engines.standby()
+    if engines.primary is primary and (key := _log_that_all_have(cluster)) in lagging.logs:
+        cluster.note("lagging standby promoted")
+        standby.logs[key], engines.has_misled = lagging.logs[key], True
+        # It has also missed the renewals of the lease.
+        cluster.leases_void_until_s = max(cluster.leases_void_until_s, cluster.scheduler.now_s + 5)
+    engines.promote(standby)
 
 
-def _all_have_the_log(cluster: Cluster) -> bool:
+def _log_that_all_have(cluster: Cluster) -> tuple[str, str]:
+    """The key of the cluster's log in PostgreSQL if each server has all of it, else empty texts."""
     if cluster.lacks_disk or cluster.removals or not (leader := cluster.leader()):
-        return False
-    segment = leader.driver.configuration.segment
-    log = cluster.engines.primary.logs.get((segment.engine, segment.name))
-    if log is None or log.end < 2:
-        return False
-    index = decode_record(log.entries[-1]).index
-    return all(
-        each.is_running and each.driver.durable_position.index == index for each in cluster.servers
-    )
+        return "", ""
+    key = "postgres", leader.driver.configuration.segment.name
+    if (log := cluster.engines.primary.logs.get(key)) is None or log.end < 2:
+        return "", ""
+    index = leader.driver.configuration.segment.seal.index + log.end - 1
+    ends = {each.is_running and each.driver.durable_position.index for each in cluster.servers}
+    return key if ends == {index} else ("", "")

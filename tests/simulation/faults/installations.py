@@ -23,18 +23,19 @@ async def copied_cluster(cluster: Cluster) -> None:
     await ledger.fill(cluster.servers, 1)
     originals = rng.sample(cluster.servers, rng.choice((1, len(cluster.servers))))
     joining = {"retry_join": [f"copy-{each.name}" for each in originals]}
-    copies = []
+    copies, is_cloned = [], rng.random() < 0.4
     for number, original in enumerate(originals, 1):
         twin = Agent(cluster, f"copy-{original.name}", f"10.0.9.{number}", original.keys | joining)
         twin.checks = []
-        copy_data(original, twin)
+        copy_data(original, twin, is_cloned=is_cloned)
         copies.append(twin)
     links = [*itertools.product(copies, cluster.agents), *itertools.product(cluster.agents, copies)]
     with cluster.network.disturbed(links, CUT):
         for twin in copies:
             twin.start()
         async with ledger.in_use():
-            await cluster.linger()
+            # Until it has seen its original, a cloned disk equals a server that has moved.
+            await (asyncio.sleep(5) if is_cloned else cluster.linger())
             stopped = leader_first(cluster)[: rng.choice((1, len(cluster.servers)))]
             for server in stopped:
                 server.crash(loses_power=False)
