@@ -17,7 +17,7 @@ from itertools import chain, islice, takewhile
 from mutations.table import RULES
 from simulation.cluster.engine import ENGINES
 from simulation.faults import FAULTS
-from simulation.faults.drills import DRILLS, ENGINE_DRILLS
+from simulation.faults.drills import DRILLS
 from simulation.faults.starts import STARTS
 from simulation.scenario import Options, Outcome, simulate
 
@@ -39,7 +39,7 @@ def seed_range(text: str) -> range:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("python -m simulation", description=__doc__)
     add = parser.add_argument
-    faults = [fault.__name__ for fault in (*FAULTS, *DRILLS, *ENGINE_DRILLS, *STARTS)]
+    faults = [fault.__name__ for fault in (*FAULTS, *DRILLS, *STARTS)]
     add("--seeds", type=seed_range, default="0-99", help="such as 7, 0-99 (default) or 100-")
     add("--minutes", type=float, default="inf", help="start no further seed after this time")
     add("--jobs", type=int, default=os.cpu_count(), help="processes; default: one per core")

@@ -135,7 +135,7 @@ class Scenario:
         if self._options.drills == "engine":
             return ENGINE_DRILLS
         if named := self._options.faults:
-            return [each for each in (*DRILLS, *ENGINE_DRILLS) if each.__name__ in named]
+            return [each for each in DRILLS if each.__name__ in named]
         # A restore with an unknown outcome could still undo the writes of a drill.
         return DRILLS if not self._has_restores and self._rng.random() < 0.1 else ()
 

@@ -93,7 +93,7 @@ async def big_tree(cluster: Cluster) -> None:
     cluster.note("big tree checked")
 
 
-#: These move a cluster to an engine first. Only runs that name them have them.
+#: These move a cluster to an engine first.
 ENGINE_DRILLS = (
     databases.diverged_server,
     databases.former_primary,
@@ -105,6 +105,7 @@ ENGINE_DRILLS = (
 )
 
 DRILLS = (
+    *ENGINE_DRILLS,
     big_tree,
     disks.cloned_server,
     disks.damaged_table,

@@ -13,7 +13,7 @@ from simulation.faults.operators import leader_first, move_to_engine
 from simulation.workloads.ledger import Ledger
 
 #: A server without confirmations declares a member dead after 24 probe intervals of 1 s or 3 s.
-_CUT_S = (20, 45, 100)
+_CUT_S = (10, 20, 35, 100)
 
 #: After that time, a follower has either received a write or noticed that it is left behind.
 _BEHIND_S = 30
