@@ -3,6 +3,7 @@
 from mutations.rule import Rule, Seed
 from registry.raft.external_log import relay
 from registry.raft.external_log.calls import EngineCalls
+from registry.raft.external_log.comparison import Comparison
 from registry.raft.external_log.contacts import standing
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.founding import Founding
@@ -64,6 +65,14 @@ ENGINE_RULES = {
         [(ExternalLogCore._report, "self.wants_relay and self.takes_entries", "False")],
         "server/test_engine_followers.py::test_a_follower_without_the_engine_is_current_but_unhealthy",
     ),
+    "left-behind": Rule(
+        "a follower without the engine serves old data without end",
+        [
+            (ExternalLogCore._report, "self.wants_relay and self.takes_entries", "False"),
+            (ExternalLogCore._note_lag, "if self.wants_relay:", "if False:"),
+        ],
+        Seed(0, "--seconds 1 --servers 3 --faults transfer follower_without_engine"),
+    ),
     "relay-history": Rule(
         "a follower takes the leader's entries of another history",
         [(relay.continues, " and not contradicts(log, request.entries)", "")],
@@ -86,6 +95,23 @@ ENGINE_RULES = {
         [(Generations.validate, "if found < self.highest:", "if False:")],
         Seed(1, "--seconds 1 --servers 3 --faults former_primary"),
     ),
+    "generation-sync": Rule(
+        "an idle server forgets the generation in a crash",
+        [(Generations.learn, "self._sync()", "pass")],
+        Seed(0, "--seconds 1 --servers 1 --faults transfer former_primary"),
+    ),
+    "diverged": Rule(
+        "a server with another history goes on answering",
+        [
+            (
+                Comparison._set_diverged,
+                "if is_diverged != self._core.differs_from_engine:",
+                "if False:",
+            ),
+            (ExternalLogCore.receive, "self._compare_with_leader(message)", "pass"),
+        ],
+        Seed(0, "--seconds 1 --servers 3 --faults transfer diverged_server"),
+    ),
     "seat": Rule(
         "a copy of a data directory uses the log of its original",
         [(misfit, "if stored is None:", "if True:")],
@@ -94,7 +120,7 @@ ENGINE_RULES = {
     "name": Rule(
         "blank servers start an empty cluster beside a complete log",
         [(Founding._has_data, "return length > 1", "return False")],
-        "server/test_engine_takeover.py::test_blank_servers_take_over",
+        Seed(0, "--seconds 1 --servers 3 --faults transfer blank_servers"),
     ),
     "lease-end": Rule(
         "a leader answers reads after its lease has expired",

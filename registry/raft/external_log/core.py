@@ -32,6 +32,7 @@ from registry.raft.messages import (
     EngineCondition,
     Entry,
     EntryKind,
+    HardState,
     HeartbeatReply,
     HeartbeatRequest,
     SnapshotReply,
@@ -193,6 +194,10 @@ class ExternalLogCore(RaftCore):
         at = self._contradicted_at
         if at is not None and self._replica.now - at > self.patience_ticks:
             self._contradicted_at = None
+
+    def request_sync(self) -> None:
+        """Make the next `Ready` write the term again, and so sync all earlier writes."""
+        self._handed_hard_state = HardState()
 
     def stop_if_diverged(self) -> None:
         if self.is_diverged:

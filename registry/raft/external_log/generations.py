@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 
 import msgspec
 from msgspec.structs import replace
@@ -34,8 +35,9 @@ class _Stored(msgspec.Struct, frozen=True):
 class Generations:
     """One server's knowledge of the generations of one log. All are 0 if the engine has none."""
 
-    def __init__(self, engine: LogConnection, disk: DiskLog) -> None:
-        self._engine, self._disk = engine, disk
+    def __init__(self, engine: LogConnection, disk: DiskLog, sync: Callable[[], None]) -> None:
+        """`sync` starts a sync of the disk, which an idle server would not get otherwise."""
+        self._engine, self._disk, self._sync = engine, disk, sync
         self._present = 0
         self._failover_at_s = -math.inf
 
@@ -58,6 +60,7 @@ class Generations:
             if self.highest:
                 self._failover_at_s = asyncio.get_running_loop().time()
             self._disk.note(replace(self._disk.engine_notes, highest_generation=generation))
+            self._sync()
 
     def matched(self) -> None:
         """Record that the present generation has all entries of this server."""

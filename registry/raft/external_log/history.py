@@ -56,7 +56,7 @@ class History:
         self._core, self._parts, self._inbox, self._health = core, parts, inbox, health
         self._engine, self._lease_s = engine, lease_s
         self._segment = core.config.segment
-        self.generations = Generations(engine, parts.log)
+        self.generations = Generations(engine, parts.log, lambda: inbox.submit(core.request_sync))
         self._comparison = Comparison(core, parts.log, inbox, engine, self.generations)
         self.inquiry = Inquiry(core, parts, engine, self.generations, lease_s / 2)
         self._doubts = 0

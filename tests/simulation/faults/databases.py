@@ -20,6 +20,9 @@ from simulation.workloads.ledger import Ledger
 #: A connection may wait 6 s for TCP, and a call to the engine as long as an election timeout.
 _NOTICE_S = 30
 
+#: A failover may fail no call of a leader, which then learns of it within four seconds.
+_BOOT_S = 5
+
 
 async def _catch_up(cluster: Cluster, servers: Sequence[Agent], index: int) -> None:
     async def error() -> str:
@@ -139,12 +142,12 @@ async def former_primary(cluster: Cluster) -> None:
     engines.promote(engines.standby())
     former.writers.clear()
     await ledger.fill(cluster.servers, rng.choice((1, 20)))
-    await _catch_up(cluster, cluster.servers, max(one.driver.last_index for one in cluster.servers))
+    await asyncio.sleep(_BOOT_S)
     misled = rng.sample(cluster.servers, rng.choice((1, len(cluster.servers))))
     cluster.note("former primary boots", [each.name for each in misled])
     with engines.detoured(misled, former):
         for server in rng.choice((misled, misled, [])):
-            server.crash(loses_power=False)
+            server.crash(loses_power=True)
             server.start()
         async with ledger.in_use():
             await asyncio.sleep(rng.uniform(5, _NOTICE_S))
