@@ -103,12 +103,8 @@ ENGINE_RULES = {
     "diverged": Rule(
         "a server with another history goes on answering",
         [
-            (
-                Comparison._set_diverged,
-                "if is_diverged != self._core.differs_from_engine:",
-                "if False:",
-            ),
-            (ExternalLogCore.receive, "self._compare_with_leader(message)", "pass"),
+            (Comparison._set_diverged, "is_diverged != self._core.differs_from_engine", "False"),
+            (ExternalLogCore._compare_with_leader, "heartbeat.term < self.term", "True"),
         ],
         Seed(0, "--seconds 1 --servers 3 --faults transfer diverged_server"),
     ),
