@@ -60,6 +60,7 @@ async def blank_servers(cluster: Cluster) -> None:
     session = (await cluster.read(f"/v1/session/node/{client.name}?consistent")).json()[0]["ID"]
     await cluster.put(f"/v1/kv/survivor?acquire={session}")
     await ledger.fill(cluster.servers, rng.choice((1, 20)))
+    engine = cluster.servers[0].driver.configuration.segment.engine
     moves, has_new_names = rng.random() < 0.7, rng.random() < 0.5
     async with staying_alive(cluster, [client]):
         async with ledger.in_use():
@@ -69,6 +70,7 @@ async def blank_servers(cluster: Cluster) -> None:
             change_addresses(cluster, cluster.servers, ips)
             for server in cluster.servers:
                 wipe(server)
+                server.keys["log_engine"] = engine
                 server.keys["retry_join"] = [each.name for each in cluster.servers]
                 server.keys["node_name"] = f"new-{server.name}" if has_new_names else server.name
             for server in cluster.servers:
