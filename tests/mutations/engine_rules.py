@@ -65,7 +65,7 @@ ENGINE_RULES = {
         [(ExternalLogCore._report, "self.wants_relay and self.takes_entries", "False")],
         "server/test_engine_followers.py::test_a_follower_without_the_engine_is_current_but_unhealthy",
     ),
-    "left-behind": Rule(
+    "without-engine": Rule(
         "a follower without the engine serves old data without end",
         [
             (ExternalLogCore._report, "self.wants_relay and self.takes_entries", "False"),
