@@ -3,15 +3,15 @@
 from mutations.rule import Rule, Seed
 from registry.raft.external_log import relay
 from registry.raft.external_log.calls import EngineCalls
-from registry.raft.external_log.comparison import Comparison
-from registry.raft.external_log.contacts import standing
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.founding import Founding
-from registry.raft.external_log.generations import Generations
-from registry.raft.external_log.history import History
+from registry.raft.external_log.history.comparison import Comparison
+from registry.raft.external_log.history.generations import Generations
+from registry.raft.external_log.history.recovery import History
 from registry.raft.external_log.holder import LeaseHolder
-from registry.raft.external_log.seats import misfit
-from registry.raft.external_log.trimming import Trimming
+from registry.raft.external_log.liveness.contacts import standing
+from registry.raft.external_log.ownership.bindings import mismatch
+from registry.raft.external_log.ownership.founding import Founding
+from registry.raft.external_log.snapshots.trimming import Trimming
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.raft.shell.reports import EngineHealth
 from registry.testing.memory_engine import LogInMemory
@@ -108,9 +108,9 @@ ENGINE_RULES = {
         ],
         Seed(0, "--seconds 1 --servers 3 --faults transfer diverged_server"),
     ),
-    "seat": Rule(
+    "binding": Rule(
         "a copy of a data directory uses the log of its original",
-        [(misfit, "if stored is None:", "if True:")],
+        [(mismatch, "if stored is None:", "if True:")],
         Seed(1, "--seconds 1 --faults copied_cluster"),
     ),
     "name": Rule(

@@ -19,15 +19,15 @@ from contextlib import aclosing, suppress
 from registry.errors import EngineUnavailable
 from registry.hooks import AppendRefused, LogTrimmed
 from registry.raft.external_log import records
-from registry.raft.external_log.comparison import EntriesLost
-from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.connectivity import Connectivity
+from registry.raft.external_log.connection import LogConnection, new_holder_name
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.history import History
+from registry.raft.external_log.history.comparison import EntriesLost
+from registry.raft.external_log.history.recovery import History
 from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
-from registry.raft.external_log.loading import SnapshotLoader
-from registry.raft.external_log.seats import SeatKeeper
-from registry.raft.external_log.trimming import Trimming
+from registry.raft.external_log.liveness.connectivity import Connectivity
+from registry.raft.external_log.ownership.bindings import BindingKeeper
+from registry.raft.external_log.snapshots.loading import SnapshotLoader
+from registry.raft.external_log.snapshots.trimming import Trimming
 from registry.raft.messages import Entry
 from registry.raft.ready import RaftRole
 from registry.raft.shell.inbox import Inbox
@@ -58,8 +58,8 @@ class EngineCalls:
         health: EngineHealth,
         loader: SnapshotLoader,
     ) -> None:
-        self._loader = loader
-        self._core, self._parts, self._inbox, self._health = core, parts, inbox, health
+        self._core, self._parts, self._inbox = core, parts, inbox
+        self._health, self._loader = health, loader
         self._segment = segment = core.config.segment
         tick_s = parts.settings.tick_ms / 1000
         self._lease_s = core.engine_lease_ticks * tick_s
@@ -67,8 +67,8 @@ class EngineCalls:
         self._engine = LogConnection(parts.open_log, segment.engine, segment.name, limit_s)
         self.connectivity = Connectivity(core, parts, inbox, self._engine, health)
         self.history = History(core, parts, inbox, health, self._engine, self._lease_s)
-        self._seat = SeatKeeper(self._engine, parts, core, health, self.history.generations)
-        self._holder_name = self._new_holder_name()
+        self._binding = BindingKeeper(self._engine, parts, core, health, self.history.generations)
+        self._holder_name = new_holder_name(parts)
         #: Index and checksum of the last entry that both logs have; index 0: not compared yet.
         self._last = 0, 0
         self._alarms: dict[Callable[[], object], Callable[[], object]] = {}  # condition -> action
@@ -81,14 +81,14 @@ class EngineCalls:
             group.create_task(self._follow_reloads())
             group.create_task(self.connectivity.run())
             while True:
-                await self._seat.take()
-                async with task_group() as seated:
-                    work = seated.create_task(self._run_seated())
-                    await self._seat.keep()
+                await self._binding.take()
+                async with task_group() as bound:
+                    work = bound.create_task(self._run_bound())
+                    await self._binding.keep()
                     work.cancel()
-                await self._in_step(lambda: self._core.resign("seat-lost"))
+                await self._in_step(lambda: self._core.resign("binding-lost"))
 
-    async def _run_seated(self) -> None:
+    async def _run_bound(self) -> None:
         self._last = 0, 0
         async with task_group() as group:
             group.create_task(self.connectivity.use_engine())
@@ -143,7 +143,7 @@ class EngineCalls:
         while True:
             try:
                 self._health.described(await self._engine.describe())
-                await self._engine.call(lambda log: log.get("none"))  # `describe` may need no login
+                await self._engine.get("none")  # `describe` may need no login
             except EngineUnavailable:
                 self.history.doubt()  # makes a follower read, which reports the error
             await asyncio.sleep(_CHECK_LEASES * self._lease_s)
@@ -184,7 +184,7 @@ class EngineCalls:
         try:
             if self._last[0] != index or self.history.is_in_doubt:
                 self._last = index, await self.history.compare(index)
-            found = await self._engine.call(lambda log: log.read(self._position(index) + 1))
+            found = await self._engine.read(self._position(index) + 1)
             for start in range(0, len(found), BATCH_ENTRIES):
                 batch = found[start : start + BATCH_ENTRIES]
                 await self._commit(records.decode_records(batch, self._last[1]), batch[-1])
@@ -224,26 +224,22 @@ class EngineCalls:
 
     # -- leading -----------------------------------------------------------------------------
 
-    def _new_holder_name(self) -> str:
-        """Each leadership has its own name and so its own epoch, which fences its delayed calls."""
-        return f"{self._parts.server_id}/{self._parts.rng.getrandbits(64):016x}"
-
     async def _campaign(self) -> None:
         """Ask for the lease once. If it is granted, lead until that ends."""
         core, name = self._core, self._holder_name
         await self.history.validate_candidate()
         epoch = 0
         if not self.connectivity.contacts.must_yield:
-            epoch = await self._engine.call(lambda log: log.claim(name, self._lease_s))
+            epoch = await self._engine.claim(name, self._lease_s)
         if not epoch:
             self._health.succeeded()
             return
-        if not await self._seat.renew():  # a takeover has ended before this claim was granted
+        if not await self._binding.renew():  # a takeover has ended before this claim was granted
             return
         self._last = 0, 0
         while await self._read():  # earlier leaders are fenced now, so the log has an end
             pass
-        self._holder_name = self._new_holder_name()
+        self._holder_name = new_holder_name(self._parts)
         if await self.history.may_lead(name, epoch):
             await self._in_step(lambda: core.lead(epoch))
         if (holder := core.holder) is not None:
@@ -253,13 +249,13 @@ class EngineCalls:
                     group.create_task(self._write(holder, epoch, trimming)),
                     group.create_task(self._renew(holder, name, epoch)),
                     group.create_task(trimming.run(self._health)),
-                    group.create_task(self._seat.lead()),
+                    group.create_task(self._binding.lead()),
                 ]
                 await self._until(lambda: core.holder is None)
                 for task in tasks:
                     task.cancel()
         self._last = 0, 0
-        await self._engine.call(lambda log: log.claim(name, 0))  # the read lease has ended before
+        await self._engine.release(name)  # the read lease has ended before
 
     async def _write(self, holder: LeaseHolder, epoch: int, trimming: Trimming) -> None:
         await trimming.may_append.wait()
@@ -294,7 +290,7 @@ class EngineCalls:
         first = self._position(batch[0].index)
         raw = records.encode_records(batch, self._last[1])
         try:
-            await self._engine.call(lambda log: log.append(epoch, first, raw))
+            await self._engine.append(epoch, first, raw)
         except AppendRefused:
             if not await self._read():  # an earlier attempt may have succeeded
                 await self._in_step(lambda: self._core.resign("lease-lost"))
@@ -309,7 +305,7 @@ class EngineCalls:
                 if self.history.is_in_doubt or not next(attempts) % _RENEWALS_PER_COMPARISON:
                     await self._compare_as_leader()
                 await self._in_step(holder.begin_renewal)
-                found = await self._engine.call(lambda log: log.claim(name, self._lease_s))
+                found = await self._engine.claim(name, self._lease_s)
             except EngineUnavailable as error:
                 self._health.failed(error)
                 await asyncio.sleep(self._lease_s / _ATTEMPTS)

@@ -3,24 +3,32 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from typing import TypeVar
 
 import msgspec
 
 from registry.errors import EngineUnavailable, RegistryError
-from registry.hooks import AppendRefused, EngineDescription, ExternalLog, LogTrimmed
+from registry.hooks import AppendRefused, EngineDescription, ExternalLog, Item, LogTrimmed
 from registry.raft.external_log.records import first_record
-from registry.raft.shell.parts import OpenLog
+from registry.raft.shell.parts import OpenLog, ShellParts
 
 T = TypeVar("T")
 
 _CLOSE_LIMIT_S = 1.0
 
 
+def new_holder_name(parts: ShellParts) -> str:
+    """Each claim has its own name and so its own epoch, which fences its delayed calls."""
+    return f"{parts.server_id}/{parts.rng.getrandbits(64):016x}"
+
+
 class LogConnection:
-    """Opens its log at the first call. Use it with `contextlib.aclosing`."""
+    """Opens its log at the first call. Use it with `contextlib.aclosing`.
+
+    The methods with the names of `ExternalLog` have its contract, and the errors of `call`.
+    """
 
     def __init__(self, open_log: OpenLog, engine: str, name: str, limit_s: float) -> None:
         self._open_log, self._engine, self._name, self._limit_s = open_log, engine, name, limit_s
@@ -47,6 +55,51 @@ class LogConnection:
             text = str(error) if isinstance(error, RegistryError) else _described(error)
             raise self.error(text) from error
 
+    async def claim(self, holder: str, ttl_s: float) -> int:
+        return await self.call(lambda log: log.claim(holder, ttl_s))
+
+    async def release(self, holder: str) -> None:
+        await self.claim(holder, 0)
+
+    async def append(self, epoch: int, first: int, records: Sequence[bytes]) -> None:
+        await self.call(lambda log: log.append(epoch, first, records))
+
+    async def read(self, position: int) -> Sequence[bytes]:
+        return await self.call(lambda log: log.read(position))
+
+    async def trim(self, to: int) -> None:
+        await self.call(lambda log: log.trim(to))
+
+    async def get(self, key: str) -> Item | None:
+        return await self.call(lambda log: log.get(key))
+
+    async def put(
+        self, key: str, value: bytes, *, version: int | None = None, epoch: int | None = None
+    ) -> int:
+        return await self.call(lambda log: log.put(key, value, version=version, epoch=epoch))
+
+    async def delete(self, key: str) -> None:
+        await self.call(lambda log: log.delete(key))
+
+    async def versions(self, prefix: str) -> Mapping[str, int]:
+        return await self.call(lambda log: log.versions(prefix))
+
+    async def get_json(self, key: str, kind: type[T]) -> tuple[T | None, int]:
+        """The decoded value of an item and its version, or else None and 0."""
+        if (item := await self.get(key)) is None:
+            return None, 0
+        try:
+            return msgspec.json.decode(item.value, type=kind), item.version
+        except msgspec.DecodeError:
+            raise self.error(
+                f"the item {key} of its log {self._name} is damaged; delete it"
+            ) from None
+
+    async def put_json(
+        self, key: str, value: object, *, version: int | None = None, epoch: int | None = None
+    ) -> int:
+        return await self.put(key, msgspec.json.encode(value), version=version, epoch=epoch)
+
     @property
     def host(self) -> str:
         """For messages: the host that the last `describe` has named."""
@@ -62,16 +115,16 @@ class LogConnection:
 
     async def create(self) -> None:
         """Write the first record of a new log. Raises `EngineUnavailable`."""
-        epoch = await self.call(lambda log: log.claim("creator", self._limit_s))
+        epoch = await self.claim("creator", self._limit_s)
         with suppress(AppendRefused):  # the request may have arrived twice
-            await self.call(lambda log: log.append(epoch, 1, [first_record(self._name)]))
-        await self.call(lambda log: log.claim("creator", 0))
+            await self.append(epoch, 1, [first_record(self._name)])
+        await self.release("creator")
         await self.validate_exists()
 
     async def validate_exists(self) -> None:
         """Raise `EngineUnavailable` unless this server finds the log that a leader has created."""
         with suppress(LogTrimmed):
-            if (await self.call(lambda log: log.read(1)))[:1] != [first_record(self._name)]:
+            if (await self.read(1))[:1] != [first_record(self._name)]:
                 raise self.error(
                     f"it has no log {self._name}; all servers need settings for the same database"
                 )
@@ -93,16 +146,6 @@ class LogConnection:
             self._limit_s = _CLOSE_LIMIT_S
             with suppress(EngineUnavailable):
                 await self.call(lambda log: log.close())
-
-
-async def read_item(engine: LogConnection, key: str, kind: type[T]) -> tuple[T | None, int]:
-    """The value of an item in JSON and its version, or else None and 0."""
-    if (item := await engine.call(lambda log: log.get(key))) is None:
-        return None, 0
-    try:
-        return msgspec.json.decode(item.value, type=kind), item.version
-    except msgspec.DecodeError:
-        raise engine.error(f"its item {key} is damaged; delete it") from None
 
 
 def _described(error: Exception) -> str:

@@ -8,8 +8,8 @@ from contextlib import aclosing, suppress
 from registry.errors import EngineUnavailable
 from registry.raft.core import RaftCore
 from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.loading import SnapshotLoader
-from registry.raft.external_log.names import ClusterName, NameRecord
+from registry.raft.external_log.ownership.names import ClusterName, NameRecord
+from registry.raft.external_log.snapshots.loading import SnapshotLoader
 from registry.raft.membership import Seal
 from registry.raft.messages import Segment
 from registry.raft.shell.parts import ShellParts

@@ -116,3 +116,6 @@ class ShellParts:
     executor: ThreadPoolExecutor = field(
         default_factory=lambda: ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")
     )
+
+    def seconds(self, ticks: int) -> float:
+        return ticks * self.settings.tick_ms / 1000

@@ -9,15 +9,15 @@ from registry.errors import Rejected
 from registry.raft.core import RaftCore
 from registry.raft.external_log.calls import EngineCalls
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.founding import Founding
-from registry.raft.external_log.loading import Install, SnapshotLoader
 from registry.raft.external_log.migration import (
     connected,
     create_named_log,
     validate_log,
     wait_for_snapshot,
 )
-from registry.raft.external_log.takeover import take_over_with_data
+from registry.raft.external_log.ownership.founding import Founding
+from registry.raft.external_log.ownership.takeover import take_over_with_data
+from registry.raft.external_log.snapshots.loading import Install, SnapshotLoader
 from registry.raft.membership import Seal
 from registry.raft.messages import Probe, Segment, SnapshotMeta
 from registry.raft.shell.inbox import Inbox

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from registry.errors import EngineUnavailable, NoLeader, NotServing, Rejected
-from registry.raft.external_log.seats import Misfit, Owner, Seat, misfit
+from registry.raft.external_log.ownership.bindings import Binding, Mismatch, Owner, mismatch
 from registry.raft.messages import Peer
 from registry.raft.ready import RaftRole
 from registry.state.base import ReadOptions
@@ -90,25 +90,25 @@ def copied(member: LocalServer) -> MemoryStore:
     return store
 
 
-OWN = Seat(owner_term=0, born_at=1, address="a:1", index=9)
+OWN = Binding(owner_term=0, born_at=1, address="a:1", index=9)
 
 
 @pytest.mark.parametrize(
     ("stored", "owner", "expected"),
     [
         (None, None, None),
-        (Seat(0, 1, "a:1", 7), None, None),
-        (Seat(0, 2, "a:1", 7), None, Misfit.COPY),
-        (Seat(0, 1, "a:1", 10), None, Misfit.COPY),
-        (Seat(0, 1, "b:1", 9), None, Misfit.MOVED),
-        (None, Owner("other", 5), Misfit.REPLACED),
-        (OWN, Owner("ours", 5), Misfit.REPLACED),
-        (Seat(0, 2, "b:1", 99), Owner("ours", 5, ("s",)), None),
-        (Seat(5, 2, "a:1", 9), Owner("ours", 5, ("s",)), Misfit.COPY),
+        (Binding(0, 1, "a:1", 7), None, None),
+        (Binding(0, 2, "a:1", 7), None, Mismatch.COPY),
+        (Binding(0, 1, "a:1", 10), None, Mismatch.COPY),
+        (Binding(0, 1, "b:1", 9), None, Mismatch.MOVED),
+        (None, Owner("other", 5), Mismatch.REPLACED),
+        (OWN, Owner("ours", 5), Mismatch.REPLACED),
+        (Binding(0, 2, "b:1", 99), Owner("ours", 5, ("s",)), None),
+        (Binding(5, 2, "a:1", 9), Owner("ours", 5, ("s",)), Mismatch.COPY),
     ],
 )
-def test_seats(stored: Seat | None, owner: Owner | None, expected: Misfit | None) -> None:
-    assert misfit(OWN, stored, owner, "s", "ours") is expected
+def test_bindings(stored: Binding | None, owner: Owner | None, expected: Mismatch | None) -> None:
+    assert mismatch(OWN, stored, owner, "s", "ours") is expected
 
 
 async def test_each_name_has_its_own_cluster(engine: MemoryEngine, old: LocalCluster) -> None:
@@ -180,9 +180,9 @@ async def test_a_log_that_was_left_is_not_revived(engine: MemoryEngine, old: Loc
 async def test_a_copy_never_claims(engine: MemoryEngine, old: LocalCluster, born_at: int) -> None:
     original = old.members[0]
     store, log = copied(original), log_of(engine, original)
-    seat, index = f"seats/{original.id}", original.driver.last_index
+    binding, index = f"bindings/{original.id}", original.driver.last_index
     await write(original, b"later")
-    await until(lambda: msgspec.json.decode(log.items[seat].value, type=Seat).index > index)
+    await until(lambda: msgspec.json.decode(log.items[binding].value, type=Binding).index > index)
     await old.kill(original)
     before = log.epoch, dict(log.items)
     async with copy_of(engine, store, born_at=born_at) as copy:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from registry.errors import EngineUnavailable
 from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.generations import Generations
+from registry.raft.external_log.history.generations import Generations
 from registry.raft.messages import (
     AnyMessage,
     Envelope,
@@ -66,7 +66,7 @@ class Inquiry:
         """
         self._number = number = self._parts.rng.getrandbits(62) + 1
         if with_challenge:
-            await self._engine.call(lambda log: log.put(_CHALLENGE_KEY, b"%d" % number))
+            await self._engine.put(_CHALLENGE_KEY, b"%d" % number)
         for _ in range(_ROUNDS):
             self._parts.transport.send(
                 [
@@ -131,7 +131,7 @@ class Inquiry:
             self._challenged.clear()
             questions, self._challenges = self._challenges, {}
             with suppress(EngineUnavailable):
-                item = await self._engine.call(lambda log: log.get(_CHALLENGE_KEY))
+                item = await self._engine.get(_CHALLENGE_KEY)
                 for question in questions.values():
                     if item is not None and item.value == b"%d" % question.number:
                         self.report(question.sender, question.number)

@@ -47,12 +47,9 @@ async def announce(engine: LogConnection, lease_s: float, own: Callable[[], Pres
     """Renew the item of this process until cancelled. Other calls report an engine's failure."""
     while True:
         with suppress(EngineUnavailable):
-            await _put(engine, own())
+            presence = own()
+            await engine.put_json(_PREFIX + presence.process, presence)
         await asyncio.sleep(lease_s / _RENEWALS)
-
-
-async def _put(engine: LogConnection, own: Presence) -> None:
-    await engine.call(lambda log: log.put(_PREFIX + own.process, msgspec.json.encode(own)))
 
 
 @dataclass(slots=True)
@@ -86,7 +83,7 @@ class Survey:
     async def _look(self) -> None:
         before, loop = self._seen, asyncio.get_running_loop()
         asked_s = loop.time()
-        versions = await self._engine.call(lambda log: log.versions(_PREFIX))
+        versions = await self._engine.versions(_PREFIX)
         seen = {}
         for key, version in sorted(versions.items()):
             if before is None:
@@ -94,19 +91,13 @@ class Survey:
             elif key in before and before[key].version == version:
                 seen[key] = before[key]
             else:
-                seen[key] = _Sighting(version, loop.time(), await self._read(key))
+                seen[key] = _Sighting(version, loop.time())
+                seen[key].presence, _ = await self._engine.get_json(key, Presence)
         self._seen = seen
         self._dead = [key for key, each in seen.items() if asked_s - each.at_s >= self._silence_s]
         recent = [each.presence for key, each in seen.items() if key not in self._dead]
         self.alive = [each for each in recent if each is not None]
         self.is_complete = len(self.alive) == len(recent)
-
-    async def _read(self, key: str) -> Presence | None:
-        item = await self._engine.call(lambda log: log.get(key))
-        try:
-            return msgspec.json.decode(item.value, type=Presence) if item else None
-        except msgspec.DecodeError:
-            raise self._engine.error(f"its item {key} is damaged; delete it") from None
 
     async def finish(self, is_enough: Callable[[Presence], bool] = lambda _: False) -> None:
         """Look until the survey is complete, or a living process `is_enough`.
@@ -125,10 +116,7 @@ class Survey:
     async def delete_dead(self) -> None:
         """Delete the items of dead processes. One that was only paused writes its item again."""
         for key in self._dead:
-            await self._delete(key)
-
-    async def _delete(self, key: str) -> None:
-        await self._engine.call(lambda log: log.delete(key))
+            await self._engine.delete(key)
 
 
 async def living_servers(

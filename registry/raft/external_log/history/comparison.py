@@ -11,7 +11,7 @@ from registry.hooks import LogTrimmed
 from registry.raft.external_log import records
 from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.generations import Generations
+from registry.raft.external_log.history.generations import Generations
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.inbox import Inbox
 
@@ -61,19 +61,16 @@ class Comparison:
         self._generations.matched()
         return records.checksum_of(found[-1])
 
-    async def _read(self, position: int) -> Sequence[bytes]:
-        return await self._engine.call(lambda log: log.read(position))
-
     async def _records_up_to(self, position: int) -> list[bytes]:
         """Some records that end at this position; none if the engine's log ends before it."""
         first, found = max(1, position - _COMPARED_ENTRIES + 1), list[bytes]()
         try:
             while first + len(found) <= position:
-                if not (more := await self._read(first + len(found))):
+                if not (more := await self._engine.read(first + len(found))):
                     return []
                 found += more
         except LogTrimmed:
-            return list((await self._read(position))[:1])
+            return list((await self._engine.read(position))[:1])
         return found[: position - first + 1]
 
     async def _agrees(self, position: int, found: Sequence[bytes]) -> bool:
@@ -103,7 +100,7 @@ class Comparison:
         while low < high:
             guess = guess if low <= guess < high else (low + high) // 2
             try:
-                count = len(await self._read(guess))
+                count = len(await self._engine.read(guess))
                 low, high = (guess + count, high) if count else (low, guess)
             except LogTrimmed:
                 low = guess + 1

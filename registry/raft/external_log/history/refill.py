@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
 
 from registry.raft.external_log import records
 from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import BATCH_ENTRIES
-from registry.raft.external_log.snapshots import MANIFEST_KEY
+from registry.raft.external_log.snapshots.items import MANIFEST_KEY
 
 logger = logging.getLogger("registry.raft")
 
@@ -37,15 +36,15 @@ class Refill:
             batch = self._records_after(end, checksum)
             if records.is_gap(batch[0]) and not has_gap:
                 # The log no longer continues the stored snapshot, so the next leader stores one.
-                await self._engine.call(lambda log: log.delete(MANIFEST_KEY))
+                await self._engine.delete(MANIFEST_KEY)
                 has_gap = True
-            await self._append(end + 1, batch)
+            await self._engine.append(self._epoch, end + 1, batch)
             end, checksum = end + len(batch), records.checksum_of(batch[-1])
             if records.is_gap(batch[0]) and end >= trimmed + _GAP_RECORDS_MAX:
-                await self._trim(trimmed := end - 1)
+                await self._engine.trim(trimmed := end - 1)
             if clock() > renewed_s + self._lease_s / 4:
                 renewed_s = clock()
-                await self._engine.call(lambda log: log.claim(self._holder, self._lease_s))
+                await self._engine.claim(self._holder, self._lease_s)
         if first <= log.last_index:
             logger.warning(
                 "appended entries again that the log engine had lost: host=%s first=%d last=%d",
@@ -65,9 +64,3 @@ class Refill:
         stop = min(index + BATCH_ENTRIES, log.last_index + 1)
         entries = log.entries(index, stop, self._core.config.max_append_bytes)
         return records.encode_records(entries, checksum)
-
-    async def _append(self, first: int, batch: Sequence[bytes]) -> None:
-        await self._engine.call(lambda log: log.append(self._epoch, first, batch))
-
-    async def _trim(self, to: int) -> None:
-        await self._engine.call(lambda log: log.trim(to))

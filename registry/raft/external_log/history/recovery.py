@@ -17,12 +17,12 @@ from contextlib import suppress
 
 from registry.errors import EngineUnavailable
 from registry.hooks import AppendRefused, LogTrimmed
-from registry.raft.external_log.comparison import MANUAL, Comparison, EntriesLost
-from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.connection import LogConnection, new_holder_name
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.generations import Generations
-from registry.raft.external_log.inquiry import Inquiry
-from registry.raft.external_log.refill import Refill
+from registry.raft.external_log.history.comparison import MANUAL, Comparison, EntriesLost
+from registry.raft.external_log.history.generations import Generations
+from registry.raft.external_log.history.inquiry import Inquiry
+from registry.raft.external_log.history.refill import Refill
 from registry.raft.membership import find_server, voter_ids
 from registry.raft.messages import LogQuestion, LogReport, Probe, Sealed
 from registry.raft.shell.inbox import Inbox
@@ -152,7 +152,9 @@ class History:
     async def may_lead(self, holder: str, epoch: int) -> bool:
         """Whether this server may lead in this epoch. It has the lease and all of the log."""
         generation = self.generations.highest
-        if await self._claim(holder, self._lease_s) != epoch:  # the inquiry may take half of it
+        if (
+            await self._engine.claim(holder, self._lease_s) != epoch
+        ):  # the inquiry may take half of it
             return False
         reports = await self.inquiry.ask()
         if self.inquiry.ahead or self.generations.highest > generation:
@@ -168,8 +170,8 @@ class History:
         term = max(term, self._spare[1])
         if self._segment.first_term + epoch > term:
             return True
-        await self._release(holder)
-        await self._release((await self._claim_after(term))[0])
+        await self._engine.release(holder)
+        await self._engine.release((await self._claim_after(term))[0])
         return False
 
     def _validate_none_ahead(self) -> None:
@@ -195,17 +197,11 @@ class History:
     async def _claim_after(self, term: int) -> tuple[str, int]:
         """Return a holder and its epoch of a later term; 0 if another server has the lease."""
         while True:
-            holder = f"{self._core.id}/{self._parts.rng.getrandbits(64):016x}"
-            epoch = await self._claim(holder, self._lease_s)
+            holder = new_holder_name(self._parts)
+            epoch = await self._engine.claim(holder, self._lease_s)
             if not epoch or self._segment.first_term + epoch > term:
                 return holder, epoch
-            await self._release(holder)
-
-    async def _claim(self, holder: str, ttl_s: float) -> int:
-        return await self._engine.call(lambda log: log.claim(holder, ttl_s))
-
-    async def _release(self, holder: str) -> None:
-        await self._claim(holder, 0)
+            await self._engine.release(holder)
 
     # -- appending again ---------------------------------------------------------------------
 
@@ -241,4 +237,4 @@ class History:
             if not end:
                 await self.generations.begin()
             await Refill(core, self._engine, holder, epoch, self._lease_s).run(end, checksum)
-        await self._release(holder)
+        await self._engine.release(holder)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Collection, Iterable
 
-from registry.raft.external_log.presence import Presence
+from registry.raft.external_log.liveness.presence import Presence
 from registry.raft.quorum import majority
 
 ROUNDS_PER_LEASE = 4

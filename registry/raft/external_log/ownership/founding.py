@@ -14,17 +14,15 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 
-import msgspec
-
 from registry.errors import EngineUnavailable, RegistryError, Rejected
 from registry.raft.core import RaftCore
-from registry.raft.external_log.connection import LogConnection, read_item
+from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.holder import LEASE_FACTOR
-from registry.raft.external_log.loading import SnapshotLoader
+from registry.raft.external_log.liveness.presence import living_servers
 from registry.raft.external_log.migration import LIMIT_S, create_log
-from registry.raft.external_log.names import ClusterName, NameRecord, length_up_to_two
-from registry.raft.external_log.presence import living_servers
-from registry.raft.external_log.takeover import Takeover, listed
+from registry.raft.external_log.ownership.names import ClusterName, NameRecord, length_up_to_two
+from registry.raft.external_log.ownership.takeover import Takeover, listed
+from registry.raft.external_log.snapshots.loading import SnapshotLoader
 from registry.raft.membership import Seal
 from registry.raft.ready import RaftRole
 from registry.raft.shell.parts import ShellParts
@@ -46,7 +44,7 @@ class Founding:
     def __init__(self, parts: ShellParts, core: RaftCore, loader: SnapshotLoader) -> None:
         self._parts, self._core, self._loader = parts, core, loader
         self._engine, self._cluster_id = core.configuration.segment.engine, core.config.cluster_id
-        self._lease_s = LEASE_FACTOR * core.config.stickiness_ticks * parts.settings.tick_ms / 1000
+        self._lease_s = parts.seconds(LEASE_FACTOR * core.config.stickiness_ticks)
         self._seal: Seal | None = None
         self._alive_since_s: float | None = None
 
@@ -62,7 +60,7 @@ class Founding:
                 health.failed(error)
                 await asyncio.sleep(self._lease_s / _RETRIES_PER_LEASE)
             except RegistryError:  # the first entry of this term is not committed yet
-                await asyncio.sleep(self._parts.settings.tick_ms / 1000)
+                await asyncio.sleep(self._parts.seconds(1))
             if self._parts.log.segment.number:
                 return
 
@@ -82,10 +80,8 @@ class Founding:
         return Takeover(engine, self._parts, self._cluster_id, self._lease_s)
 
     async def _perform(self, takeover: Takeover) -> None:
-        manifest, servers = (
-            await self._loader.find(takeover.engine),
-            self._core.configuration.servers,
-        )
+        manifest = await self._loader.find(takeover.engine)
+        servers = self._core.configuration.servers
         await takeover.perform(manifest.meta.configuration.segment, manifest, servers)
 
     async def _find_or_create(self) -> bool:
@@ -114,7 +110,7 @@ class Founding:
         takeover = self._takeover(engine)
         if not await takeover.is_done():
             await self._validate_dead(engine, name)
-            strangers, _ = await read_item(engine, _STRANGERS_KEY, list[str])
+            strangers, _ = await engine.get_json(_STRANGERS_KEY, list[str])
             if self._cluster_id in (strangers or ()):
                 raise engine.error(
                     f'the servers of the cluster "{name}" are down, but they have run beside this '
@@ -139,7 +135,7 @@ class Founding:
         )
 
     async def _become_stranger(self, engine: LogConnection) -> None:
-        known, version = await read_item(engine, _STRANGERS_KEY, list[str])
+        known, version = await engine.get_json(_STRANGERS_KEY, list[str])
         if self._cluster_id not in (known or ()):
-            value = msgspec.json.encode([*(known or ()), self._cluster_id][-_STRANGERS_MAX:])
-            await engine.call(lambda log: log.put(_STRANGERS_KEY, value, version=version))
+            latest = [*(known or ()), self._cluster_id][-_STRANGERS_MAX:]
+            await engine.put_json(_STRANGERS_KEY, latest, version=version)

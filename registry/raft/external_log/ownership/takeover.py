@@ -11,28 +11,34 @@ import asyncio
 import logging
 from dataclasses import dataclass
 
-import msgspec
-
 from registry.errors import Rejected
 from registry.hooks import AppendRefused
 from registry.raft.external_log import records
-from registry.raft.external_log.connection import LogConnection, read_item
+from registry.raft.external_log.connection import LogConnection, new_holder_name
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.names import LogEnd, read_end
-from registry.raft.external_log.presence import Presence, living_servers
-from registry.raft.external_log.seats import OWNER_KEY, Owner, Seat, own_seat, seat_key
-from registry.raft.external_log.snapshots import Manifest, read_manifest
+from registry.raft.external_log.liveness.presence import Presence, living_servers
+from registry.raft.external_log.ownership.bindings import (
+    OWNER_KEY,
+    Binding,
+    Owner,
+    binding_key,
+    own_binding,
+)
+from registry.raft.external_log.ownership.names import LogEnd, read_end
+from registry.raft.external_log.snapshots.items import Manifest, read_manifest
 from registry.raft.membership import encode_configuration, voter_ids
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, Segment
 from registry.raft.shell.parts import ShellParts
 
 logger = logging.getLogger("registry.raft")
 
-#: A leader notices within two leases that it has lost its seat, and its claim lasts another one.
+#: A leader notices within two leases that it has lost its binding, and its claim lasts another one.
 _CLAIM_LEASES, _ATTEMPTS_PER_LEASE = 5, 8
 
 #: The term of a forced takeover until it has the claim. No leader has a higher one.
 _FORCING_TERM = 1 << 62
+
+_OVERTAKEN = "another server has claimed the log during the takeover"
 
 
 def listed(servers: list[Presence]) -> str:
@@ -51,8 +57,7 @@ class Takeover:
     async def evict(self, *, force: bool) -> None:
         """With `force`, make the log's servers stop. Without, raise `Rejected` if one is alive."""
         if force:
-            value = msgspec.json.encode(Owner(self.cluster_id, _FORCING_TERM))
-            await self.engine.call(lambda log: log.put(OWNER_KEY, value))
+            await self.engine.put_json(OWNER_KEY, Owner(self.cluster_id, _FORCING_TERM))
             return
         address = self.parts.node.address
 
@@ -68,11 +73,11 @@ class Takeover:
 
     async def is_done(self) -> bool:
         """Whether this blank server has taken over, and only has to load the state."""
-        owner, _ = await read_item(self.engine, OWNER_KEY, Owner)
-        seat, _ = await read_item(self.engine, seat_key(self.parts.server_id), Seat)
-        if owner is None or (seat is not None and seat.owner_term == owner.term):
+        owner, _ = await self.engine.get_json(OWNER_KEY, Owner)
+        binding, _ = await self.engine.get_json(binding_key(self.parts.server_id), Binding)
+        if owner is None or (binding is not None and binding.owner_term == owner.term):
             return False
-        return owner.cluster_id == self.cluster_id and self.parts.server_id in owner.heirs
+        return owner.cluster_id == self.cluster_id and self.parts.server_id in owner.successors
 
     async def read_unsealed(self, manifest: Manifest, known: LogEnd | None = None) -> LogEnd:
         end = await read_end(self.engine, manifest, known)
@@ -85,22 +90,21 @@ class Takeover:
         return end
 
     async def perform(
-        self, segment: Segment, manifest: Manifest | None, heirs: tuple[Peer, ...] = ()
+        self, segment: Segment, manifest: Manifest | None, successors: tuple[Peer, ...] = ()
     ) -> Owner:
         """Give the log to these blank servers. Without any, make sure that this one is a voter."""
         end = await self.read_unsealed(manifest) if manifest else None  # may outlast a claim
-        holder = f"{self.parts.server_id}/{self.parts.rng.getrandbits(64):016x}"
+        holder = new_holder_name(self.parts)
         epoch = await self._claim(holder)
         term = segment.first_term + epoch
         if manifest is not None:
             end = await self.read_unsealed(manifest, end)
-            if servers := heirs or self._alone_unless_voter(end.configuration):
+            if servers := successors or self._alone_unless_voter(end.configuration):
                 await self._append(Configuration(servers, segment=segment), end, epoch)
-        owner = Owner(self.cluster_id, term, tuple(server.id for server in heirs))
-        value = msgspec.json.encode(owner)
-        if not await self.engine.call(lambda log: log.put(OWNER_KEY, value, epoch=epoch)):
-            raise self.engine.error("another server has claimed the log during the takeover")
-        await self.engine.call(lambda log: log.claim(holder, 0))
+        owner = Owner(self.cluster_id, term, tuple(server.id for server in successors))
+        if not await self.engine.put_json(OWNER_KEY, owner, epoch=epoch):
+            raise self.engine.error(_OVERTAKEN)
+        await self.engine.release(holder)
         logger.warning("took over the log from its former servers: log=%s", segment.name)
         return owner
 
@@ -110,7 +114,7 @@ class Takeover:
 
     async def _claim(self, holder: str) -> int:
         for _ in range(_CLAIM_LEASES * _ATTEMPTS_PER_LEASE):
-            if epoch := await self.engine.call(lambda log: log.claim(holder, self.lease_s)):
+            if epoch := await self.engine.claim(holder, self.lease_s):
                 return epoch
             await asyncio.sleep(self.lease_s / _ATTEMPTS_PER_LEASE)
         raise self.engine.error("another server still leads on this log; stop it")
@@ -121,11 +125,9 @@ class Takeover:
         entry = Entry(index, term, EntryKind.CONFIGURATION, encode_configuration(configuration))
         raw = records.encode_records([entry], end.checksum)
         try:
-            await self.engine.call(lambda log: log.append(epoch, end.position + 1, raw))
+            await self.engine.append(epoch, end.position + 1, raw)
         except AppendRefused:
-            raise self.engine.error(
-                "another server has claimed the log during the takeover"
-            ) from None
+            raise self.engine.error(_OVERTAKEN) from None
 
 
 async def take_over_with_data(
@@ -134,10 +136,9 @@ async def take_over_with_data(
     """Take over for a copy, a replaced server or a learner. Also raises `Rejected`."""
     if core.is_diverged:
         raise Rejected("this server has another history than the engine; see its log")
-    lease_s = core.engine_lease_ticks * parts.settings.tick_ms / 1000
+    lease_s = parts.seconds(core.engine_lease_ticks)
     takeover = Takeover(engine, parts, core.config.cluster_id, lease_s)
     await engine.validate_exists()
     await takeover.evict(force=force)
     owner = await takeover.perform(core.config.segment, await read_manifest(engine))
-    value = msgspec.json.encode(own_seat(parts, owner, core.durable_index))
-    await engine.call(lambda log: log.put(seat_key(core.id), value))
+    await engine.put_json(binding_key(core.id), own_binding(parts, owner, core.durable_index))

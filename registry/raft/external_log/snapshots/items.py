@@ -4,7 +4,7 @@
     pieces/<epoch>/<id>/<n>   the bytes of `Machine.dump`, cut up and compressed
 
 The pieces are written first and the manifest last, so the engine has a complete snapshot at every
-moment. `registry.raft.external_log.trimming` decides when. All calls raise `EngineUnavailable`.
+moment. `trimming` decides when. All calls raise `EngineUnavailable`.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def epoch_of(piece_key: str) -> int:
 
 async def read_manifest(engine: LogConnection) -> Manifest | None:
     """Return the manifest, or None if it is missing or unreadable."""
-    item = await engine.call(lambda log: log.get(MANIFEST_KEY))
+    item = await engine.get(MANIFEST_KEY)
     try:
         return msgspec.json.decode(item.value, type=Manifest) if item else None
     except msgspec.DecodeError:
@@ -75,10 +75,10 @@ async def is_usable(engine: LogConnection, manifest: Manifest) -> bool:
     A failover may lose pieces, and a leader of an earlier version trims without a snapshot.
     """
     try:
-        found = await engine.call(lambda log: log.read(manifest.position))
+        found = await engine.read(manifest.position)
     except LogTrimmed:
         return False
-    keys = await engine.call(lambda log: log.versions(PIECES))
+    keys = await engine.versions(PIECES)
     return bool(found) and all(key in keys for key in manifest.keys)
 
 
@@ -96,13 +96,10 @@ async def write_pieces(
             size += len(piece)
             yield zlib.compress(piece, 1)
 
-    async def put(key: str, piece: bytes) -> int:
-        return await engine.call(lambda log: log.put(key, piece, epoch=epoch))
-
     pieces = throttled(compressed(), lambda: False)
     try:
         while piece := await _in_thread(parts, next, pieces, b""):
-            if not await put(_piece_key(epoch, meta, count), piece):
+            if not await engine.put(_piece_key(epoch, meta, count), piece, epoch=epoch):
                 return None
             count += 1
     finally:
@@ -128,7 +125,7 @@ async def download(engine: LogConnection, parts: ShellParts, manifest: Manifest)
     """
 
     async def get(key: str) -> bytes:
-        if (item := await engine.call(lambda log: log.get(key))) is None:
+        if (item := await engine.get(key)) is None:
             raise engine.error(f"its snapshot {manifest.meta.id} was replaced, or lacks a piece")
         return item.value
 

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from registry.errors import Corrupt, StorageError
 from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.snapshots import Manifest, download, is_usable, read_manifest
+from registry.raft.external_log.snapshots.items import Manifest, download, is_usable, read_manifest
 from registry.raft.messages import SnapshotMeta
 from registry.raft.shell.parts import ShellParts
 

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.hooks import LogTrimmed
-from registry.raft.external_log.connection import LogConnection, read_item
+from registry.raft.external_log.connection import LogConnection
 from registry.raft.shell.disk import DiskLog
 
 _KEY = "generation"
@@ -70,7 +70,7 @@ class Generations:
         """Raise `EngineUnavailable` if the engine is a former primary."""
         if not (count := (await self._engine.describe()).generation):
             return
-        item, version = await read_item(self._engine, _KEY, _Stored)
+        item, version = await self._engine.get_json(_KEY, _Stored)
         if item is None and await self._is_empty():  # it gets its generation from `begin`
             return
         stored = item or _Stored()
@@ -81,19 +81,15 @@ class Generations:
         self._present = found
         self.learn(found)
         if count != stored.of_engine:
-            await self._store(_Stored(found, count), version)
+            await self._engine.put_json(_KEY, _Stored(found, count), version=version)
 
     async def begin(self) -> None:
         """Give an empty database the next generation, before it receives the log."""
         if count := (await self._engine.describe()).generation:
-            await self._store(_Stored(self.highest + 1, count), None)
+            await self._engine.put_json(_KEY, _Stored(self.highest + 1, count))
 
     async def _is_empty(self) -> bool:
         try:
-            return not await self._engine.call(lambda log: log.read(1))
+            return not await self._engine.read(1)
         except LogTrimmed:
             return False
-
-    async def _store(self, stored: _Stored, version: int | None) -> None:
-        value = msgspec.json.encode(stored)
-        await self._engine.call(lambda log: log.put(_KEY, value, version=version))

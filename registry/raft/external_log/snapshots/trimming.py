@@ -14,17 +14,20 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
-
-import msgspec
 
 from registry.errors import EngineUnavailable
-from registry.hooks import ExternalLog
-from registry.raft.external_log import snapshots
 from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import LeaseHolder
-from registry.raft.external_log.snapshots import MANIFEST_KEY, PIECES, Manifest
+from registry.raft.external_log.snapshots.items import (
+    MANIFEST_KEY,
+    PIECES,
+    Manifest,
+    epoch_of,
+    is_usable,
+    read_manifest,
+    write_pieces,
+)
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
 from registry.values.recorder import timed
@@ -96,10 +99,10 @@ class Trimming:
 
     async def _look(self) -> None:
         """Learn which snapshot the engine has. After a failover it may be an older one again."""
-        found, log = await snapshots.read_manifest(self._engine), self._parts.log
+        found, log = await read_manifest(self._engine), self._parts.log
         if found == self._stored:
             return
-        if found is not None and not await snapshots.is_usable(self._engine, found):
+        if found is not None and not await is_usable(self._engine, found):
             found = None
         self._former_index = self._stored.meta.index if self._stored else 0
         self._stored, self._is_tidy = found, False
@@ -118,17 +121,14 @@ class Trimming:
         index = min(stored.meta.index, tail, max(self._holder.slowest_index(), self._former_index))
         to = stored.position - (stored.meta.index - index) - 1  # a server compares its last entry
         if to > 0:
-            await self._engine.call(lambda log: log.trim(to))
+            await self._engine.trim(to)
         self._is_tidy = index == min(stored.meta.index, tail)
 
     async def _delete_pieces_but(self, kept: Manifest | None) -> None:
-        def delete(key: str, log: ExternalLog) -> Awaitable[None]:
-            return log.delete(key)
-
-        keys = await self._engine.call(lambda log: log.versions(PIECES))
+        keys = await self._engine.versions(PIECES)
         for key in sorted(set(keys).difference(kept.keys if kept else ())):
-            if snapshots.epoch_of(key) <= self._epoch:
-                await self._engine.call(partial(delete, key))
+            if epoch_of(key) <= self._epoch:
+                await self._engine.delete(key)
 
     async def _becomes_due(self, stored: Manifest, interval_s: float) -> bool:
         """Wait one interval, or less if many bytes arrive. Returns whether a snapshot is due."""
@@ -149,17 +149,17 @@ class Trimming:
     async def _store(self) -> bool:
         """Store a snapshot of the applied state. Returns False if the epoch or log has ended."""
         engine, parts = self._engine, self._parts
-        former = await engine.call(lambda log: log.get(MANIFEST_KEY))
+        former = await engine.get(MANIFEST_KEY)
         # Failed attempts leave pieces, which must not fill the engine.
-        await self._delete_pieces_but(await snapshots.read_manifest(engine))
+        await self._delete_pieces_but(await read_manifest(engine))
         if self._core.is_sealed:
             return False
         with timed(parts.recorder, "raft.snapshot.takeSnapshot"):
             cluster_id = self._core.config.cluster_id
-            manifest = await snapshots.write_pieces(engine, parts, cluster_id, self._epoch)
+            manifest = await write_pieces(engine, parts, cluster_id, self._epoch)
         if manifest is None:
             return False
-        if not await snapshots.is_usable(engine, manifest):
+        if not await is_usable(engine, manifest):
             raise engine.error("it has lost a part of the new snapshot, or entries before it")
         await self._publish(manifest, former.version if former else 0)
         meta = manifest.meta
@@ -169,11 +169,10 @@ class Trimming:
     async def _publish(self, manifest: Manifest, version: int) -> None:
         """Repeat the call until it has an answer. No lost attempt can take effect after that, which
         it otherwise could when its pieces have been deleted."""
-        value, epoch = msgspec.json.encode(manifest), self._epoch
         while True:
             with suppress(EngineUnavailable):  # the renewals of the lease report it
-                await self._engine.call(
-                    lambda log: log.put(MANIFEST_KEY, value, version=version, epoch=epoch)
+                await self._engine.put_json(
+                    MANIFEST_KEY, manifest, version=version, epoch=self._epoch
                 )
                 return
             await asyncio.sleep(_RETRY_S)

@@ -11,15 +11,15 @@ from contextlib import suppress
 
 from registry.errors import EngineUnavailable
 from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.contacts import (
+from registry.raft.external_log.core import ExternalLogCore
+from registry.raft.external_log.liveness.contacts import (
     ROUNDS_PER_LEASE,
     Contacts,
     Standing,
     reaches_majority,
     standing,
 )
-from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.presence import Presence, Survey, announce
+from registry.raft.external_log.liveness.presence import Presence, Survey, announce
 from registry.raft.membership import voter_ids
 from registry.raft.messages import Probe
 from registry.raft.shell.inbox import Inbox
@@ -43,7 +43,7 @@ class Connectivity:
     ) -> None:
         self._core, self._parts, self._inbox = core, parts, inbox
         self._engine, self._health = engine, health
-        self._lease_s = core.engine_lease_ticks * parts.settings.tick_ms / 1000
+        self._lease_s = parts.seconds(core.engine_lease_ticks)
         self._process = f"{parts.rng.getrandbits(64):016x}"
         self._survey = Survey(engine, self._lease_s)
         self._is_blind = False  # the survey has failed
@@ -75,7 +75,7 @@ class Connectivity:
             self.contacts.next_round()
 
     async def use_engine(self) -> None:
-        """The part that only a server with a seat runs."""
+        """The part that only a server with a binding runs."""
         async with task_group() as group:
             group.create_task(announce(self._engine, self._lease_s, self.own))
             await self._watch_engine()

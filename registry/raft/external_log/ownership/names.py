@@ -15,7 +15,7 @@ import msgspec
 from registry.hooks import LogTrimmed
 from registry.raft.external_log import records
 from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.snapshots import Manifest, read_manifest
+from registry.raft.external_log.snapshots.items import Manifest, read_manifest
 from registry.raft.membership import decode_configuration
 from registry.raft.messages import Configuration, Entry, EntryKind
 from registry.raft.shell.parts import ShellParts
@@ -45,10 +45,10 @@ async def read_end(
     """Read a log from its snapshot on, or from an earlier end."""
     try:
         if known is None:
-            found = await engine.call(lambda log: log.read(manifest.position))
+            found = await engine.read(manifest.position)
             checksum = records.checksum_of(found[0])
             known = LogEnd(manifest.position, checksum, manifest.meta.configuration)
-        while found := await _read_after(engine, known):
+        while found := await engine.read(known.position + 1):
             entries = records.decode_records(found, known.checksum)
             configuration = _latest_configuration(entries) or known.configuration
             checksum = records.checksum_of(found[-1])
@@ -56,10 +56,6 @@ async def read_end(
     except (LogTrimmed, IndexError, ValueError):
         raise engine.error("the entries after its snapshot are missing or damaged") from None
     return known
-
-
-async def _read_after(engine: LogConnection, end: LogEnd) -> list[bytes]:
-    return list(await engine.call(lambda log: log.read(end.position + 1)))
 
 
 def _latest_configuration(entries: list[Entry]) -> Configuration | None:
@@ -70,8 +66,8 @@ def _latest_configuration(entries: list[Entry]) -> Configuration | None:
 async def length_up_to_two(engine: LogConnection) -> int:
     """0 if the log does not exist, 1 if it has only its first record, and 2 if it has entries."""
     with suppress(LogTrimmed):
-        if not await engine.call(lambda log: log.read(2)):
-            return len(await engine.call(lambda log: log.read(1)))
+        if not await engine.read(2):
+            return len(await engine.read(1))
     return 2
 
 
@@ -99,17 +95,12 @@ class ClusterName:
         return aclosing(LogConnection(self._parts.open_log, self._engine, log, self._limit_s))
 
     async def read(self) -> NameRecord | None:
-        item = await self._names.call(lambda log: log.get(self._key))
-        self._version = item.version if item else 0
-        try:
-            return msgspec.json.decode(item.value, type=NameRecord) if item else None
-        except msgspec.DecodeError:
-            raise self._names.error(f'its record of the name "{self.text}" is damaged') from None
+        record, self._version = await self._names.get_json(self._key, NameRecord)
+        return record
 
     async def write(self, record: NameRecord) -> None:
         """Replace the record that `read` has returned last. Raises if that has changed since."""
-        value, version = msgspec.json.encode(record), self._version
-        if not await self._names.call(lambda log: log.put(self._key, value, version=version)):
+        if not await self._names.put_json(self._key, record, version=self._version):
             raise self._names.error(f'another server has just taken the name "{self.text}"')
 
     async def conflict(self, record: NameRecord | None, cluster_id: str) -> str:
