@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
+from types import ModuleType
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -43,6 +44,10 @@ AT_START = frozenset({"registry_storage_engines"})
 
 HOOK_NAMES = [name for name in vars(hooks) if name.startswith("registry_")]
 FEATURE_HOOK_NAMES = [name for name in vars(feature_hooks) if name.startswith("registry_")]
+_DECLARATIONS = {
+    **{name: getattr(hooks, name) for name in HOOK_NAMES},
+    **{name: getattr(feature_hooks, name) for name in FEATURE_HOOK_NAMES},
+}
 
 T = TypeVar("T", bound=msgspec.Struct)
 
@@ -108,12 +113,15 @@ class Plugins:
         """Register a loaded module or object. Errors in its hooks are recorded, not raised."""
         record = self._record(name, source, version)
         manager = pluggy.PluginManager(hooks.PROJECT)
-        manager.add_hookspecs(hooks)
-        manager.add_hookspecs(feature_hooks)
         allowed = HOOK_NAMES + FEATURE_HOOK_NAMES if source == BUILTIN else HOOK_NAMES
         options = {name: manager.parse_hookimpl_opts(plugin, name) for name in dir(plugin)}
         marked = [found["specname"] or name for name, found in options.items() if found]
         _record_hook_errors(plugin, marked, allowed, record)
+        # Only the hooks that it implements: declaring all of them takes milliseconds per plugin.
+        if declared := _DECLARATIONS.keys() & marked:
+            module = ModuleType(hooks.__name__)
+            vars(module).update({hook: _DECLARATIONS[hook] for hook in declared})
+            manager.add_hookspecs(module)
         try:
             manager.register(plugin, name=record.name)
         except (pluggy.PluginValidationError, ValueError) as error:
