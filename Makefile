@@ -9,6 +9,8 @@ RUN_ARGS ?= -dev -ui -enable-script-checks -config-dir=config.d
 JOBS ?= 4
 PYTEST_ARGS ?= -n $(JOBS) --dist loadfile --no-loadscope-reorder
 SCALE ?= 1
+# Starts a command that gets a core only while nothing else wants it.
+WHEN_IDLE = $(shell chrt --idle 0 true 2>/dev/null && echo chrt --idle 0 || echo nice -n 19)
 
 # Quick tests of what each dependency provides: HTTP, storage, formats, checks.
 LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.py agent/local/test_persistence.py \
@@ -18,8 +20,8 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.p
 	plugins/test_collection.py features/jwt/test_jwt.py state/test_regexp.py storage/test_rocks.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all test-lowest campaign constraints check lint types layers format clean \
-	ui ui-types ui-fresh screenshots bench
+.PHONY: help run test test-all test-alone test-simulated test-lowest campaign constraints \
+	check lint types layers format clean ui ui-types ui-fresh screenshots bench
 
 # Without compiled modules each command and each agent takes three times as long to start.
 unexport PYTHONDONTWRITEBYTECODE
@@ -69,8 +71,18 @@ test: $(VENV)/.test  ## the tests of every package and the recorded conversation
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow"
 
 test-all: test $(VENV)/.test-all  ## also browsers, other languages' clients, engines and long cluster tests
-	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "slow and not alone"
-	$(BIN)/python -m pytest -m alone
+	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "slow and not alone" --ignore tests/simulation
+	@$(MAKE) --no-print-directory --jobs 2 test-alone test-simulated
+
+test-alone:
+	$(BIN)/python -m pytest -m alone --ignore tests/simulation
+
+# The tests that run alone mostly wait. Simulations have a virtual clock, so they can take whatever
+# is left of the cores. Their output comes in one piece.
+test-simulated:
+	@echo "pytest -m slow tests/simulation, in the background"
+	@output=$$($(WHEN_IDLE) $(BIN)/python -m pytest -n 2 --timeout 900 -m slow tests/simulation 2>&1); \
+		status=$$?; echo "$$output"; exit $$status
 
 campaign: $(VENV)/.test  ## a long randomized test, with new seeds: NAME=crash SCALE=0.1; without NAME, the list
 	@PYTHONPATH=tests $(BIN)/python -m support.campaigns '$(NAME)' '$(SCALE)' $(ARGS)
@@ -112,7 +124,8 @@ ui-types:
 	@if $(HAS_NODE); then $(MAKE) --silent $(UI_READY) && cd registry/ui && npm run --silent check; \
 	else echo "skipped: the types of the web UI, since $(NO_NODE)"; fi
 
-ui-fresh:  ## check that registry/ui/built is what the sources give
+# After ui-types, since both would install the packages at once with `make --jobs`.
+ui-fresh: ui-types  ## check that registry/ui/built is what the sources give
 	@if $(HAS_NODE); then $(MAKE) --silent $(UI_READY) && cd registry/ui \
 		&& npm run --silent build -- --outDir node_modules/.built --logLevel warn \
 		&& { diff -qr node_modules/.built built || { echo "run make ui, and commit registry/ui/built"; exit 1; }; }; \

@@ -1,7 +1,8 @@
 """A pytest plugin that decides which tests a run has, and which of them may be skipped.
 
     make test        every test without a marker; it needs only Python
-    make test-all    also those marked `slow`; last, one at a time, those marked `alone`
+    make test-all    also those marked `slow`; last, one at a time, those marked `alone`,
+                     and beside these, on idle cores, the slow tests in `tests/simulation`
     make campaign    also those marked `campaign`, in the files of that campaign
 
 With `REGISTRY_REQUIRE_PROGRAMS=1`, as in CI, a test fails if it is skipped for a missing program.

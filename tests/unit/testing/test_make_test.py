@@ -32,14 +32,16 @@ def test_campaign(): assert False
 """
 
 
-def make(target: str, tests: str, folder: Path, **variables: str) -> tuple[bool, str]:
+def make(
+    target: str, tests: str, folder: Path, file: str = "test_planted.py", **variables: str
+) -> tuple[bool, str]:
     """Run the repository's own recipe on planted tests; return success and the output."""
     for name in ("Makefile", "pyproject.toml"):
         shutil.copy(REPOSITORY / name, folder)
-    (folder / "tests").mkdir()
+    (folder / "tests" / "simulation").mkdir(parents=True)
     (folder / "plugins").mkdir()
     (folder / "tests" / "conftest.py").write_text('pytest_plugins = ["support.selection"]')
-    (folder / "tests" / "test_planted.py").write_text(tests)
+    (folder / "tests" / file).write_text(tests)
     inherited = ("MAKE", "PYTEST_", REQUIRE_PROGRAMS, SCALE_VARIABLE)
     environment = {k: v for k, v in os.environ.items() if not k.startswith(inherited)}
     environment |= {"PYTHONPATH": str(REPOSITORY / "tests"), **variables}
@@ -64,6 +66,13 @@ def test_test_all_adds_the_slow_tests_but_no_campaign(tmp_path: Path) -> None:
     assert "1 passed, 2 deselected" in output
     assert "FAILED tests/test_planted.py::test_slow" in output
     assert "1 failed, 2 deselected" in output
+    assert not passed
+
+
+@pytest.mark.slow
+def test_a_simulation_that_fails_in_the_background_fails_the_run(tmp_path: Path) -> None:
+    passed, output = make("test-simulated", MARKED, tmp_path, "simulation/test_planted.py")
+    assert "FAILED tests/simulation/test_planted.py::test_slow" in output
     assert not passed
 
 
