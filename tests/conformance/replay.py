@@ -1103,7 +1103,9 @@ def main():
         together = [j for j in jobs if not j[1].get("serial")]
         alone = [j for j in jobs if j[1].get("serial")]
         # Long cases first, so that the pool does not end on one of them.
-        if not args.shuffle:
+        if args.shuffle:
+            together.sort(key=lambda j: j[1].get("seconds", 0) < 20)
+        else:
             together.sort(key=lambda j: -j[1].get("seconds", 0))
         with ThreadPoolExecutor(max(1, args.jobs)) as pool:
             list(pool.map(one, together))

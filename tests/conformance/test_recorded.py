@@ -122,7 +122,7 @@ def test_http(mode: str, number: int, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.alone
-@pytest.mark.parametrize("kind", ["cases", "cases-acl"])
+@pytest.mark.parametrize("kind", ["cases", pytest.param("cases-acl", marks=pytest.mark.campaign)])
 def test_http_through_the_protocol_of_uvicorn(kind: str, tmp_path: Path) -> None:
     """No case is left out: h11 keeps the case of header names, and ignores offers to upgrade."""
     folder, settings = tmp_path / "cases", tmp_path / "protocol.json"
