@@ -527,6 +527,7 @@ def test_the_log_is_followed(agent: AgentProcess) -> None:
     client.http.session.close()
 
 
+@pytest.mark.slow
 def test_keys_of_encrypted_gossip_and_a_leave(tmp_path: Path) -> None:
     first, second = (base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2))
     with AgentProcess(tmp_path, config={"encrypt": first}, name=NODE) as agent:

@@ -94,6 +94,7 @@ def test_an_edit_reloads_services_and_keeps_check_states(agent: AgentProcess) ->
     assert status_of(agent, "service:web") == "passing"
 
 
+@pytest.mark.slow
 def test_an_edit_while_the_agent_starts_is_not_missed(tmp_path: Path) -> None:
     starting = AgentProcess(tmp_path, arguments=("-dev",))
     starting.start(wait=False)
@@ -107,6 +108,7 @@ def test_an_edit_while_the_agent_starts_is_not_missed(tmp_path: Path) -> None:
         starting.kill()
 
 
+@pytest.mark.slow
 def test_an_invalid_file_is_reported_and_changes_nothing(agent: AgentProcess) -> None:
     agent.write_config("web.json", {"service": {"name": "web", "port": 80}})
     wait_until(lambda: port_of(agent, "web") == 80, "added", seconds=PICKED_UP_S)
@@ -122,6 +124,7 @@ def test_an_invalid_file_is_reported_and_changes_nothing(agent: AgentProcess) ->
     wait_until(lambda: port_of(agent, "web") == 81, "healed", seconds=PICKED_UP_S)
 
 
+@pytest.mark.slow
 def test_settings_that_need_a_restart_are_reported(agent: AgentProcess) -> None:
     def waiting() -> list[str]:
         found: list[str] = agent.client.get("/v1/internal/ui/overview").json()["WaitsForRestart"]
@@ -137,6 +140,7 @@ def test_settings_that_need_a_restart_are_reported(agent: AgentProcess) -> None:
     wait_until(lambda: waiting() == [], "undone", seconds=PICKED_UP_S)
 
 
+@pytest.mark.slow
 def test_a_reload_does_not_run_a_watch_again(agent: AgentProcess, tmp_path: Path) -> None:
     fired = tmp_path / "fired"
     script = f'cat > /dev/null; echo "$CONSUL_INDEX" >> {fired}'
@@ -169,12 +173,14 @@ def test_sighup_reloads_and_sigterm_ends_cleanly(agent: AgentProcess, tmp_path: 
     assert "Gracefully shutting down agent" in log_of(agent)
 
 
+@pytest.mark.slow
 def test_sigint_stops_a_server_cleanly(agent: AgentProcess) -> None:
     assert agent.process is not None
     agent.process.send_signal(signal.SIGINT)
     assert agent.process.wait(20) == 0
 
 
+@pytest.mark.slow
 def test_a_second_sigint_stops_immediately(agent: AgentProcess, tmp_path: Path) -> None:
     assert agent.process is not None
     # The log stream is an open request, and the agent gives it a moment to end when it stops.
@@ -189,6 +195,7 @@ def test_a_second_sigint_stops_immediately(agent: AgentProcess, tmp_path: Path) 
     assert not (tmp_path / "agent.pid").exists()
 
 
+@pytest.mark.slow
 def test_the_log_is_also_written_to_a_file(tmp_path: Path) -> None:
     path = tmp_path / "log" / "agent.log"
     path.parent.mkdir()
@@ -259,6 +266,7 @@ def test_children_of_a_script_are_killed_with_it(
             os.kill(child, signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_an_edit_is_loaded_within_a_second(agent: AgentProcess) -> None:
     started = time.monotonic()
     agent.write_config("web.json", {"service": {"name": "web", "port": 81}})

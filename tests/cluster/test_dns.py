@@ -18,6 +18,8 @@ from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum
 
+pytestmark = pytest.mark.slow
+
 CONFIG = {
     "node_meta": {"rack": "r1"},
     "log_level": "DEBUG",
@@ -124,7 +126,6 @@ def test_health_changes_and_reloads_apply_immediately(cluster: AgentCluster) -> 
 
 
 @pytest.mark.skipif(shutil.which("dig") is None, reason="dig is not installed")
-@pytest.mark.slow
 def test_dig_returns_a_service(cluster: AgentCluster) -> None:
     client = cluster.clients[0]
     command = ["dig", f"@{client.address}", "-p", str(client.ports["dns"]), "+short"]

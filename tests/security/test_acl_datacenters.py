@@ -21,6 +21,8 @@ from registry.testing.process import AgentProcess, wait_until
 from support.issuer import Issuer
 from support.state import Replica
 
+pytestmark = pytest.mark.slow
+
 ROOT = "the-master-secret"
 World = tuple[AgentProcess, AgentProcess, AgentProcess]
 MANAGEMENT = [{"Name": "global-management"}]
@@ -89,7 +91,6 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
             assert "Traceback" not in log
 
 
-@pytest.mark.slow
 def test_global_writes_go_to_the_primary_and_come_back(world: World) -> None:
     one, two, three = world
     rules = 'key "a" { policy = "write" }'

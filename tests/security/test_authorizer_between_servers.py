@@ -17,6 +17,8 @@ from registry.testing.process import PORT_NAMES
 from support.guarded import ROOT, Guarded, guarded_agent
 from support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 QUICK: dict[str, Any] = {
     "autopilot": {"server_stabilization_time": "10ms"},
     "performance": {"raft_multiplier": 5, "leave_drain_time": "1ms"},
@@ -41,7 +43,6 @@ async def voters(server: Guarded, count: int) -> None:
     await until(have_settled)
 
 
-@pytest.mark.slow
 async def test_only_a_server_itself_can_ask_for_its_removal(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -230,6 +230,7 @@ def test_export_and_import(
         kv(world.writer, "put", "cli/b", "plain")
 
 
+@pytest.mark.slow
 def test_rotation_and_a_missing_key(tmp_path: Path) -> None:
     old, new, path = new_key(), new_key(), tmp_path / "keys"
     with guarded_agent(
@@ -325,6 +326,7 @@ async def test_an_encrypted_value_is_bound_to_its_key(tmp_path: Path) -> None:
         ({"secrets": {"key_file": "open"}}, "is open to all users"),
     ],
 )
+@pytest.mark.slow
 def test_wrong_settings_stop_the_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, config: dict[str, Any], text: str
 ) -> None:

@@ -40,6 +40,7 @@ def builtin_policies(client: Client) -> list[Any]:
 
 
 @pytest.mark.parametrize("name", VERSIONS)
+@pytest.mark.slow
 def test_a_snapshot_is_restored(tmp_path: Path, name: str) -> None:
     stored = VERSIONS[name]
     replicated = {path: old for path, old in stored.answers.items() if "agent/" not in path}

@@ -38,6 +38,7 @@ def test_a_key_is_changed(cli: RunCommand, tmp_path: Path, monkeypatch: pytest.M
         assert "nodes reported failure" in wrong.err
 
 
+@pytest.mark.slow
 def test_a_client_agent_changes_the_keys_of_all_pools(
     cli: RunCommand, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -61,6 +61,7 @@ def test_there_and_back_with_an_outage(cli: RunCommand, tmp_path: Path) -> None:
         assert "5000000002" in cli("snapshot", "inspect", file).out.split()
 
 
+@pytest.mark.slow
 def test_an_operator_gets_the_reason_while_the_leader_resigns(tmp_path: Path) -> None:
     acl = {"enabled": True, "default_policy": "allow", "tokens": {"master": "root"}}
     with agent_with_engine(tmp_path, acl=acl, performance={}) as agent:

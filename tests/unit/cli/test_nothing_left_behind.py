@@ -92,6 +92,7 @@ def test_a_program_reads_the_terminal_and_ends_with_it(agent: AgentProcess, tmp_
     assert agent.client.kv_list("tty/") == []
 
 
+@pytest.mark.slow
 def test_a_killed_agent_leaves_no_check_or_handler(tmp_path: Path) -> None:
     with family(tmp_path / "check") as check, family(tmp_path / "watch") as handler:
         config: dict[str, object] = {

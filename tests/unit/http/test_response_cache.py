@@ -95,7 +95,7 @@ def counted_long_paths() -> Any:
     return patch.object(RequestPipeline, "respond", autospec=True, side_effect=respond)
 
 
-@pytest.mark.parametrize("number", range(3))
+@pytest.mark.parametrize("number", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2))])
 async def test_cached_responses_equal_plain_ones_while_data_changes(
     single: Server, number: int
 ) -> None:

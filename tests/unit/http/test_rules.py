@@ -322,6 +322,7 @@ async def test_request_lines_hide_tokens(
 
 
 @pytest.mark.parametrize("url", ["/v1/kv/a?index=x", "/v1/kv/a?b=%zz"])
+@pytest.mark.slow
 async def test_a_flood_of_errors_is_counted_instead_of_logged(
     server: Any,
     client: httpx.AsyncClient,

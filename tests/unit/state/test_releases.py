@@ -157,6 +157,7 @@ def without_indexes(value: Any) -> Any:
 
 
 @pytest.mark.parametrize("tree_keys_max", [kv.TREE_KEYS_MAX, 1])
+@pytest.mark.slow
 def test_results_are_the_same_while_locks_are_being_released(
     tree_keys_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

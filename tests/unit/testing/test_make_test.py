@@ -61,6 +61,7 @@ def test_a_test_that_fails_only_after_another_one_fails_the_run(tmp_path: Path) 
     assert not passed
 
 
+@pytest.mark.slow
 def test_test_all_adds_the_slow_tests_but_no_campaign(tmp_path: Path) -> None:
     passed, output = make("test-all", MARKED, tmp_path)
     assert "1 passed, 2 deselected" in output
@@ -84,6 +85,7 @@ def test_a_simulation_that_fails_in_the_background_fails_the_run(tmp_path: Path)
         ("no Docker engine is running", "1", True),
     ],
 )
+@pytest.mark.slow
 def test_ci_fails_for_a_missing_program(
     tmp_path: Path, reason: str, required: str, passes: bool
 ) -> None:

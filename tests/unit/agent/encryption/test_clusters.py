@@ -54,6 +54,7 @@ class RecordingRelay:
 
 
 @pytest.mark.parametrize("protection", ["none", "tls", "gossip key"])
+@pytest.mark.slow
 async def test_a_relay_between_three_servers_sees_a_value_only_without_encryption(
     protection: str, authority: FileAuthority, tmp_path: Path
 ) -> None:

@@ -56,6 +56,7 @@ async def value_of(server: LocalServer) -> bytes | None:
     return None if result.value is None else result.value.value
 
 
+@pytest.mark.slow
 async def test_a_server_survives_all_calls(caplog: pytest.LogCaptureFixture) -> None:
     sent = drawn(_writes | _reads, 600)
     outcomes: Counter[str] = Counter()
