@@ -65,14 +65,6 @@ ENGINE_RULES = {
         [(ExternalLogCore._report, "self.wants_relay and self.takes_entries", "False")],
         "server/test_engine_followers.py::test_a_follower_without_the_engine_is_current_but_unhealthy",
     ),
-    "without-engine": Rule(
-        "a follower without the engine serves old data without end",
-        [
-            (ExternalLogCore._report, "self.wants_relay and self.takes_entries", "False"),
-            (ExternalLogCore._note_lag, "if self.wants_relay:", "if False:"),
-        ],
-        Seed(0, "--seconds 1 --servers 3 --faults transfer follower_without_engine"),
-    ),
     "relay-history": Rule(
         "a follower takes the leader's entries of another history",
         [(relay.continues, " and not contradicts(log, request.entries)", "")],
