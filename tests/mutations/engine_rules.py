@@ -22,7 +22,7 @@ ENGINE_RULES = {
     "fencing": Rule(
         "the engine takes appends of an old epoch",
         [(LogInMemory.append, _APPEND_RULE, "first != self.end + 1")],
-        Seed(3, "--seconds 10 --servers 3 --engine etcd --faults expired_lease"),
+        Seed(4, "--seconds 10 --servers 3 --engine etcd --faults expired_lease"),
     ),
     "position": Rule(
         "the engine takes an append twice",
