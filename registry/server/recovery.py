@@ -37,7 +37,7 @@ from registry.raft.messages import (
     SnapshotMeta,
     VotingRole,
 )
-from registry.raft.shell.disk import RECOVERED, DiskLog, ServerIdentity
+from registry.raft.shell.disk import RECOVERED, DiskLog, EngineNotes, LeftLog, ServerIdentity
 from registry.raft.shell.parts import Machine
 from registry.raft.shell.snapshots import FileSnapshots
 from registry.runtime.private_files import make_private_directory, remove_tree
@@ -208,8 +208,11 @@ def _recover(
         configuration=Configuration(servers, index, Segment(log.segment.number)),
     )
     recovered = ServerIdentity(identity.server_id, new_cluster_id(servers, identity.cluster_id))
+    left = LeftLog(log.segment, identity.cluster_id, index)
     # A term without any vote, so an election that was in progress is void.
     log.recover(meta, HardState(last_term + 1), recovered, order)
+    if left.segment.name:
+        log.note(EngineNotes(left_log=left))
     store.sync()
     logger.warning(
         "recovered by hand: index=%d cluster=%s servers=[%s]",

@@ -23,6 +23,7 @@ from registry.raft.external_log.connection import LogConnection, new_holder_name
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.history.comparison import EntriesLost
 from registry.raft.external_log.history.recovery import History
+from registry.raft.external_log.history.terms import store_terms
 from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
 from registry.raft.external_log.liveness.connectivity import Connectivity
 from registry.raft.external_log.ownership.bindings import BindingKeeper
@@ -250,12 +251,17 @@ class EngineCalls:
                     group.create_task(self._renew(holder, name, epoch)),
                     group.create_task(trimming.run(self._health)),
                     group.create_task(self._binding.lead()),
+                    group.create_task(self._store_terms(holder, epoch)),
                 ]
                 await self._until(lambda: core.holder is None)
                 for task in tasks:
                     task.cancel()
         self._last = 0, 0
         await self._engine.release(name)  # the read lease has ended before
+
+    async def _store_terms(self, holder: LeaseHolder, epoch: int) -> None:
+        await self._until(lambda: self._core.last_index >= holder.noop_index)
+        await store_terms(self._engine, self._core.log, epoch, self._lease_s)
 
     async def _write(self, holder: LeaseHolder, epoch: int, trimming: Trimming) -> None:
         await trimming.may_append.wait()

@@ -86,6 +86,14 @@ class TrustedStart(msgspec.Struct, frozen=True, array_like=True):
     vote_floor: LogPosition = LogPosition()
 
 
+class LeftLog(msgspec.Struct, frozen=True):
+    """A log in an engine that a manual recovery has left, and this server's last index in it."""
+
+    segment: Segment
+    cluster_id: str
+    index: int
+
+
 class EngineNotes(msgspec.Struct, frozen=True):
     """A server's findings about one log in an engine; see `registry.raft.external_log.history`."""
 
@@ -93,6 +101,8 @@ class EngineNotes(msgspec.Struct, frozen=True):
     highest_generation: int = 0
     matched_generation: int = 0  # the last one that had all entries of this server
     is_diverged: bool = False
+    was_bound: bool = False  # whether this directory, or its original, has ever used the log
+    left_log: LeftLog | None = None  # under Raft, until that log is marked as abandoned
 
 
 #: The id of the base that a manual recovery writes.

@@ -15,6 +15,7 @@ from registry.raft.external_log.migration import (
     validate_log,
     wait_for_snapshot,
 )
+from registry.raft.external_log.ownership.abandoning import abandon
 from registry.raft.external_log.ownership.founding import Founding
 from registry.raft.external_log.ownership.takeover import take_over_with_data
 from registry.raft.external_log.snapshots.loading import Install, SnapshotLoader
@@ -68,7 +69,10 @@ class SegmentWork:
             self._parts.may_judge.clear()
             assert isinstance(core, ExternalLogCore)
             self.calls = EngineCalls(core, self._parts, self._inbox, self.health, self._loader)
-        self._replace_task(self.calls.run() if self.calls else None)
+            self._replace_task(self.calls.run())
+        else:
+            left = self._parts.log.engine_notes.left_log
+            self._replace_task(abandon(self._parts, core, left) if left else None)
 
     def stepped(self) -> None:
         if self.calls is not None:

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 from msgspec.structs import replace
 
-from registry.errors import NotServing
+from registry.errors import NotServing, Rejected
 from registry.hooks import EngineDescription, Item
 from registry.raft.external_log import records
 from registry.raft.external_log.snapshots.items import MANIFEST_KEY
@@ -195,6 +195,26 @@ async def test_a_diverged_server_answers_nothing_and_keeps_its_data(later_writes
             with pytest.raises(NotServing):
                 await odd.server.read(KvGet(key=b"key-0"), ReadOptions(mode="stale"))
         assert odd.driver.last_index == last_index
+
+
+async def test_a_diverged_server_is_found_after_the_log_was_trimmed() -> None:
+    async with scene_of(2, SHORT_LOG) as scene:
+        cluster = scene.cluster
+        await cluster.kill(late := await cluster.follower())
+        standby = scene.database.copy("standby", 2)
+        await scene.write(3)
+        await cluster.kill(odd := cluster.alive[0])
+        last_index, scene.keys = odd.driver.last_index, scene.keys[:1]
+        scene.start(standby, late)
+        log, end = scene.log_in(standby), scene.log_in(scene.database).end
+        while log.trimmed <= end or "terms" not in log.items:
+            await scene.write()
+        await cluster.kill(late)
+        scene.start(standby, odd)
+        await reports(odd, "is not this server's history")
+        assert odd.driver.last_index == last_index
+        with pytest.raises(Rejected, match="another history"):
+            await odd.driver.take_over(force=True)
 
 
 async def test_a_former_primary_is_refused_but_a_rebuilt_database_is_not() -> None:

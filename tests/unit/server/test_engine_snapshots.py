@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import random
+import zlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from functools import partial
@@ -272,6 +273,18 @@ async def test_a_new_leader_replaces_an_unusable_snapshot(single: LocalCluster, 
         await until(lambda: MANIFEST_KEY in log.items and is_complete(log))
         await blank.load()
         assert not blank.driver.is_blank
+
+
+@pytest.mark.parametrize("piece", [b"damaged", zlib.compress(b"other")], ids=["bytes", "content"])
+async def test_the_leader_replaces_a_damaged_snapshot(piece: bytes) -> None:
+    rare = RaftSettings(election_timeout_ms=300, compaction_interval_ms=5)
+    async with cluster_of(1, engine="one", raft=rare) as cluster:
+        await cluster.leader()
+        log = log_of(cluster)
+        former = manifest_of(log)
+        with patch.object(trimming, "_INTERVALS_PER_CHECK", 2):
+            await log.put(former.keys[0], piece)
+            await until(lambda: manifest_of(log) != former)
 
 
 async def test_a_damaged_snapshot_is_not_installed(single: LocalCluster) -> None:

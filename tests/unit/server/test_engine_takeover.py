@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from pathlib import Path
 
 import msgspec
 import pytest
 
 from registry.errors import EngineUnavailable, NoLeader, NotServing, Rejected
 from registry.raft.external_log.ownership.bindings import Binding, Mismatch, Owner, mismatch
+from registry.raft.membership import AddLearner, ChangeAddress, Remove
 from registry.raft.messages import Peer
 from registry.raft.ready import RaftRole
+from registry.server.recovery import INFO_FILE, PEERS_FILE, recover_from_file
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
+from registry.testing.ports import free_ports
 from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
 from support.waiting import until
 
@@ -224,3 +229,104 @@ async def test_a_leader_names_a_cluster_without_a_name(
     old.restart(old.members[0])
     await until(lambda: "dc1" in names)
     assert names["dc1"].value == record
+
+
+def recover(member: LocalServer, directory: Path) -> None:
+    (directory / INFO_FILE).touch()
+    (directory / PEERS_FILE).write_text(json.dumps([{"id": member.id, "address": member.address}]))
+    assert recover_from_file(directory, member.store, member.server.machine, member.id)
+
+
+@slow
+async def test_a_manual_recovery_closes_the_log(engine: MemoryEngine, tmp_path: Path) -> None:
+    async with servers(engine, 1, 2) as cluster:
+        chosen, left_out = await cluster.leader(), await cluster.follower()
+        log = log_of(engine, chosen)
+        await cluster.kill(left_out)
+        await cluster.kill(chosen)
+        recover(chosen, tmp_path)
+        cluster.restart(chosen)
+        await until(lambda: "owner" in log.items)
+        cluster.restart(left_out)
+        await says(left_out, "other servers have taken over")
+        async with servers(engine, 2) as new:
+            await says(new.members[0], "by a manual recovery")
+
+
+async def test_the_recovery_of_a_copy_leaves_the_log_alone(
+    engine: MemoryEngine, old: LocalCluster, tmp_path: Path
+) -> None:
+    await old.kill(member := old.members[0])
+    log = log_of(engine, member)
+    recover(member, tmp_path)
+    member.born_at = 2
+    old.restart(member)
+    await until(lambda: member.driver._log.engine_notes.left_log is None)
+    assert "owner" not in log.items
+
+
+@slow
+async def test_a_leader_admits_a_copy_only_at_the_original_address(engine: MemoryEngine) -> None:
+    async with servers(engine, 1, 2) as cluster:
+        member = await cluster.follower()
+        await until(lambda: member.driver._log.engine_notes.was_bound)
+        await cluster.kill(member)
+        leader, home = await cluster.leader(), member.address
+
+        async def start_at(address: str) -> None:
+            index = leader.driver.configuration.index
+            change = ChangeAddress(id=member.id, address=address, based_on=index)
+            await leader.driver.change_configuration(change)
+            member.prepare(Peer(member.id, address))
+            cluster.start(member)
+            await until(lambda: member.driver._state.core.leader_id)
+
+        member.born_at = 2
+        await start_at(f"127.0.0.1:{free_ports(1)[0]}")
+        calls = member.driver._segments.calls
+        assert calls is not None
+        assert not await calls._binding.renew()
+        await says(member, "its data directory is a copy")
+        await cluster.kill(member)
+        await start_at(home)
+        await cluster.contact(member)
+
+
+@slow
+async def test_a_learner_takes_over(engine: MemoryEngine) -> None:
+    async with servers(engine, 1, 2) as cluster:
+        leader, learner = await cluster.leader(), await cluster.follower()
+        driver = leader.driver
+        await write(leader, b"old")
+        await driver.change_configuration(
+            Remove(id=learner.id, based_on=driver.configuration.index)
+        )
+        await driver.change_configuration(
+            AddLearner(id=learner.id, address=learner.address, based_on=driver.configuration.index)
+        )
+        await cluster.contact(learner)
+        await cluster.kill(leader)
+        await until(lambda: not learner.driver.leader_id)
+        await learner.driver.take_over(force=False)
+        assert await read(learner) == b"old"
+        assert [each.id for each in learner.driver.configuration.servers] == [learner.id]
+
+
+@slow
+async def test_a_takeover_keeps_entries_that_the_engine_has_lost(
+    engine: MemoryEngine, old: LocalCluster
+) -> None:
+    """The backup is from before a takeover, so it names neither the owner nor its servers."""
+    await old.kill(old.members[0])
+    log = log_of(engine, old.members[0])
+    await log.put("owner", msgspec.json.encode(Owner("cluster-1", 0)))
+    entries, items = list(log.entries), dict(log.items)
+    async with servers(engine, 2) as new:
+        await write(member := new.members[0], b"new")
+        await new.kill(member)
+        log.entries, log.items = entries, items
+        new.restart(member)
+        await says(member, "other servers have taken over")
+        await member.driver.take_over(force=True)
+        await until(lambda: member.driver.is_leader)
+        assert await read(member) == b"new"

@@ -12,6 +12,7 @@ from registry.raft.external_log import records
 from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.history.generations import Generations
+from registry.raft.external_log.history.terms import has_other_terms
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.inbox import Inbox
 
@@ -60,6 +61,12 @@ class Comparison:
         self.validate_not_diverged()
         self._generations.matched()
         return records.checksum_of(found[-1])
+
+    async def compare_terms(self) -> None:
+        """For a server whose last entry is trimmed. Raises `EngineUnavailable` if diverged."""
+        if await has_other_terms(self._engine, self._core.log):
+            self._set_diverged(True)
+        self.validate_not_diverged()
 
     async def _records_up_to(self, position: int) -> list[bytes]:
         """Some records that end at this position; none if the engine's log ends before it."""

@@ -115,7 +115,7 @@ class History:
         except LogTrimmed:
             self.inquiry.has_lost_entries = False
             await self.generations.validate()
-            self._comparison.validate_not_diverged()  # a snapshot would replace its data
+            await self._comparison.compare_terms()  # a snapshot would replace its data
             raise
         except EngineUnavailable as error:
             self.inquiry.has_lost_entries = isinstance(error, EntriesLost)

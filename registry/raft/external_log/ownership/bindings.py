@@ -17,6 +17,7 @@ import logging
 from contextlib import aclosing, suppress
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.errors import EngineUnavailable
 from registry.raft.external_log.connection import LogConnection
@@ -37,6 +38,9 @@ _RENEWAL_LEASES, _LOOKS = 2, 8
 
 _CAUSE = "binding"
 
+#: The term of an owner that no leader may succeed: no heartbeat has a higher one.
+FINAL_TERM = 1 << 62
+
 
 class Owner(msgspec.Struct, frozen=True):
     """The last takeover of a log. Stored as JSON."""
@@ -44,6 +48,7 @@ class Owner(msgspec.Struct, frozen=True):
     cluster_id: str
     term: int  # all later leaders have higher terms
     successors: tuple[str, ...] = ()  # the ids of the blank servers that took over
+    is_abandoned: bool = False  # the cluster has continued on Raft, after a manual recovery
 
 
 class Binding(msgspec.Struct, frozen=True):
@@ -149,7 +154,7 @@ class BindingKeeper:
             found = found or self._mismatch
         if found is not None or own != stored:
             await self._generations.validate()  # a former primary has outdated bindings
-        found = self._mismatch = found and await self._judge(found, owner)
+        found = self._mismatch = found and await self._judge(found, owner, stored)
         if found is not None:
             if found is not Mismatch.MOVED:
                 self._health.stop_serving(_CAUSE, f"{found.value}; {_REMEDY}")
@@ -158,10 +163,13 @@ class BindingKeeper:
         if own != stored and not await self._engine.put_json(key, own, version=version):
             return await self.renew()
         self._survey, self._duplicate_signs = None, []
+        self._parts.log.note(replace(self._parts.log.engine_notes, was_bound=True))
         self._health.resume_serving(_CAUSE)
         return True
 
-    async def _judge(self, found: Mismatch, owner: Owner | None) -> Mismatch | None:
+    async def _judge(
+        self, found: Mismatch, owner: Owner | None, stored: Binding | None
+    ) -> Mismatch | None:
         """Return None if the server may take the binding although it does not match."""
         core = self._core
         self._survey = survey = self._survey or Survey(self._engine, self._lease_s)
@@ -179,6 +187,10 @@ class BindingKeeper:
         if len(self._duplicate_signs) == 2 and found is not Mismatch.REPLACED:
             return Mismatch.DUPLICATE
         if duplicate or len(self._duplicate_signs) == 2:
+            return found
+        # A copy elsewhere may belong to a drill. A blank server with the same id is no copy.
+        is_elsewhere = stored is not None and stored.address != address
+        if found is Mismatch.COPY and is_elsewhere and self._parts.log.engine_notes.was_bound:
             return found
         # A leader has a binding itself, and sends its heartbeats to one process for each id.
         is_led = core.leader_id not in (None, core.id) and core.term > (owner.term if owner else 0)

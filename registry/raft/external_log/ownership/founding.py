@@ -20,6 +20,7 @@ from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.holder import LEASE_FACTOR
 from registry.raft.external_log.liveness.presence import living_servers
 from registry.raft.external_log.migration import LIMIT_S, create_log
+from registry.raft.external_log.ownership.bindings import OWNER_KEY, Owner
 from registry.raft.external_log.ownership.names import ClusterName, NameRecord, length_up_to_two
 from registry.raft.external_log.ownership.takeover import Takeover, listed
 from registry.raft.external_log.snapshots.loading import SnapshotLoader
@@ -110,6 +111,13 @@ class Founding:
         takeover = self._takeover(engine)
         if not await takeover.is_done():
             await self._validate_dead(engine, name)
+            owner, _ = await engine.get_json(OWNER_KEY, Owner)
+            if owner is not None and owner.is_abandoned:
+                raise engine.error(
+                    f'the cluster "{name}" has moved to raft by a manual recovery, so its log is '
+                    "outdated; correct log_engine, or delete that log to start an empty cluster. "
+                    "To continue from that log, run: registry operator take-over"
+                )
             strangers, _ = await engine.get_json(_STRANGERS_KEY, list[str])
             if self._cluster_id in (strangers or ()):
                 raise engine.error(

@@ -12,12 +12,13 @@ import logging
 from dataclasses import dataclass
 
 from registry.errors import Rejected
-from registry.hooks import AppendRefused
+from registry.hooks import AppendRefused, LogTrimmed
 from registry.raft.external_log import records
 from registry.raft.external_log.connection import LogConnection, new_holder_name
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.liveness.presence import Presence, living_servers
 from registry.raft.external_log.ownership.bindings import (
+    FINAL_TERM,
     OWNER_KEY,
     Binding,
     Owner,
@@ -34,9 +35,6 @@ logger = logging.getLogger("registry.raft")
 
 #: A leader notices within two leases that it has lost its binding, and its claim lasts another one.
 _CLAIM_LEASES, _ATTEMPTS_PER_LEASE = 5, 8
-
-#: The term of a forced takeover until it has the claim. No leader has a higher one.
-_FORCING_TERM = 1 << 62
 
 _OVERTAKEN = "another server has claimed the log during the takeover"
 
@@ -57,7 +55,7 @@ class Takeover:
     async def evict(self, *, force: bool) -> None:
         """With `force`, make the log's servers stop. Without, raise `Rejected` if one is alive."""
         if force:
-            await self.engine.put_json(OWNER_KEY, Owner(self.cluster_id, _FORCING_TERM))
+            await self.engine.put_json(OWNER_KEY, Owner(self.cluster_id, FINAL_TERM))
             return
         address = self.parts.node.address
 
@@ -140,5 +138,14 @@ async def take_over_with_data(
     takeover = Takeover(engine, parts, core.config.cluster_id, lease_s)
     await engine.validate_exists()
     await takeover.evict(force=force)
-    owner = await takeover.perform(core.config.segment, await read_manifest(engine))
+    # A list of servers in the place of entries that the engine has lost would be another history.
+    manifest = None if await _lacks_entries(engine, core) else await read_manifest(engine)
+    owner = await takeover.perform(core.config.segment, manifest)
     await engine.put_json(binding_key(core.id), own_binding(parts, owner, core.durable_index))
+
+
+async def _lacks_entries(engine: LogConnection, core: ExternalLogCore) -> bool:
+    try:
+        return not await engine.read(core.last_index - core.config.segment.seal.index + 1)
+    except LogTrimmed:
+        return False

@@ -82,6 +82,27 @@ async def is_usable(engine: LogConnection, manifest: Manifest) -> bool:
     return bool(found) and all(key in keys for key in manifest.keys)
 
 
+async def is_intact(engine: LogConnection, parts: ShellParts, manifest: Manifest) -> bool:
+    """Whether the pieces have the snapshot's checksum. It reads them all."""
+    digest = hashlib.sha256()
+
+    def add(piece: bytes) -> None:
+        digest.update(_decompressed(piece))
+
+    for key in manifest.keys:
+        if (item := await engine.get(key)) is None:
+            return False
+        try:
+            await _in_thread(parts, add, item.value)
+        except zlib.error:
+            return False
+    return digest.hexdigest() == manifest.meta.checksum
+
+
+def _decompressed(piece: bytes) -> bytes:
+    return zlib.decompressobj().decompress(piece, _PIECE_BYTES)
+
+
 async def write_pieces(
     engine: LogConnection, parts: ShellParts, cluster_id: str, epoch: int
 ) -> Manifest | None:
@@ -141,7 +162,7 @@ async def download(engine: LogConnection, parts: ShellParts, manifest: Manifest)
 
 def _write_piece(incoming: IncomingSnapshot, piece: bytes) -> None:
     try:
-        incoming.write(zlib.decompressobj().decompress(piece, _PIECE_BYTES))
+        incoming.write(_decompressed(piece))
     except zlib.error as error:
         raise Corrupt(f"snapshot {incoming.meta.id} is damaged: {error}") from error
 

@@ -24,6 +24,7 @@ from registry.raft.external_log.snapshots.items import (
     PIECES,
     Manifest,
     epoch_of,
+    is_intact,
     is_usable,
     read_manifest,
     write_pieces,
@@ -40,6 +41,10 @@ _AMPLIFICATION_MAX = 2
 
 #: A log that begins this early belongs to a new cluster, whose snapshot takes milliseconds.
 _NEW_CLUSTER_ENTRIES = 32
+
+#: The leader reads the stored snapshot again after this many intervals, to find damage while it can
+#: still replace that snapshot.
+_INTERVALS_PER_CHECK = 120
 
 #: The first pause after a failure. It doubles, because each attempt may write the whole state.
 _RETRY_S = 0.1
@@ -63,6 +68,8 @@ class Trimming:
         self._former_index = 0  # of the snapshot before that one
         self._bytes_before = 0  # the local log's `bytes_written` at the stored snapshot
         self._is_tidy = False
+        self._checked: Manifest | None = None  # the last one that was intact
+        self._looks = 0  # since that check
         #: Set once entries may be appended. A new cluster acknowledges nothing before its snapshot.
         self.may_append = asyncio.Event()
         if not core.last_index == core.config.segment.seal.index <= _NEW_CLUSTER_ENTRIES:
@@ -100,15 +107,28 @@ class Trimming:
     async def _look(self) -> None:
         """Learn which snapshot the engine has. After a failover it may be an older one again."""
         found, log = await read_manifest(self._engine), self._parts.log
+        self._looks += 1
+        if found is not None and not await self._is_sound(found):
+            logger.warning("the snapshot in the log engine is incomplete or damaged; replacing it")
+            found = None
         if found == self._stored:
             return
-        if found is not None and not await is_usable(self._engine, found):
-            found = None
         self._former_index = self._stored.meta.index if self._stored else 0
         self._stored, self._is_tidy = found, False
         if found is not None:
             self._holder.stored_index = found.meta.index
             self._bytes_before = log.bytes_written - log.bytes_after(found.meta.index)
+
+    async def _is_sound(self, manifest: Manifest) -> bool:
+        engine = self._engine
+        is_due = manifest != self._checked or self._looks > _INTERVALS_PER_CHECK
+        if (is_due or manifest != self._stored) and not await is_usable(engine, manifest):
+            return False
+        if is_due:
+            if not await is_intact(engine, self._parts, manifest):
+                return False
+            self._checked, self._looks = manifest, 0
+        return True
 
     async def _tidy(self, stored: Manifest) -> None:
         """Delete all other pieces, and the entries that no server should need."""
@@ -159,7 +179,7 @@ class Trimming:
             manifest = await write_pieces(engine, parts, cluster_id, self._epoch)
         if manifest is None:
             return False
-        if not await is_usable(engine, manifest):
+        if not await self._is_sound(manifest):
             raise engine.error("it has lost a part of the new snapshot, or entries before it")
         await self._publish(manifest, former.version if former else 0)
         meta = manifest.meta

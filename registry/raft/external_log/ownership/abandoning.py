@@ -1,0 +1,72 @@
+"""Closes the log that a cluster has left by a manual recovery, which writes no seal.
+
+Blank servers, or a single server that the recovery has left out, would otherwise continue that log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from msgspec.structs import replace
+
+from registry.errors import EngineUnavailable
+from registry.raft.core import RaftCore
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.holder import LEASE_FACTOR
+from registry.raft.external_log.liveness.presence import living_servers
+from registry.raft.external_log.migration import connected
+from registry.raft.external_log.ownership.bindings import (
+    FINAL_TERM,
+    OWNER_KEY,
+    Binding,
+    Owner,
+    binding_key,
+    mismatch,
+    own_binding,
+)
+from registry.raft.shell.disk import LeftLog
+from registry.raft.shell.parts import ShellParts
+
+logger = logging.getLogger("registry.raft")
+
+#: The longest pause between two attempts. The engine may be lost for good.
+_PAUSE_MAX_S = 60.0
+
+
+async def abandon(parts: ShellParts, core: RaftCore, left: LeftLog) -> None:
+    """Mark the log as abandoned, as soon as its engine answers."""
+    pause_s = lease_s = parts.seconds(LEASE_FACTOR * core.config.stickiness_ticks)
+    owner = Owner(core.config.cluster_id, FINAL_TERM, is_abandoned=True)
+    while True:
+        try:
+            async with connected(parts, left.segment) as engine:
+                is_marked = await _mark(engine, parts, left, owner, lease_s)
+            break
+        except EngineUnavailable:
+            await asyncio.sleep(pause_s := min(2 * pause_s, _PAUSE_MAX_S))
+    if is_marked:
+        logger.info("marked the former log as abandoned: log=%s", left.segment.name)
+    else:
+        logger.warning(
+            "the former log is unchanged, because other servers may use it; if none does, delete "
+            "it, or new servers would take it over: log=%s",
+            left.segment.name,
+        )
+    parts.log.note(replace(parts.log.engine_notes, left_log=None))
+
+
+async def _mark(
+    engine: LogConnection, parts: ShellParts, left: LeftLog, owner: Owner, lease_s: float
+) -> bool:
+    """A recovery of a copy, or beside running servers, must not stop the original cluster."""
+    former, version = await engine.get_json(OWNER_KEY, Owner)
+    if former == owner:
+        return True
+    stored, _ = await engine.get_json(binding_key(parts.server_id), Binding)
+    own = own_binding(parts, former, left.index)
+    if stored is None or mismatch(own, stored, former, parts.server_id, left.cluster_id):
+        return False
+    if await living_servers(engine, lease_s, lambda _: True):
+        return False
+    return bool(await engine.put_json(OWNER_KEY, owner, version=version))
