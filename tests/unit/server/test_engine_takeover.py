@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock, patch
 
 import msgspec
 import pytest
 
 from registry.errors import EngineUnavailable, NoLeader, NotServing, Rejected
+from registry.raft.external_log.connection import LogConnection
+from registry.raft.external_log.liveness.presence import Presence, living_servers
 from registry.raft.external_log.ownership.bindings import Binding, Mismatch, Owner, mismatch
 from registry.raft.membership import AddLearner, ChangeAddress, Remove
 from registry.raft.messages import Peer
@@ -330,3 +333,32 @@ async def test_a_takeover_keeps_entries_that_the_engine_has_lost(
         await member.driver.take_over(force=True)
         await until(lambda: member.driver.is_leader)
         assert await read(member) == b"new"
+
+
+@slow
+async def test_one_late_renewal_does_not_make_a_moved_server_a_copy(
+    engine: MemoryEngine, old: LocalCluster
+) -> None:
+    await old.kill(former := old.members[0])
+    log = log_of(engine, former)
+    late = [Presence(id=former.id, process="late", address=former.address)]
+
+    async def versions(prefix: str) -> Mapping[str, int]:
+        found = await LogInMemory.versions(log, prefix)
+        if late and prefix == "servers/":
+            await log.put("servers/late", msgspec.json.encode(late.pop()))
+        return found
+
+    with patch.object(log, "versions", versions):
+        async with copy_of(engine, former.store, born_at=1) as moved:
+            assert await read(moved) == b"old"
+
+
+async def test_a_stalled_reader_takes_nobody_for_dead() -> None:
+    """With so short a lease, each pause between two looks is a stall."""
+    log, presence = LogInMemory(), Presence(id="s", process="p")
+    await log.put("servers/p", msgspec.json.encode(presence))
+    looks = AsyncMock(side_effect=[{"servers/p": version} for version in (1, 1, 2)])
+    with patch.object(log, "versions", looks):
+        engine = LogConnection(AsyncMock(return_value=log), "one", "log", LONG_HOLD_S)
+        assert await living_servers(engine, 1e-9) == [presence]
