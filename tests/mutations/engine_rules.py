@@ -27,7 +27,7 @@ ENGINE_RULES = {
     "position": Rule(
         "the engine takes an append twice",
         [(LogInMemory.append, _APPEND_RULE, "epoch != self.epoch")],
-        Seed(9, "--seconds 20 --servers 3 --engine etcd"),
+        Seed(0, "--seconds 20 --servers 3 --engine etcd"),
     ),
     "seal-snapshot": Rule(
         "a pre-candidate sends no snapshot to a voter that missed the seal",
@@ -80,7 +80,7 @@ ENGINE_RULES = {
             ),
             (History.may_lead, "generation = self.generations.highest", "return True"),
         ],
-        Seed(0, "--seconds 1 --servers 3 --faults lost_tail"),
+        Seed(3, "--seconds 1 --servers 3 --faults lost_tail"),
     ),
     "former-primary": Rule(
         "a server uses a primary of an earlier generation",
@@ -103,7 +103,7 @@ ENGINE_RULES = {
     "binding": Rule(
         "a copy of a data directory uses the log of its original",
         [(mismatch, "if stored is None:", "if True:")],
-        Seed(1, "--seconds 1 --faults copied_cluster"),
+        Seed(3, "--seconds 1 --faults copied_cluster"),
     ),
     "name": Rule(
         "blank servers start an empty cluster beside a complete log",
