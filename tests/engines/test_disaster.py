@@ -265,6 +265,7 @@ def test_new_servers_on_other_addresses_have_everything(site: Site, name: str, n
         assert_in_time(took_s, SERVING_S_MAX, "the start of blank servers")
 
 
+@pytest.mark.campaign
 def test_a_dump_in_a_new_database_is_a_working_registry(site: Site) -> None:
     skip_without("postgres")
     with running_engine("postgres") as engine, running_engine("postgres") as restored:

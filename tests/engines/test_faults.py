@@ -321,6 +321,19 @@ class TestEtcd(OnEachEngine):
             engine.server.pause(member)
             stack.callback(engine.server.resume, member)
 
+    # The servers' side of these two is the same on each engine, so `TestPostgres` is enough for CI.
+
+    @pytest.mark.campaign
+    async def test_history_with_paused_servers(self, scene: Scene) -> None:
+        await super().test_history_with_paused_servers(scene)
+
+    @pytest.mark.campaign
+    @pytest.mark.parametrize("how", ["stopped", "paused"])
+    async def test_without_the_engine_the_cluster_is_read_only(
+        self, scene: Scene, how: str
+    ) -> None:
+        await super().test_without_the_engine_the_cluster_is_read_only(scene, how)
+
     async def test_history_with_killed_leaders_of_the_engine(self, scene: Scene) -> None:
         etcd = scene.engine.server
 

@@ -12,8 +12,7 @@ import pytest
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import skip_without
-from support.engines import running_engine
+from support.chosen_engine import name_argument, shared_engine
 from support.netns import NamespaceNetwork, unavailable_reason
 from support.tunnels import tunnels
 
@@ -60,22 +59,22 @@ def drill(network: NamespaceNetwork, cluster: AgentCluster) -> None:
     ("name", "servers"),
     [
         ("postgres", 3),
-        ("etcd", 2),
+        ("etcd", 3),
         pytest.param("postgres", 2, marks=pytest.mark.campaign),
-        pytest.param("etcd", 3, marks=pytest.mark.campaign),
+        pytest.param("etcd", 2, marks=pytest.mark.campaign),
     ],
 )
 async def test_the_others_go_on_and_stay_alive(name: str, servers: int, tmp_path: Path) -> None:
-    skip_without(name)
     if reason := unavailable_reason():
         pytest.skip(reason)
-    with running_engine(name) as engine, NamespaceNetwork(AGENTS, seed=1) as network:
+    engine = shared_engine(name)
+    with NamespaceNetwork(AGENTS, seed=1) as network:
         (port,) = re.findall(r"127\.0\.0\.1:(\d+)", str(engine.server.settings))
         cluster = network.cluster(
             tmp_path,
             clients=AGENTS - servers,
             config=CONFIG,
-            server_arguments=engine.founding_arguments,
+            server_arguments=(*engine.founding_arguments, name_argument()),
         )
         async with tunnels(network.hosts[:servers], int(port)):
             await asyncio.to_thread(drill, network, cluster)

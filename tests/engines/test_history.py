@@ -31,7 +31,6 @@ def has(server: AgentProcess, key: str) -> bool:
 def assert_repaired(cluster: AgentCluster, asked: AgentProcess) -> None:
     assert asked.client.get("/v1/kv/lost/?keys&consistent", timeout=60).json() == KEYS
     asked.client.put("/v1/kv/after", body=b"1", timeout=60)
-    wait_until(lambda: all(has(each, "after") for each in cluster.running), "the last key")
     wait_for_equal_state(cluster.running)
     assert any("appended entries again" in each.log_path.read_text() for each in cluster.servers)
 
@@ -41,12 +40,8 @@ def test_a_promoted_standby_gets_the_writes_that_it_lacks(tmp_path: Path) -> Non
     skip_without("postgres")
     with running_engine("postgres") as engine:
         old = engine.server
-        new = old.standby(old.data_dir.parent.parent / "standby", is_synchronous=False)
-        url = old.url.replace(f":{old.port}/", f":{old.port},127.0.0.1:{new.port}/")
-        arguments = (
-            *engine.founding_arguments,
-            f'-hcl=plugins{{settings{{postgres{{url="{url}"}}}}}}',
-        )
+        new = old.standby(tmp_path / "standby", is_synchronous=False)
+        arguments = engine.founding_arguments_with(url=engine.testing.url_of(old, new))
         with new, AgentCluster(tmp_path, config=CONFIG, server_arguments=arguments) as cluster:
             leader, (late, holder) = cluster.leader(), cluster.followers()
             leader.client.kv_put("before", b"1")

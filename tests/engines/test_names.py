@@ -3,29 +3,28 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from registry.client import ApiError
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import skip_without
-from support.engines import RunningEngine, running_engine
+from support.chosen_engine import new_name, shared_engine
+from support.engines import RunningEngine
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+CONFIG = {"performance": {"raft_multiplier": 1}}
+
+pytestmark = pytest.mark.timeout(180)
 
 
-@pytest.fixture(scope="module", params=["postgres", "etcd"])
-def engine(request: pytest.FixtureRequest) -> Iterator[RunningEngine]:
-    skip_without(request.param)
-    with running_engine(request.param) as running:
-        yield running
+@pytest.fixture(params=["postgres", "etcd"])
+def engine(request: pytest.FixtureRequest) -> RunningEngine:
+    return shared_engine(request.param)
 
 
 def server(root: Path, engine: RunningEngine, name: str) -> AgentProcess:
     arguments = ("-server", "-bootstrap", *engine.founding_arguments)
-    return AgentProcess(root, arguments=arguments, config={"log_engine_name": name})
+    return AgentProcess(root, arguments=arguments, config=CONFIG | {"log_engine_name": name})
 
 
 def value(agent: AgentProcess) -> bytes:
@@ -33,8 +32,12 @@ def value(agent: AgentProcess) -> bytes:
     return agent.client.get("/v1/kv/a", {"raw": ""}).body
 
 
+def wait_for_line(agent: AgentProcess, text: str) -> None:
+    wait_until(lambda: text in agent.log_path.read_text(), agent.log_tail, seconds=60)
+
+
 def test_a_new_disk(tmp_path: Path, engine: RunningEngine) -> None:
-    with server(tmp_path, engine, "new_disk") as only:
+    with server(tmp_path, engine, new_name()) as only:
         only.client.put("/v1/kv/a", body=b"kept")
         only.kill()
         shutil.rmtree(only.data_dir)
@@ -43,14 +46,15 @@ def test_a_new_disk(tmp_path: Path, engine: RunningEngine) -> None:
 
 
 def test_a_copy_takes_over_only_by_command(tmp_path: Path, engine: RunningEngine) -> None:
-    with server(tmp_path / "original", engine, "copied") as original:
+    name = new_name()
+    with server(tmp_path / "original", engine, name) as original:
         original.client.put("/v1/kv/a", body=b"kept")
         original.kill()
-        copy = server(tmp_path / "copy", engine, "copied")
+        copy = server(tmp_path / "copy", engine, name)
         shutil.copytree(original.data_dir, copy.data_dir, ignore=shutil.ignore_patterns("serf"))
         try:
             copy.start(wait=False)
-            wait_until(lambda: "is a copy" in copy.log_tail(), copy.log_tail, seconds=60)
+            wait_for_line(copy, "is a copy")
             with pytest.raises(ApiError, match="does not answer"):
                 copy.client.get("/v1/kv/a", {"stale": ""})
             original.start()
@@ -58,6 +62,6 @@ def test_a_copy_takes_over_only_by_command(tmp_path: Path, engine: RunningEngine
             assert "are alive in the engine" in copy.run("operator", "take-over", status=1)
             copy.run("operator", "take-over", "-force")
             assert value(copy) == b"later"
-            assert "this server stops answering" in original.log_path.read_text()
+            wait_for_line(original, "this server stops answering")
         finally:
             copy.kill()

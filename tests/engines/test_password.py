@@ -20,7 +20,7 @@ from support.engines import running_engine
 ROOT = {"token": "root"}
 ACL = {"enabled": True, "default_policy": "allow", "tokens": {"master": "root"}}
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 
 def addresses(agent: AgentProcess) -> list[str]:
@@ -67,8 +67,8 @@ def test_a_follower_with_the_old_password_is_current_and_unhealthy(
         with cluster:
             leader = cluster.leader()
             follower = next(each for each in cluster.servers if each is not leader)
-            register(leader, "10.0.0.1")
             token = leader.client.put("/v1/acl/token", ROOT, json_body={}).json()
+            register(leader, "10.0.0.1")  # a follower that has this has the token too
             wait_until(lambda: addresses(follower) == ["10.0.0.1"], "the first address")
             assert accepts(follower, token["SecretID"])
 

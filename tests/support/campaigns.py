@@ -111,12 +111,12 @@ CAMPAIGNS = {
         _tests("tests/cluster/test_disk_failure.py -s"),
     ),
     "engine": Campaign(
-        "each fault 30 times on PostgreSQL and etcd, and migrations, all under load",
+        "each fault 30 times on PostgreSQL and etcd, and migrations, under load; firewalls",
         _tests(
             # The seven histories mostly wait for timeouts, so they run side by side.
             "tests/engines/test_faults.py -k test_history -n 7 -raP",
             "tests/engines/test_faults.py -k 'not test_history' -n 2 --dist loadscope -raP",
-            "tests/engines/test_migration.py -s",
+            "tests/engines/test_migration.py tests/engines/test_firewall.py -s",
         ),
     ),
     "engine-conformance": Campaign(

@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from typing import NamedTuple
 
-from registry.client import Client
+from registry.client import ApiError, Client
 from registry.testing.process import AgentProcess, wait_until
 from support.kv_load import RETRY_PAUSE_S
 from support.linearizability import NEVER, Operation, explain_violation
@@ -236,6 +236,11 @@ def wait_for_equal_state(servers: Sequence[AgentProcess]) -> None:
     for path in ("kv/?recurse&", "catalog/nodes?", "health/state/any?", "session/list?"):
 
         def is_equal(path: str = path) -> bool:
-            return len({each.client.get(f"/v1/{path}stale").body for each in servers}) == 1
+            try:
+                return len({each.client.get(f"/v1/{path}stale").body for each in servers}) == 1
+            except ApiError as error:
+                if error.status != 404:  # a follower may have no key yet
+                    raise
+                return False
 
         wait_until(is_equal, f"the same answer to {path} from all servers")

@@ -162,6 +162,7 @@ async def test_a_server_that_is_left_behind_stops_answering(
     assert "wrong password" in log_status(member.driver).problem
 
     monkeypatch.undo()
-    await until(lambda: not member.driver.is_refusing)
+    index = leader.driver.applied_index
+    await until(lambda: member.driver.applied_index >= index and not member.driver.is_refusing)
     await cluster.contact(member)
     assert await stale_value(member) == b"missed"

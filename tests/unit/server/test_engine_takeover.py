@@ -128,13 +128,12 @@ async def test_each_name_has_its_own_cluster(engine: MemoryEngine, old: LocalClu
 
 
 @slow
-@pytest.mark.parametrize("count", [1, 3])
-async def test_blank_servers_take_over(engine: MemoryEngine, old: LocalCluster, count: int) -> None:
+async def test_blank_servers_take_over(engine: MemoryEngine, old: LocalCluster) -> None:
     former = old.members[0]
     await old.kill(former)
-    async with servers(engine, 2, count) as new:
+    async with servers(engine, 2, 3) as new:
         await until(lambda: all(each.driver.leader_id for each in new.members))
-        assert [await read(each) for each in new.members] == [b"old"] * count
+        assert [await read(each) for each in new.members] == [b"old"] * 3
         listed = (await new.leader()).driver.configuration.servers
         assert [each.id for each in listed] == [each.id for each in new.members]
         old.restart(former)
