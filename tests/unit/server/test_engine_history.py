@@ -207,8 +207,10 @@ async def test_a_diverged_server_is_found_after_the_log_was_trimmed() -> None:
         last_index, scene.keys = odd.driver.last_index, scene.keys[:1]
         scene.start(standby, late)
         log, end = scene.log_in(standby), scene.log_in(scene.database).end
-        while log.trimmed <= end or "terms" not in log.items:
+        while log.trimmed <= end:
             await scene.write()
+        term = b"%d" % late.driver.term
+        await until(lambda: term in log.items.get("terms", Item(b"", 0)).value)
         await cluster.kill(late)
         scene.start(standby, odd)
         await reports(odd, "is not this server's history")
