@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
@@ -354,10 +356,10 @@ async def test_one_late_renewal_does_not_make_a_moved_server_a_copy(
 
 
 async def test_a_stalled_reader_takes_nobody_for_dead() -> None:
-    """With so short a lease, each pause between two looks is a stall."""
     log, presence = LogInMemory(), Presence(id="s", process="p")
     await log.put("servers/p", msgspec.json.encode(presence))
     looks = AsyncMock(side_effect=[{"servers/p": version} for version in (1, 1, 2)])
     with patch.object(log, "versions", looks):
         engine = LogConnection(AsyncMock(return_value=log), "one", "log", LONG_HOLD_S)
-        assert await living_servers(engine, 1e-9) == [presence]
+        asyncio.get_running_loop().call_soon(time.sleep, 0.02)  # after the first look
+        assert await living_servers(engine, 0.001) == [presence]
