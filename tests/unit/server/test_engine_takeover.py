@@ -8,7 +8,7 @@ import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, call, patch
 
 import msgspec
 import pytest
@@ -142,6 +142,35 @@ async def test_blank_servers_take_over(engine: MemoryEngine, old: LocalCluster) 
         await says(former, "other servers have taken over")
         with pytest.raises(NotServing):
             await read(former, "stale")
+
+
+@slow
+async def test_a_backup_from_before_a_takeover_revives_no_former_server(
+    engine: MemoryEngine, old: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    former = old.members[0]
+    log = log_of(engine, former)
+    await old.kill(former)
+    backup = dict(log.items)
+    async with servers(engine, 2) as new:
+        successor = new.members[0]
+        await write(successor, b"new")
+        await new.kill(successor)
+        old.restart(former)
+        await says(former, "other servers have taken over")
+
+        log.items, get = backup, AsyncMock(wraps=log.get)
+        monkeypatch.setattr(log, "get", get)
+        health = former.driver.engine_health
+        await until(lambda: get.await_args_list.count(call("owner")) > 1 or not health.refusal)
+        assert health.refusal
+
+        await old.kill(former)  # which forgets it
+        new.restart(successor)
+        await until(lambda: "owner" in log.items)
+        old.restart(former)
+        await says(former, "other servers have taken over")
+        assert await read(successor) == b"new"
 
 
 @slow

@@ -24,6 +24,7 @@ from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.history.generations import Generations
 from registry.raft.external_log.liveness.presence import Presence, Survey
+from registry.raft.external_log.migration import is_creator
 from registry.raft.external_log.ownership.names import ClusterName, NameRecord
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
@@ -150,7 +151,8 @@ class BindingKeeper:
         stored, version = await self._engine.get_json(key, Binding)
         own = own_binding(self._parts, owner, core.durable_index)
         found = mismatch(own, stored, owner, core.id, core.config.cluster_id)
-        if stored is None:  # a copy stays one if the database is emptied
+        # A copy stays one if the database is emptied, and a takeover outlasts an older backup.
+        if stored is None or (owner is None and self._mismatch is Mismatch.REPLACED):
             found = found or self._mismatch
         if found is not None or own != stored:
             await self._generations.validate()  # a former primary has outdated bindings
@@ -205,12 +207,20 @@ class BindingKeeper:
         own = NameRecord(config.segment.name, config.cluster_id)
         while True:
             try:
+                await self._restore_owner()
                 await self._delete_other_bindings()
                 if conflict := await self._take_name(own):
                     return logger.error("new servers could not take over: %s", conflict)
                 await asyncio.sleep(self._parts.settings.compaction_interval_ms / 1000)
             except EngineUnavailable:  # the other calls report it
                 await asyncio.sleep(self._lease_s)
+
+    async def _restore_owner(self) -> None:
+        """A backup from before the takeover has no owner, and so would admit former servers."""
+        config = self._core.config
+        if not is_creator(config.cluster_id, config.segment.name):
+            # With the term 0, the bindings that the servers have taken meanwhile stay valid.
+            await self._engine.put_json(OWNER_KEY, Owner(config.cluster_id, 0), version=0)
 
     async def _take_name(self, own: NameRecord) -> str:
         engine = self._core.config.segment.engine
