@@ -293,6 +293,10 @@ class DiskFull(StorageError):
     """The device with the data directory is full."""
 
 
+class DuplicateServer(StorageError):
+    """The data directory is a copy of that of a running server."""
+
+
 class Locked(StorageError):
     """Another process uses the data directory."""
 

@@ -192,7 +192,7 @@ def _bootstrap(config: AgentConfig) -> _Errors:
     if config.first_engine and not config.server:
         yield "log_engine", "'log_engine' requires 'server = true': a client agent has no log"
     if not re.fullmatch("[a-z0-9_-]{0,64}", config.log_engine_name):
-        yield "log_engine_name", "use at most 64 lower-case letters, digits, '-' and '_'"
+        yield "log_engine_name", "'log_engine_name' takes up to 64 of a-z, 0-9, '-' and '_'"
 
 
 def _http_protocol(config: AgentConfig) -> _Errors:

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from registry.errors import StorageError, Unavailable
+from registry.errors import DuplicateServer, Unavailable
 from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, LogPosition
 from registry.server.bootstrap import Inquiry, PeersAnswer
@@ -88,7 +88,7 @@ class Rejoin(Inquiry):
     async def run(self) -> None:
         """Return when this server takes part in consensus; at once if it was never quarantined.
 
-        Raises `StorageError` if this is a copy and its original is running.
+        Raises `DuplicateServer` if this is a copy and its original is running.
         """
         consensus = self.consensus
         # `Bootstrap` handles a blank server, with the help of `replace_former`.
@@ -111,7 +111,7 @@ class Rejoin(Inquiry):
         except Unavailable:
             return False  # consensus is starting or stopping
         logger.info(
-            "this server takes part again after its data directory was copied: term=%d index=%d",
+            "the data directory was copied; this server has learned its term: term=%d index=%d",
             found.term,
             found.position.index,
         )
@@ -120,7 +120,7 @@ class Rejoin(Inquiry):
     async def replace_former(self, answers: Collection[PeersAnswer]) -> None:
         """Make the cluster that gave `answers` remove the earlier server with this id.
 
-        Raises `StorageError` if that server is running, and other errors if it cannot be removed
+        Raises `DuplicateServer` if that server is running, and other errors if it cannot be removed
         now.
         """
         await self.validate_only_instance(answers)
@@ -137,7 +137,7 @@ class Rejoin(Inquiry):
         await self.remove(address)
 
     async def validate_only_instance(self, answers: Iterable[PeersAnswer]) -> None:
-        """Raise `StorageError` if another process runs with this server's id.
+        """Raise `DuplicateServer` if another process runs with this server's id.
 
         Raises `Unavailable` if gossip lists such a process, but it does not answer.
         """
@@ -151,7 +151,7 @@ class Rejoin(Inquiry):
             if twin is None:
                 unreached.append(address)
             elif twin.server_id == own_id:
-                raise StorageError(
+                raise DuplicateServer(
                     f"this server has the same id as {twin.node} at {address}, which is running: "
                     f"its data directory is a copy; empty it to join as a new server, or stop "
                     f"{twin.node} to take its place"

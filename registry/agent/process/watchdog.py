@@ -21,7 +21,7 @@ import time
 from pathlib import Path
 from typing import NoReturn
 
-from registry.errors import Corrupt, DiskFull, RegistryError, StorageError
+from registry.errors import Corrupt, DiskFull, DuplicateServer, RegistryError, StorageError
 
 logger = logging.getLogger("registry.agent")
 
@@ -101,7 +101,7 @@ class ShutdownWatchdog:
 def exit_reason(cause: Exception) -> str:
     """Return why the agent stops, and what an operator should do."""
     text = str(cause) or type(cause).__name__
-    if isinstance(cause, DiskFull | Corrupt):
+    if isinstance(cause, DiskFull | Corrupt | DuplicateServer):
         return text  # it already names the remedy
     if isinstance(cause, StorageError | OSError):
         return (

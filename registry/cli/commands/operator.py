@@ -6,15 +6,13 @@ import json
 import sys
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from registry.cli.command import CommandError, Invocation, command, duration, fails_as
 from registry.cli.output import table
-from registry.errors import RegistryError
+from registry.client import ApiError, Response
+from registry.errors import NotServing, RegistryError
 from registry.values.goflags import Flag, boolean, switch, unsigned
-
-if TYPE_CHECKING:
-    from registry.client import Response
 
 NO_CLIENT = "Error initializing client"
 
@@ -174,7 +172,17 @@ def take_over(call: Invocation) -> int:
     acl.tokens.agent_recovery of that server.
     """
     with fails_as("Error taking over"):
-        call.client.put("/v1/agent/take-over", {"force": call["force"]})
+        try:
+            call.client.put("/v1/agent/take-over", {"force": call["force"]})
+        except ApiError as error:
+            # A waiting server denies even a management token; a stopped one fails to look it up.
+            if error.status == 403 or str(NotServing()) in error.text:
+                raise CommandError(
+                    "Error taking over: the server does not accept this token. Without a cluster "
+                    "it knows only its acl.tokens.agent_recovery: pass that as -token. If it has "
+                    "none, set one and restart it."
+                ) from error
+            raise
     print("This server has taken over the log. It serves as soon as it has loaded the state.")
     return 0
 

@@ -9,6 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from registry.client import ApiError
+from registry.errors import NotServing
 from registry.testing.command_line import Outcome, RunCommand, Stub
 from registry.testing.process import wait_until
 from support.switched_engine import agent_with_engine
@@ -85,6 +86,24 @@ def test_the_old_log_stays_while_a_server_is_behind(cli: RunCommand, stub: Stub)
         'Once they have, you may delete the old log "old" from etcd.\n',
         "",
     )
+
+
+@pytest.mark.parametrize(
+    ("status", "text", "expected"),
+    [
+        (403, "Permission denied", "acl.tokens.agent_recovery"),
+        (500, str(NotServing()), "acl.tokens.agent_recovery"),
+        (400, "cannot take over: it has a leader", "it has a leader"),
+    ],
+    ids=["waiting", "stopped", "refused"],
+)
+def test_take_over_names_the_token_that_it_needs(
+    cli: RunCommand, stub: Stub, status: int, text: str, expected: str
+) -> None:
+    stub.answer("PUT /v1/agent/take-over", text, status=status)
+    result = cli("operator", "take-over")
+    assert result.status == 1
+    assert expected in result.err
 
 
 def test_list_peers_names_the_problems_of_all_servers(cli: RunCommand, stub: Stub) -> None:

@@ -145,6 +145,7 @@ class Broken:
         ("-server", "other", "there is no log engine 'other'; known are raft"),
         ("-server", "db", "the plugin 'db' lacks settings: plugins.settings.db"),
         ("-server", "broken", "the plugin 'broken' failed: .* no driver"),
+        ('-hcl=server=true log_engine_name="A"', "db", "'log_engine_name' takes up to 64"),
         ("-server=false", "db", "'log_engine' requires 'server = true'"),
     ],
 )

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
-from registry.errors import StorageError, Unavailable
+from registry.errors import DuplicateServer, Unavailable
 from registry.raft.messages import Configuration, LogPosition, Peer
 from registry.raft.shell.settings import RaftSettings
 from registry.server.bootstrap import PeersAnswer, is_former
@@ -223,7 +223,9 @@ async def test_a_copy_of_a_running_server_stops(cluster: LocalCluster) -> None:
         ask=ask,
         remove=remove,
     )
-    with pytest.raises(StorageError, match=f"as {original.name} at {original.address}, which is"):
+    with pytest.raises(
+        DuplicateServer, match=f"as {original.name} at {original.address}, which is"
+    ):
         await copy.round()
-    with pytest.raises(StorageError, match="which is running"):
+    with pytest.raises(DuplicateServer, match="which is running"):
         await copy.replace_former([await ask(original.address)])

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from registry.agent.process.watchdog import exit_reason
-from registry.errors import DiskFull, RegistryError, StorageError
+from registry.errors import DiskFull, DuplicateServer, RegistryError, StorageError
 
 #: Code that hangs while a process exits.
 HANGING = {
@@ -90,3 +90,7 @@ while True:
 )
 def test_the_exit_reason_names_the_remedy(cause: Exception, output: str) -> None:
     assert exit_reason(cause).startswith(output)
+
+
+def test_a_copy_is_not_told_to_check_its_disk_and_start_again() -> None:
+    assert exit_reason(DuplicateServer("a copy; empty it")) == "a copy; empty it"
