@@ -58,9 +58,7 @@ def test_a_follower_with_the_old_password_is_current_and_unhealthy(
         agent.write_config("20-engine.json", {"plugins": {"settings": {name: settings}}})
 
     skip_without(name)
-    # With etcd's default, a login on a busy machine takes longer than a call may.
-    options = {"arguments": ["--bcrypt-cost=4"]} if name == "etcd" else {}
-    with running_engine(name, **options) as engine:
+    with running_engine(name) as engine:
         arguments = [each for each in engine.founding_arguments if "-config-file" not in each]
         cluster = AgentCluster(tmp_path, servers=2, config={"acl": ACL}, arguments=arguments)
         old = asyncio.run(engine.set_password("old"))

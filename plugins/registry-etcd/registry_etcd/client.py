@@ -47,7 +47,8 @@ class EtcdClient:
         except EtcdRefused:
             raise
         except (EtcdError, asyncio.CancelledError):  # a paused member only causes a timeout
-            await self.leave(member)
+            if not member.is_logging_in:
+                await self.leave(member)
             raise
 
     async def member(self) -> EtcdMember:

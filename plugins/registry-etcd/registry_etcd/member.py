@@ -41,6 +41,9 @@ _NEEDS_LOGIN = ("invalid auth token", "revision of auth store is old", "user nam
 #: Each check of a password costs etcd about 0.1 s of CPU time, also that of a wrong one.
 _LOGIN_PAUSE_S = 3.0
 
+#: A login outlasts its caller: on a busy etcd, each new attempt would slow down the next one.
+_LOGIN_LIMIT_S = 10.0
+
 _REMEDIES = {
     "database space exceeded": (
         'etcd is out of space (NOSPACE); see "Space" in the README of registry-etcd'
@@ -117,10 +120,15 @@ class EtcdMember:
             self._channel = grpc.aio.secure_channel(target, credentials, _OPTIONS)
         self._token: str | None = None  # "" if etcd's authentication is off
         self._logging_in = asyncio.Lock()
+        self._login: grpc.aio.UnaryUnaryCall | None = None  # until a caller has its result
         self._refusal, self._next_login_s = "", 0.0
         self._watchers: set[asyncio.Task[object]] = set()
         self._calls = 0
         self._is_closed = False
+
+    @property
+    def is_logging_in(self) -> bool:
+        return self._login is not None
 
     async def probe(self) -> None:
         """Return if the member answers and has a leader. Needs no login."""
@@ -190,9 +198,13 @@ class EtcdMember:
     async def _log_in(self) -> str:
         if time.monotonic() < self._next_login_s:
             raise EtcdRefused(self._refusal)
-        request = wire.login(self._settings.user, self._settings.password)
+        if self._login is None:
+            request = wire.login(self._settings.user, self._settings.password)
+            self._login = self._start("Auth/Authenticate", request, limit_s=_LOGIN_LIMIT_S)
+        await self._login.code()  # unlike a wait for the reply, a cancellation leaves it running
+        login, self._login = self._login, None
         try:
-            return wire.token(await self._send("Auth/Authenticate", request))
+            return wire.token(await self._reply(login))
         except EtcdRefused as error:
             self._refusal, self._next_login_s = str(error), time.monotonic() + _LOGIN_PAUSE_S
             raise
@@ -202,9 +214,17 @@ class EtcdMember:
             raise
 
     async def _send(self, method: str, request: bytes, token: str | None = None) -> bytes:
+        return await self._reply(self._start(method, request, token))
+
+    def _start(
+        self, method: str, request: bytes, token: str | None = None, limit_s: float | None = None
+    ) -> grpc.aio.UnaryUnaryCall:
         send = self._channel.unary_unary(f"/etcdserverpb.{method}")
+        return send(request, metadata=_headers(token), timeout=limit_s)
+
+    async def _reply(self, call: grpc.aio.UnaryUnaryCall) -> bytes:
         try:
-            reply: bytes = await send(request, metadata=_headers(token))
+            reply: bytes = await call
         except grpc.aio.AioRpcError as error:
             raise self._error(error.details() or error.code().name) from error
         return reply

@@ -284,6 +284,16 @@ async def test_a_user_with_permissions_for_the_prefix(tmp_path: Path, log_on: Op
             assert "sesame" not in str(caught.value)
 
 
+async def test_a_login_may_take_longer_than_a_call(tmp_path: Path, log_on: Opener) -> None:
+    with LocalEtcd(tmp_path, arguments=["--bcrypt-cost=12"]) as etcd:  # a quarter of a second
+        await administer(etcd.settings, "Auth/UserAdd", b"root", b"sesame", b"")
+        await administer(etcd.settings, "Auth/RoleAdd", b"root")
+        await administer(etcd.settings, "Auth/UserGrantRole", b"root", b"root")
+        await administer(etcd.settings, "Auth/AuthEnable")
+        log = log_on(etcd, user="root", password="sesame")
+        assert await retried(lambda: asyncio.wait_for(log.read(1), 0.1)) == []
+
+
 async def test_an_agent_keeps_its_log_in_etcd(etcd: LocalEtcd, tmp_path: Path) -> None:
     (tmp_path / "etcd").symlink_to(Path(wire.__file__).parent)
     config = {"log_engine": "etcd", "plugins": {"settings": {"etcd": etcd.settings}}}
