@@ -383,6 +383,7 @@ def describe(message: AnyMessage) -> str:
         name: getattr(message, name)
         for name in message.__struct_fields__
         if name not in ("sender", "receiver", "cluster_id")
+        and name not in ("commit_term", "condition")  # only log engines use them
     }
     if isinstance(message, AppendReply | HeartbeatReply):
         fields = {k: v for k, v in fields.items() if v or k in ("term", "success", "match_index")}
