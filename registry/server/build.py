@@ -464,7 +464,11 @@ class _Cluster:
 
         self.autopilot = Autopilot(facts.datacenter, driver, members.pool, autopilot_settings)
         self.verifier = PeerVerifier(
-            network.hello, driver, network.addresses.connected_address, network.rpc.security
+            network.hello,
+            driver,
+            network.addresses.connected_address,
+            lambda address: core.peers.ask_at(address, PeersCall()),
+            network.rpc.security,
         )
         self.reconciler = Reconciler(
             facts,

@@ -135,7 +135,7 @@ def log_status(consensus: ClusterConsensus) -> LogStatus:
     segment, health = consensus.configuration.segment, consensus.engine_health
     error = health.condition.problem
     if consensus.outage and not error:
-        error = "the new cluster has no log there yet; another server may know the reason"
+        error = f"{consensus.outage}; another server may know more"
     epoch = max(0, consensus.term - segment.first_term) if segment.name else 0
     engine = segment.engine or "raft"
     return LogStatus(

@@ -68,7 +68,14 @@ class EngineCalls:
         self._engine = LogConnection(parts.open_log, segment.engine, segment.name, limit_s)
         self.connectivity = Connectivity(core, parts, inbox, self._engine, health)
         self.history = History(core, parts, inbox, health, self._engine, self._lease_s)
-        self._binding = BindingKeeper(self._engine, parts, core, health, self.history.generations)
+        self._binding = BindingKeeper(
+            self._engine,
+            parts,
+            core,
+            health,
+            self.history.generations,
+            lambda: inbox.submit(core.request_sync),
+        )
         self._holder_name = new_holder_name(parts)
         #: Index and checksum of the last entry that both logs have; index 0: not compared yet.
         self._last = 0, 0
@@ -109,6 +116,7 @@ class EngineCalls:
             await self._campaign()
         except EntriesLost as loss:
             self._last = 0, 0
+            await self._binding.restore_owner()
             await self.history.repair(loss)
 
     def stepped(self) -> None:

@@ -34,11 +34,6 @@ async def create_log(parts: ShellParts, core: RaftCore, engine: str) -> Seal:
     return seal
 
 
-def is_creator(cluster_id: str, log_name: str) -> bool:
-    """Whether this cluster has created the log. Otherwise it has taken it over."""
-    return log_name.startswith(cluster_id)
-
-
 async def create_named_log(parts: ShellParts, core: RaftCore, engine: str) -> Seal:
     """Like `create_log`, and make the cluster's name lead to it, unless the name is taken."""
     async with aclosing(ClusterName(parts, engine, LIMIT_S)) as name:

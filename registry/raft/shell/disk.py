@@ -94,6 +94,17 @@ class LeftLog(msgspec.Struct, frozen=True):
     index: int
 
 
+class Owner(msgspec.Struct, frozen=True):
+    """A takeover of a log in an engine. The log has the last one as an item, in JSON."""
+
+    cluster_id: str
+    term: int  # all later leaders have higher terms
+    successors: tuple[str, ...] = ()  # the ids of the blank servers that took over
+    is_abandoned: bool = False  # the cluster has continued on Raft, after a manual recovery
+    id: str = ""  # random, because terms repeat after a restore
+    earlier: tuple[str, ...] = ()  # the ids of the takeovers before this one
+
+
 class EngineNotes(msgspec.Struct, frozen=True):
     """A server's findings about one log in an engine; see `registry.raft.external_log.history`."""
 
@@ -103,6 +114,8 @@ class EngineNotes(msgspec.Struct, frozen=True):
     is_diverged: bool = False
     was_bound: bool = False  # whether this directory, or its original, has ever used the log
     left_log: LeftLog | None = None  # under Raft, until that log is marked as abandoned
+    owner: Owner | None = None  # the last takeover that this server has seen
+    is_replaced: bool = False  # whether that has cost this server its place
 
 
 #: The id of the base that a manual recovery writes.

@@ -308,7 +308,8 @@ class RaftDriver:
 
     def campaign(self) -> None:
         """Start an election now instead of at the timeout, unless a leader is known."""
-        self._inbox.submit(lambda: None if self._state.leader_id else self._state.core.campaign())
+        state = self._state  # its own `leader_id` hides the leader of a cluster without a log
+        self._inbox.submit(lambda: None if state.core.leader_id else state.core.campaign())
 
     async def transfer(self, target: str | None = None) -> None:
         """Transfer leadership to `target`, or to the most up-to-date voter if None (R-47).

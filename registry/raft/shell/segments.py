@@ -50,11 +50,13 @@ class SegmentWork:
 
     @property
     def outage(self) -> str:
-        if self.is_founding or self.health.error:
-            log = self._parts.log
-            engine = log.segment.engine or log.configuration.segment.engine
-            return f"the log engine {engine} is unavailable"
-        return ""
+        if not (self.is_founding or self.health.error):
+            return ""
+        log = self._parts.log
+        engine = log.segment.engine or log.configuration.segment.engine
+        if self.is_founding:
+            return f"the new servers wait to create their log in {engine}, or to take it over"
+        return f"the log engine {engine} is unavailable"
 
     def begin(self, tasks: asyncio.TaskGroup, core: RaftCore) -> None:
         self._tasks = tasks

@@ -63,6 +63,8 @@ class Transitions:
             self.role_changes.publish(change)
         elif change.role is RaftRole.LEADER:
             self._segments.found(core)
+        elif change.leader_id:
+            logger.info("%s; the leader's log has the details", self._segments.outage)
         self._leader_changed.resolve()
         if change.role is not RaftRole.LEADER:
             lost = "leadership was lost before the command was committed"

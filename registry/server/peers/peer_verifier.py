@@ -3,7 +3,8 @@
 Any program that reaches the gossip port can claim that a server has joined, moved or left. A wrong
 change can cost the cluster its quorum, so the leader checks the claim itself:
 
-- A joining server must answer at its address, with its id.
+- A joining server must answer at its address, with its id. On a log engine it must not belong to
+  another cluster, as a server does that was replaced in a takeover.
 - A moved server must be reachable by Raft at its new address. `registry.server.peers.addresses`
   keeps the old address while the server answers there.
 - A server that is to be removed must no longer answer. A server that leaves gracefully still
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from registry.errors import RegistryError
@@ -25,6 +26,7 @@ from registry.rpc.connection import dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
 from registry.runtime.tasks import task_group
+from registry.server.bootstrap import PeersAnswer
 from registry.server.consensus import ClusterConsensus
 from registry.values.bounded_dict import BoundedDict
 from registry.values.publisher import Publisher
@@ -62,6 +64,8 @@ class PeerVerifier:
     consensus: ClusterConsensus
     #: Returns the address at which Raft is connected to a server, by id.
     connected_address: Callable[[str], str]
+    #: Sends the question `raft.peers` to an address.
+    ask: Callable[[str], Awaitable[PeersAnswer]]
     security: RpcSecurity | None = None
 
     def __post_init__(self) -> None:
@@ -109,9 +113,27 @@ class PeerVerifier:
                 self._arrived.clear()
                 await self._arrived.wait()
             (server_id, address), _ = self._waiting.popitem()
-            if await self._id_at(address) == server_id:
+            if await self._id_at(address) == server_id and await self._may_join(address):
                 self._found[server_id, address] = None
                 self.confirmed.publish(server_id)
+
+    async def _may_join(self, address: str) -> bool:
+        """A server of another cluster would be listed as a follower, but ignore this leader."""
+        if not self.consensus.configuration.segment.name:
+            return True
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                answer = await self.ask(address)
+        except (RegistryError, TimeoutError):
+            return True  # it has just answered, and a new server must not wait for the next pass
+        is_foreign = bool(answer.peers) and answer.cluster_id != self.consensus.cluster_id
+        if is_foreign:
+            logger.warning(
+                "a server is kept out, because it was replaced or belongs to another cluster; stop "
+                "it, or empty its data directory: server=%s",
+                answer.node,
+            )
+        return not is_foreign
 
     async def _id_at(self, address: str) -> str:
         """The id of the server that answers at an address, or "" if none answers."""

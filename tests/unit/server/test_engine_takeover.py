@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
+import logging
 import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from unittest.mock import AsyncMock, call, patch
+from unittest.mock import AsyncMock, Mock, call, patch
 
 import msgspec
 import pytest
@@ -16,10 +18,12 @@ import pytest
 from registry.errors import EngineUnavailable, NoLeader, NotServing, Rejected
 from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.liveness.presence import Presence, living_servers
-from registry.raft.external_log.ownership.bindings import Binding, Mismatch, Owner, mismatch
+from registry.raft.external_log.ownership.bindings import Binding, Mismatch, mismatch
+from registry.raft.external_log.ownership.takeover import Takeover
 from registry.raft.membership import AddLearner, ChangeAddress, Remove
 from registry.raft.messages import Peer
 from registry.raft.ready import RaftRole
+from registry.raft.shell.disk import Owner
 from registry.server.recovery import INFO_FILE, PEERS_FILE, recover_from_file
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
@@ -171,6 +175,114 @@ async def test_a_backup_from_before_a_takeover_revives_no_former_server(
         old.restart(former)
         await says(former, "other servers have taken over")
         assert await read(successor) == b"new"
+
+
+@slow
+async def test_a_backup_from_between_two_takeovers_undoes_none(
+    engine: MemoryEngine, old: LocalCluster
+) -> None:
+    await old.kill(old.members[0])
+    log = log_of(engine, old.members[0])
+    async with servers(engine, 2) as second:
+        await write(former := second.members[0], b"second")
+        await second.kill(former)
+        unaware, entries, items = copied(former), list(log.entries), dict(log.items)
+        async with servers(engine, 3) as third:
+            await write(present := third.members[0], b"third")
+            await third.kill(present)
+            second.restart(former)
+            await says(former, "other servers have taken over")
+            await second.kill(former)
+
+            log.entries, log.items = entries, dict(items)
+            second.restart(former)  # before any server has written the owner again
+            await says(former, "other servers have taken over")
+            assert log.items == items
+            await second.kill(former)
+
+            third.restart(present)
+            await until(lambda: present.driver.is_leader)
+            assert await read(present) == b"third"
+            former.store = unaware
+            second.restart(former)
+            await says(former, "other servers have taken over")
+
+
+@slow
+async def test_servers_that_go_back_to_a_backup_replace_its_later_owners(
+    engine: MemoryEngine, old: LocalCluster
+) -> None:
+    await old.kill(old.members[0])
+    log = log_of(engine, old.members[0])
+    backup = list(log.entries), dict(log.items), log.epoch
+    log.epoch += 10
+    async with servers(engine, 2) as second:
+        await write(former := second.members[0], b"second")
+        await second.kill(former)
+        log.entries, log.items, log.epoch = backup
+        async with servers(engine, 3) as third:
+            await write(third.members[0], b"third")
+            second.restart(former)
+            await says(former, "other servers have taken over")
+            assert await read(third.members[0]) == b"third"
+
+
+@slow
+async def test_a_replaced_server_is_not_added(
+    engine: MemoryEngine, old: LocalCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    await old.kill(former := old.members[0])
+    async with servers(engine, 2) as new:
+        await write(leader := new.members[0], b"new")
+        old.restart(former)
+        await says(former, "other servers have taken over")
+        verifier = leader.server.reconciler.change_error
+        change = AddLearner(id=former.id, address=former.address, based_on=0)
+        await until(lambda: not verifier(change) or "a server is kept out" in caplog.text)
+        assert verifier(change)
+
+
+@slow
+async def test_a_refusal_names_all_living_servers(engine: MemoryEngine) -> None:
+    async with servers(engine, 1, 3) as living:
+        log = log_of(engine, await living.leader())
+        await until(lambda: sum(key.startswith("servers/") for key in log.items) == 3)
+        looks = itertools.count()
+
+        async def versions(prefix: str) -> Mapping[str, int]:
+            """Each look shows a renewal of one more server."""
+            keys, look = sorted(await LogInMemory.versions(log, prefix)), next(looks)
+            return {key: int(number < look) for number, key in enumerate(keys)}
+
+        connection = LogConnection(
+            AsyncMock(return_value=Mock(wraps=log, versions=versions)), "one", "log", LONG_HOLD_S
+        )
+        with pytest.raises(Rejected, match=r"s1 at .*, s2 at .*, s3 at "):
+            await Takeover(connection, Mock(), "other", lease_s=1).evict(force=False)
+
+
+@slow
+async def test_waiting_servers_say_so(
+    engine: MemoryEngine, old: LocalCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO)
+    async with servers(engine, 2, 3) as new:
+        await until(lambda: "does not take over the log in one: a cluster with" in caplog.text)
+        await until(lambda: "or to take it over; the leader's log" in caplog.text)
+        assert "waiting to take over" in caplog.text
+        for member in new.members:
+            assert "wait to create their log in one, or to take it over" in member.driver.outage
+        assert "is unavailable" not in caplog.text
+
+        follower = next(
+            each.driver for each in new.members if each.driver.role is RaftRole.FOLLOWER
+        )
+        core, asked = follower._state.core, list[bool]()
+        with patch.object(core, "campaign") as campaign:
+            follower._inbox.submit(lambda: asked.append(core.leader_id is None))
+            follower.campaign()  # as `Bootstrap` does
+            await until(lambda: asked)
+        assert campaign.called == asked[0]
 
 
 @slow
@@ -349,15 +461,15 @@ async def test_a_learner_takes_over(engine: MemoryEngine) -> None:
 async def test_a_takeover_keeps_entries_that_the_engine_has_lost(
     engine: MemoryEngine, old: LocalCluster
 ) -> None:
-    """The backup is from before a takeover, so it names neither the owner nor its servers."""
+    """Other servers have taken over a backup, which lacks this server's entries."""
     await old.kill(old.members[0])
     log = log_of(engine, old.members[0])
-    await log.put("owner", msgspec.json.encode(Owner("cluster-1", 0)))
     entries, items = list(log.entries), dict(log.items)
     async with servers(engine, 2) as new:
         await write(member := new.members[0], b"new")
         await new.kill(member)
         log.entries, log.items = entries, items
+        await log.put("owner", msgspec.json.encode(Owner("cluster-3", 0, id="other")))
         new.restart(member)
         await says(member, "other servers have taken over")
         await member.driver.take_over(force=True)

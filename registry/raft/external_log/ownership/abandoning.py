@@ -20,12 +20,12 @@ from registry.raft.external_log.ownership.bindings import (
     FINAL_TERM,
     OWNER_KEY,
     Binding,
-    Owner,
     binding_key,
     mismatch,
     own_binding,
+    succeeding,
 )
-from registry.raft.shell.disk import LeftLog
+from registry.raft.shell.disk import LeftLog, Owner
 from registry.raft.shell.parts import ShellParts
 
 logger = logging.getLogger("registry.raft")
@@ -61,7 +61,7 @@ async def _mark(
 ) -> bool:
     """A recovery of a copy, or beside running servers, must not stop the original cluster."""
     former, version = await engine.get_json(OWNER_KEY, Owner)
-    if former == owner:
+    if former is not None and replace(former, earlier=()) == owner:
         return True
     stored, _ = await engine.get_json(binding_key(parts.server_id), Binding)
     own = own_binding(parts, former, left.index)
@@ -69,4 +69,4 @@ async def _mark(
         return False
     if await living_servers(engine, lease_s, lambda _: True):
         return False
-    return bool(await engine.put_json(OWNER_KEY, owner, version=version))
+    return bool(await engine.put_json(OWNER_KEY, succeeding(former, owner), version=version))

@@ -7,6 +7,8 @@ A copy of a data directory has the ids of its original, so the log has two more 
 
 A server uses the log only while its binding matches. Otherwise it answers nothing, and only reads
 its binding. It gets the binding back from a leader's heartbeat or from the operator.
+
+A restored backup may have an earlier owner, or none. So each server notes the last one on its disk.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import logging
+from collections.abc import Callable
 from contextlib import aclosing, suppress
 
 import msgspec
@@ -24,8 +27,8 @@ from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.history.generations import Generations
 from registry.raft.external_log.liveness.presence import Presence, Survey
-from registry.raft.external_log.migration import is_creator
 from registry.raft.external_log.ownership.names import ClusterName, NameRecord
+from registry.raft.shell.disk import Owner
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
 from registry.runtime.tasks import is_set_within
@@ -42,14 +45,7 @@ _CAUSE = "binding"
 #: The term of an owner that no leader may succeed: no heartbeat has a higher one.
 FINAL_TERM = 1 << 62
 
-
-class Owner(msgspec.Struct, frozen=True):
-    """The last takeover of a log. Stored as JSON."""
-
-    cluster_id: str
-    term: int  # all later leaders have higher terms
-    successors: tuple[str, ...] = ()  # the ids of the blank servers that took over
-    is_abandoned: bool = False  # the cluster has continued on Raft, after a manual recovery
+_EARLIER_MAX = 64
 
 
 class Binding(msgspec.Struct, frozen=True):
@@ -97,6 +93,17 @@ def mismatch(
     return Mismatch.MOVED if stored.address != own.address else None
 
 
+def succeeding(former: Owner | None, owner: Owner) -> Owner:
+    """`owner`, with the list of the takeovers up to `former`."""
+    ids = (*former.earlier, former.id) if former else ()
+    return replace(owner, earlier=tuple(filter(None, ids))[-_EARLIER_MAX:])
+
+
+def is_outdated(stored: Owner | None, known: Owner | None) -> bool:
+    """Whether the engine's owner is from before the takeover that a server knows."""
+    return known is not None and (stored is None or stored.id in known.earlier)
+
+
 def binding_key(server_id: str) -> str:
     return _BINDINGS + server_id.lower()
 
@@ -116,7 +123,9 @@ class BindingKeeper:
         core: ExternalLogCore,
         health: EngineHealth,
         generations: Generations,
+        sync: Callable[[], None],
     ) -> None:
+        """`sync` starts a sync of the disk."""
         self._engine, self._parts, self._core, self._health = engine, parts, core, health
         self._lease_s = parts.seconds(core.engine_lease_ticks)
         self._survey: Survey | None = None  # while the binding does not match
@@ -124,7 +133,7 @@ class BindingKeeper:
         #: one may be a late call of this server's previous run.
         self._duplicate_signs: list[Presence] = []
         self._mismatch: Mismatch | None = None
-        self._generations = generations
+        self._generations, self._sync = generations, sync
         self._lost = asyncio.Event()
 
     async def take(self) -> None:
@@ -149,14 +158,21 @@ class BindingKeeper:
         core, key = self._core, binding_key(self._core.id)
         owner, _ = await self._engine.get_json(OWNER_KEY, Owner)
         stored, version = await self._engine.get_json(key, Binding)
+        notes = self._parts.log.engine_notes
+        # A replaced server that has a leader again has seen the takeover of another database.
+        if is_outdated(owner, notes.owner) and not (notes.is_replaced and self._has_other_leader):
+            owner = notes.owner
+        if owner and owner == notes.owner and not (stored and stored.owner_term == owner.term):
+            stored = None  # the binding is void, but this server knows what the takeover did to it
+            self._mismatch = Mismatch.REPLACED if notes.is_replaced else self._mismatch
         own = own_binding(self._parts, owner, core.durable_index)
         found = mismatch(own, stored, owner, core.id, core.config.cluster_id)
-        # A copy stays one if the database is emptied, and a takeover outlasts an older backup.
-        if stored is None or (owner is None and self._mismatch is Mismatch.REPLACED):
+        if stored is None:  # a copy stays one if the database is emptied
             found = found or self._mismatch
         if found is not None or own != stored:
             await self._generations.validate()  # a former primary has outdated bindings
         found = self._mismatch = found and await self._judge(found, owner, stored)
+        self._note(owner, is_replaced=found is Mismatch.REPLACED)
         if found is not None:
             if found is not Mismatch.MOVED:
                 self._health.stop_serving(_CAUSE, f"{found.value}; {_REMEDY}")
@@ -168,6 +184,17 @@ class BindingKeeper:
         self._parts.log.note(replace(self._parts.log.engine_notes, was_bound=True))
         self._health.resume_serving(_CAUSE)
         return True
+
+    def _note(self, owner: Owner | None, *, is_replaced: bool) -> None:
+        log = self._parts.log
+        notes = replace(log.engine_notes, owner=owner, is_replaced=is_replaced)
+        if notes != log.engine_notes:
+            log.note(notes)
+            self._sync()
+
+    @property
+    def _has_other_leader(self) -> bool:
+        return self._core.leader_id not in (None, self._core.id)
 
     async def _judge(
         self, found: Mismatch, owner: Owner | None, stored: Binding | None
@@ -195,7 +222,7 @@ class BindingKeeper:
         if found is Mismatch.COPY and is_elsewhere and self._parts.log.engine_notes.was_bound:
             return found
         # A leader has a binding itself, and sends its heartbeats to one process for each id.
-        is_led = core.leader_id not in (None, core.id) and core.term > (owner.term if owner else 0)
+        is_led = self._has_other_leader and core.term > (owner.term if owner else 0)
         return None if is_led or (found is Mismatch.MOVED and survey.is_complete) else found
 
     async def lead(self) -> None:
@@ -207,7 +234,7 @@ class BindingKeeper:
         own = NameRecord(config.segment.name, config.cluster_id)
         while True:
             try:
-                await self._restore_owner()
+                await self.restore_owner()
                 await self._delete_other_bindings()
                 if conflict := await self._take_name(own):
                     return logger.error("new servers could not take over: %s", conflict)
@@ -215,12 +242,16 @@ class BindingKeeper:
             except EngineUnavailable:  # the other calls report it
                 await asyncio.sleep(self._lease_s)
 
-    async def _restore_owner(self) -> None:
-        """A backup from before the takeover has no owner, and so would admit former servers."""
-        config = self._core.config
-        if not is_creator(config.cluster_id, config.segment.name):
-            # With the term 0, the bindings that the servers have taken meanwhile stay valid.
-            await self._engine.put_json(OWNER_KEY, Owner(config.cluster_id, 0), version=0)
+    async def restore_owner(self) -> None:
+        """Write this cluster's takeover again, for the former servers that have not seen it.
+
+        The caller has found no other history in the engine. Raises `EngineUnavailable`.
+        """
+        known = self._parts.log.engine_notes.owner
+        if known is not None and known.cluster_id == self._core.config.cluster_id:
+            stored, version = await self._engine.get_json(OWNER_KEY, Owner)
+            if is_outdated(stored, known):
+                await self._engine.put_json(OWNER_KEY, known, version=version)
 
     async def _take_name(self, own: NameRecord) -> str:
         engine = self._core.config.segment.engine

@@ -11,6 +11,7 @@ other servers follow it as after a migration.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 
@@ -18,16 +19,19 @@ from registry.errors import EngineUnavailable, RegistryError, Rejected
 from registry.raft.core import RaftCore
 from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.holder import LEASE_FACTOR
-from registry.raft.external_log.liveness.presence import living_servers
+from registry.raft.external_log.liveness.presence import SILENT_LEASES, living_servers
 from registry.raft.external_log.migration import LIMIT_S, create_log
-from registry.raft.external_log.ownership.bindings import OWNER_KEY, Owner
+from registry.raft.external_log.ownership.bindings import OWNER_KEY
 from registry.raft.external_log.ownership.names import ClusterName, NameRecord, length_up_to_two
 from registry.raft.external_log.ownership.takeover import Takeover, listed
 from registry.raft.external_log.snapshots.loading import SnapshotLoader
 from registry.raft.membership import Seal
 from registry.raft.ready import RaftRole
+from registry.raft.shell.disk import Owner
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
+
+logger = logging.getLogger("registry.raft")
 
 #: New servers that have seen the cluster alive for this many leases are *strangers*: they were not
 #: started to replace it, so they must not take over when its servers restart.
@@ -39,6 +43,13 @@ _STRANGERS_KEY, _STRANGERS_MAX = "strangers", 64
 _RETRIES_PER_LEASE = 4
 
 
+class TakeoverWaits(EngineUnavailable):
+    """The engine works, but its log may belong to other servers."""
+
+    def __str__(self) -> str:
+        return f"this new server does not take over the log in {self.engine}: {self.reason}"
+
+
 class Founding:
     """Brings a new cluster to the engine that its first entry names."""
 
@@ -48,6 +59,7 @@ class Founding:
         self._lease_s = parts.seconds(LEASE_FACTOR * core.config.stickiness_ticks)
         self._seal: Seal | None = None
         self._alive_since_s: float | None = None
+        self._has_found_log = False
 
     async def run(self, health: EngineHealth, append: Callable[[Seal], Awaitable[None]]) -> None:
         """Return when this server has a log, or no longer leads. `append` commits a seal."""
@@ -110,19 +122,29 @@ class Founding:
     async def _inherit(self, engine: LogConnection, name: str) -> None:
         takeover = self._takeover(engine)
         if not await takeover.is_done():
+            if not self._has_found_log:
+                self._has_found_log = True
+                logger.info(
+                    "the log engine has a cluster with this name; waiting to take over once none "
+                    "of its servers has been alive for %.0f s: name=%s",
+                    SILENT_LEASES * self._lease_s,
+                    name,
+                )
             await self._validate_dead(engine, name)
             owner, _ = await engine.get_json(OWNER_KEY, Owner)
             if owner is not None and owner.is_abandoned:
-                raise engine.error(
+                raise TakeoverWaits(
+                    self._engine,
                     f'the cluster "{name}" has moved to raft by a manual recovery, so its log is '
                     "outdated; correct log_engine, or delete that log to start an empty cluster. "
-                    "To continue from that log, run: registry operator take-over"
+                    "To continue from that log, run: registry operator take-over",
                 )
             strangers, _ = await engine.get_json(_STRANGERS_KEY, list[str])
             if self._cluster_id in (strangers or ()):
-                raise engine.error(
+                raise TakeoverWaits(
+                    self._engine,
                     f'the servers of the cluster "{name}" are down, but they have run beside this '
-                    "one; if they are gone for good, run: registry operator take-over"
+                    "one; if they are gone for good, run: registry operator take-over",
                 )
             if not await takeover.is_done():  # an operator may have ordered it meanwhile
                 await self._perform(takeover)
@@ -136,10 +158,11 @@ class Founding:
             self._alive_since_s = now_s
         if now_s - self._alive_since_s >= STRANGER_LEASES * self._lease_s:
             await self._become_stranger(engine)
-        raise engine.error(
+        raise TakeoverWaits(
+            self._engine,
             f'a cluster with the name "{name}" is running there, on {listed(alive[:1])}; to join '
             "it, empty this data directory and use retry_join without bootstrap or "
-            "bootstrap_expect; for a separate cluster, set log_engine_name"
+            "bootstrap_expect; for a separate cluster, set log_engine_name",
         )
 
     async def _become_stranger(self, engine: LogConnection) -> None:

@@ -21,14 +21,15 @@ from registry.raft.external_log.ownership.bindings import (
     FINAL_TERM,
     OWNER_KEY,
     Binding,
-    Owner,
     binding_key,
     own_binding,
+    succeeding,
 )
 from registry.raft.external_log.ownership.names import LogEnd, read_end
 from registry.raft.external_log.snapshots.items import Manifest, read_manifest
 from registry.raft.membership import encode_configuration, voter_ids
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, Segment
+from registry.raft.shell.disk import Owner
 from registry.raft.shell.parts import ShellParts
 
 logger = logging.getLogger("registry.raft")
@@ -55,15 +56,11 @@ class Takeover:
     async def evict(self, *, force: bool) -> None:
         """With `force`, make the log's servers stop. Without, raise `Rejected` if one is alive."""
         if force:
-            await self.engine.put_json(OWNER_KEY, Owner(self.cluster_id, FINAL_TERM))
+            await self.engine.put_json(OWNER_KEY, await self._next_owner(FINAL_TERM))
             return
-        address = self.parts.node.address
-
-        def is_other(each: Presence) -> bool:
-            return (each.id, each.address) != (self.parts.server_id, address)
-
-        alive = await living_servers(self.engine, self.lease_s, is_other)
-        if others := list(filter(is_other, alive)):
+        own = self.parts.server_id, self.parts.node.address
+        alive = await living_servers(self.engine, self.lease_s)
+        if others := [each for each in alive if (each.id, each.address) != own]:
             raise Rejected(
                 f"these servers are alive in the engine: {listed(others)}; stop them first, or "
                 "add -force to make them stop answering"
@@ -99,12 +96,16 @@ class Takeover:
             end = await self.read_unsealed(manifest, end)
             if servers := successors or self._alone_unless_voter(end.configuration):
                 await self._append(Configuration(servers, segment=segment), end, epoch)
-        owner = Owner(self.cluster_id, term, tuple(server.id for server in successors))
+        owner = await self._next_owner(term, tuple(server.id for server in successors), holder)
         if not await self.engine.put_json(OWNER_KEY, owner, epoch=epoch):
             raise self.engine.error(_OVERTAKEN)
         await self.engine.release(holder)
         logger.warning("took over the log from its former servers: log=%s", segment.name)
         return owner
+
+    async def _next_owner(self, term: int, successors: tuple[str, ...] = (), id: str = "") -> Owner:
+        former, _ = await self.engine.get_json(OWNER_KEY, Owner)
+        return succeeding(former, Owner(self.cluster_id, term, successors, id=id))
 
     def _alone_unless_voter(self, configuration: Configuration) -> tuple[Peer, ...]:
         own = Peer(self.parts.server_id, self.parts.node.address)

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -31,7 +32,9 @@ class Consensus:
 
 
 def make(consensus: Consensus | None = None, connected_address: str = "") -> PeerVerifier:
-    return PeerVerifier(LEADER, consensus or Consensus(), lambda server_id: connected_address)
+    return PeerVerifier(
+        LEADER, consensus or Consensus(), lambda server_id: connected_address, AsyncMock()
+    )
 
 
 @asynccontextmanager
