@@ -221,6 +221,7 @@ class AgentParts:
             reload=self._reload,
             leave=leave,
             take_over_log=role.take_over_log,
+            own_log_status=role.own_log_status,
             metrics=metrics,
             wants_origin=_wants_origin(config, self._plugins),
             events=self._events,

@@ -23,6 +23,7 @@ from registry.agent.views.view import Views
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.plugins import Plugins
+from registry.raft.shell.reports import LogStatus
 from registry.runtime.shares import CallBudget
 from registry.server.reading.cache_validator import CacheValidator
 from registry.state.base import Command, Query, ReadOptions, ReadResult
@@ -56,6 +57,8 @@ class AgentFacade:
     leave: Callable[[], Awaitable[None]]
     #: For PUT /v1/agent/take-over, with its `force`. Raises `Rejected`, `EngineUnavailable`.
     take_over_log: Callable[[bool], Awaitable[None]]
+    #: This server's own view of the log; None on a client agent.
+    own_log_status: Callable[[], LogStatus | None] = lambda: None
     metrics: Metrics = field(default_factory=Metrics)
     #: Results of `?cached` reads that have no view.
     results: ResultCache = field(default_factory=ResultCache)

@@ -42,6 +42,7 @@ from registry.raft.membership import new_cluster_id
 from registry.raft.messages import Configuration, Segment
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap, holds_raft_state, stored_identity
+from registry.raft.shell.reports import LogStatus
 from registry.raft.shell.settings import RaftSettings
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.security import RpcSecurity
@@ -53,6 +54,7 @@ from registry.server.access.observer import PermissionsObserver
 from registry.server.acl.settings import AclSettings
 from registry.server.build import build_server
 from registry.server.change_feed import RowView
+from registry.server.consensus import log_status
 from registry.server.host import Host, ServerPlugins
 from registry.server.members import server_of, servers_of
 from registry.server.peers.calls import WITH_TOKEN, CertificateCall
@@ -133,6 +135,10 @@ class AgentRole:
     async def take_over_log(self, force: bool) -> None:
         """See `RaftDriver.take_over`."""
         raise Rejected("a client agent has no log; send this request to the server itself")
+
+    def own_log_status(self) -> LogStatus | None:
+        """None on a client agent."""
+        return None
 
     async def finish_leave(self) -> None:
         """After leaving the pools, serve until no other agent depends on this one."""
@@ -401,6 +407,9 @@ class ServerRole(AgentRole):
 
     async def take_over_log(self, force: bool) -> None:
         await self.server.driver.take_over(force=force)
+
+    def own_log_status(self) -> LogStatus:
+        return log_status(self.server.driver)
 
     async def finish_leave(self) -> None:
         await self.server.removed()

@@ -153,8 +153,8 @@ class Rejoin(Inquiry):
             elif twin.server_id == own_id:
                 raise DuplicateServer(
                     f"this server has the same id as {twin.node} at {address}, which is running: "
-                    f"its data directory is a copy; empty it to join as a new server, or stop "
-                    f"{twin.node} to take its place"
+                    "its data directory is a copy; empty it to join as a new server. In a drill, "
+                    "keep the copy from reaching the servers of production"
                 )
         if unreached:
             raise Unavailable(f"gossip lists its original as alive at {' '.join(unreached)}")

@@ -15,7 +15,6 @@ No policy extends a token beyond its expiration time. The agent master token nee
 from __future__ import annotations
 
 import asyncio
-import hmac
 import logging
 import math
 import time
@@ -130,7 +129,7 @@ class TokenResolver:
         self._kept.pop(token, None)
 
     async def _resolve(self, token: str, for_cache_hit: bool) -> Permissions:
-        if self._is_master(token):
+        if self._tokens.is_recovery(token):
             return self._master_permissions
         kept = self._kept.get(token)
         if kept is not None and not self._is_server:
@@ -156,12 +155,6 @@ class TokenResolver:
         except Unavailable as error:
             return self._while_down(token, error)
         return self._unexpired(self._kept.get(token))
-
-    def _is_master(self, token: str) -> bool:
-        given, master = (
-            each.encode("utf-8", "surrogatepass") for each in (token, self._tokens.agent_recovery)
-        )
-        return bool(master) and hmac.compare_digest(given, master)
 
     def _left_ms(self, kept: _Kept | None) -> float:
         """Return the time until the token expires."""
@@ -275,13 +268,15 @@ class TokenResolver:
 
     def _update_followers(self) -> None:
         self._followers.replace(
-            {each: each for each in self._listeners if not self._is_master(each)}
+            {each: each for each in self._listeners if not self._tokens.is_recovery(each)}
         )
 
     def _end_old_master(self) -> None:
         self._update_followers()
         for token, listeners in self._listeners.items():
-            if self._master_permissions in listeners.values() and not self._is_master(token):
+            if self._master_permissions in listeners.values() and not self._tokens.is_recovery(
+                token
+            ):
                 self._announce(token, NO_PERMISSIONS)
 
     async def _follow(self, token: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hmac
 import logging
 from collections.abc import Callable
 from pathlib import Path
@@ -70,6 +71,13 @@ class AgentTokens:
         #: Called after each change.
         self.listeners: list[Callable[[], None]] = []
         self._update()
+
+    def is_recovery(self, token: str) -> bool:
+        """Whether this is the `agent_recovery` token."""
+        given, own = (
+            each.encode("utf-8", "surrogatepass") for each in (token, self.agent_recovery)
+        )
+        return bool(own) and hmac.compare_digest(given, own)
 
     def configure(self, acl: Acl) -> None:
         """Apply reloaded settings."""

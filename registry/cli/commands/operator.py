@@ -67,6 +67,8 @@ def _describe_engine(log: Any) -> None:
     """Scripts get the same output as on Raft, as long as the engine works."""
     if log["Engine"] != "raft" and (sys.stderr.isatty() or not log["Available"]):
         state = "available." if log["Available"] else f"unavailable: {log['Problem']}"
+        if log.get("Name") == "" and log["Problem"]:
+            state = f"not in use yet: {log['Problem']}"
         if not log.get("Serving", True):
             state = f"not usable for this server, which has stopped answering: {log['Problem']}"
         print(
@@ -155,6 +157,11 @@ def migrate(call: Invocation) -> int:
     if former["Name"] not in ("", done["Name"]):
         when = "Once they have, you may" if behind else "You may now"
         print(f'{when} delete the old log "{former["Name"]}" from {former["Engine"]}.')
+    if done["Name"]:
+        print(
+            f'Make sure that log_engine is "{to}" in the configuration of all servers. Otherwise, '
+            "after the loss of their disks, they would start an empty cluster."
+        )
     return 2 if behind else 0
 
 

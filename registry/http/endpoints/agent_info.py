@@ -413,7 +413,7 @@ async def monitor(request: ApiRequest) -> ApiResponse:
 
 
 async def _reads_all_names(request: ApiRequest) -> bool:
-    if request.token and request.token == request.agent.tokens.agent_recovery:
+    if request.agent.tokens.is_recovery(request.token):
         return True  # this token is for repairs while no server answers
     permissions = await request.agent.permissions()
     named = ("key", "service", "node", "session", "event", "query")

@@ -127,6 +127,10 @@ async def transfer_leader(request: ApiRequest) -> TransferObject:
 @routes.get("/v1/operator/log", *READ)
 async def log_status(request: ApiRequest) -> LogStatusObject:
     """Return the log engine and its state as one server sees it, also without a leader."""
+    # A server that waits or has stopped knows no other token.
+    is_recovery = request.agent.tokens.is_recovery(request.token) and not DATACENTER.is_in(request)
+    if is_recovery and (own := request.agent.own_log_status()):
+        return LogStatusObject.of(own)
     facts = await request.agent.backend.ask(FactsCall())
     if facts.log.serving:  # otherwise only `FactsCall` can check the token
         (await request.agent.permissions()).validate("operator", "", "read")

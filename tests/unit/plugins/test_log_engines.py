@@ -117,6 +117,24 @@ async def test_a_development_agent_migrates_after_a_reload(
     assert caplog.text.count("registry operator migrate -to=raft") == 1
 
 
+async def test_the_recovery_token_sees_the_problem_of_its_server() -> None:
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"agent_recovery": "rescue"}}
+    config = {**ON_DB, "acl": acl, "performance": {"rpc_hold_timeout": "50ms"}}
+    async with agent_in_process({"db": Database()}, config=config) as agent:
+        with patch.object(LogInMemory, "claim", side_effect=ConnectionError("db.example refuses")):
+
+            async def log(token: str) -> Any:
+                return await agent.http.get("/v1/operator/log", headers={"X-Consul-Token": token})
+
+            async def has_problem() -> bool:
+                response = await log("rescue")
+                assert response.is_success, response.text
+                return "db.example refuses" in response.json()["Problem"]
+
+            await until(has_problem)
+            assert "db.example" not in (await log("other")).text
+
+
 async def test_a_server_without_its_engine_says_so_and_opens_it_after_a_reload(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -227,5 +227,6 @@ async def test_a_copy_of_a_running_server_stops(cluster: LocalCluster) -> None:
         DuplicateServer, match=f"as {original.name} at {original.address}, which is"
     ):
         await copy.round()
-    with pytest.raises(DuplicateServer, match="which is running"):
+    with pytest.raises(DuplicateServer, match="which is running") as raised:
         await copy.replace_former([await ask(original.address)])
+    assert "stop" not in str(raised.value)  # the original may be a server of production
