@@ -56,8 +56,9 @@ async def blank_servers(cluster: Cluster) -> None:
     await move_to_engine(cluster)
     await settle(cluster)
     rng, ledger, client = cluster.rng, Ledger(cluster), cluster.clients[0]
-    await cluster.put("/v1/session/create", json.dumps({"Node": client.name}))
-    session = (await cluster.read(f"/v1/session/node/{client.name}?consistent")).json()[0]["ID"]
+    await cluster.put("/v1/session/create", json.dumps({"Node": client.name, "Name": "survivor"}))
+    sessions = (await cluster.read(f"/v1/session/node/{client.name}?consistent")).json()
+    session = next(each["ID"] for each in sessions if each["Name"] == "survivor")
     await cluster.put(f"/v1/kv/survivor?acquire={session}")
     await ledger.fill(cluster.servers, rng.choice((1, 20)))
     engine = cluster.servers[0].driver.configuration.segment.engine
