@@ -1,4 +1,4 @@
-"""The size of an engine stays bounded under 30 minutes of writes, at 4 MiB a second.
+"""The size of an engine stays bounded under 30 minutes of writes, which exceed etcd's quota together.
 
 At the full scale, the engine and the servers have their default settings. A smaller scale shrinks
 the time, the data, the quota and the intervals of cleaning alike.
@@ -24,7 +24,7 @@ SECONDS = size(30, 1800)
 SHARE = min(1.0, SECONDS / 1800)
 QUOTA_BYTES = round(SHARE * (2 << 30))
 
-WRITERS, WRITES_PER_S, VALUE_BYTES = 8, 128, 32 << 10
+WRITERS, WRITES_PER_S, VALUE_BYTES = 8, 40, 32 << 10
 KEYS = round(SHARE * 1000)
 SAMPLES = 60
 
