@@ -1,4 +1,4 @@
-"""The size of an engine stays bounded under 30 minutes of writes, which exceed etcd's quota together.
+"""An engine's size stays bounded under 30 minutes of writes: in all, more than etcd's quota.
 
 At the full scale, the engine and the servers have their default settings. A smaller scale shrinks
 the time, the data, the quota and the intervals of cleaning alike.
