@@ -28,6 +28,9 @@ LIFE_MIN_S = 8.5
 #: wall clock was ahead at the last renewal.
 _LIFE_MAX_S = 46
 
+#: On a log engine, a leader that was cut off ends no session for a minute, here on a slow clock.
+_RECOVERY_MAX_S = 66
+
 #: No agent has this node, so no failure of an agent ends its sessions.
 NODE = json.dumps({"Node": "holder", "Address": "10.9.9.8"})
 SESSION = {"Node": "holder", "TTL": "10s", "Checks": []}
@@ -165,8 +168,12 @@ class SessionLives(Workload):
 
     async def _verify_ends(self, ignored: set[str]) -> None:
         seen_s: dict[tuple[str, int], float] = {}  # by session and term: a new leader starts anew
+        recovery_ends_s = self._now_s + _RECOVERY_MAX_S
         while True:
             began_s = self._now_s
+            leader = self.cluster.leader()
+            if leader and not leader.driver.may_judge.is_set() and began_s < recovery_ends_s:
+                seen_s.clear()
             rows = (await self.cluster.read("/v1/session/node/holder")).json()
             if not (left := [row["ID"] for row in rows if row["ID"] not in ignored]):
                 return
