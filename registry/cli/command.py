@@ -37,6 +37,16 @@ def duration_flag(name: str, about: str, default_s: float = 0) -> Flag:
     return Flag(name, about, duration, round(default_s * 1e9), metavar="duration")
 
 
+def _format(value: str) -> str:
+    # An unknown format must fail before the request, or a new secret would be lost.
+    if value.lower() not in ("pretty", "json"):
+        raise ValueError("the formats are pretty and json")
+    return value.lower()
+
+
+#: Each command that lists or shows something has this flag; see `Invocation.wants_json`.
+FORMAT = Flag("format", "Output format: pretty or json. Default: pretty", _format, "pretty")
+
 CLIENT_FLAGS = (
     Flag(
         "http-addr",
@@ -99,7 +109,15 @@ class CommandError(Exception):
 
 
 class UsageError(CommandError):
-    """A `CommandError` after which the command's help is printed."""
+    """A `CommandError` about the command line. Its message also says where the help is."""
+
+
+def usage_line(mistake: str, command_line: str) -> str:
+    """Return the one line about a wrong command line, such as `registry kv get`.
+
+    It ends with a suggestion: the one that `mistake` has, or else how to get the help.
+    """
+    return mistake if mistake.endswith("?") else f"{mistake.rstrip('.')}; see {command_line} -h"
 
 
 @contextmanager
@@ -189,6 +207,11 @@ class Invocation:
 
     def __getitem__(self, flag: str) -> Any:
         return self.flags[flag]
+
+    @property
+    def wants_json(self) -> bool:
+        """Whether `FORMAT` asks for JSON. Then the only output is that of `output.print_json`."""
+        return bool(self["format"] == "json")
 
     @cached_property
     def client(self) -> Client:

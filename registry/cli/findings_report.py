@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import sys
 import textwrap
 from collections import Counter
@@ -33,9 +32,9 @@ _SECTIONS = {
 }
 
 
-def print_json(findings: Sequence[Finding], errors: Sequence[ConfigError]) -> None:
-    """`Line` is 0 if it is unknown."""
-    facts = {
+def json_report(findings: Sequence[Finding], errors: Sequence[ConfigError]) -> dict[str, object]:
+    """Return the report for -format=json. `Line` is 0 if it is unknown."""
+    return {
         "Valid": not errors,
         "Problems": [_view(each.file or "", each.field or "", each.reason) for each in errors],
         "Warnings": warning_lines(each for each in findings if each.verdict is not Verdict.FAILS),
@@ -44,7 +43,6 @@ def print_json(findings: Sequence[Finding], errors: Sequence[ConfigError]) -> No
             for each in findings
         ],
     }
-    print(json.dumps(facts, indent=4))
 
 
 def _view(place: str, key: str, reason: str) -> dict[str, str | int]:

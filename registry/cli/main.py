@@ -6,13 +6,20 @@ import atexit
 import gc
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import dropwhile, takewhile
 
-from registry.cli.command import PROGRAM, CommandError, CommandSpec, Invocation, UsageError
+from registry.cli.command import (
+    PROGRAM,
+    CommandError,
+    CommandSpec,
+    Invocation,
+    UsageError,
+    usage_line,
+)
 from registry.cli.output import drop_output, warn, write_utf8
 from registry.cli.table import COMMANDS, GROUPS, load, longest_name
-from registry.errors import RegistryError
+from registry.errors import RegistryError, closest_name, did_you_mean
 from registry.values.goflags import FlagError, HelpWanted, parse_flags
 
 HELP_FLAGS = ("-h", "-help", "--help")
@@ -79,28 +86,30 @@ def _dispatch(words: list[str]) -> int:
 
 
 def _show_group(group: str, words: list[str]) -> int:
-    """Print the help of a group. Returns 1 unless the help was requested."""
-    wanted = any(word in HELP_WORDS for word in words)
-    print(group_help(group), file=sys.stdout if wanted else sys.stderr)
-    if words and not wanted:
-        warn(f"\nThere is no command {PROGRAM} {group} {words[0]}.")
-    return 0 if wanted else 1
+    """Print the help of a group, or report an unknown command. Returns 0 if help was requested."""
+    if any(word in HELP_WORDS for word in words):
+        print(group_help(group))
+        return 0
+    if words:
+        _report_unknown(group, words[0], [*COMMANDS, *GROUPS])
+    else:
+        print(group_help(group), file=sys.stderr)
+    return 1
 
 
 def _report_early_flags(words: list[str]) -> int:
-    """Report flags before the command, and print the help of the command after them."""
+    """Report flags before the command, unless one of them asks for its help."""
     rest = list(dropwhile(lambda word: word.startswith("-"), words))
     if any(word in HELP_FLAGS for word in words):
         return _show_help([word for word in rest if word not in HELP_FLAGS])
-    name = longest_name(rest, {*COMMANDS, *GROUPS})
-    if not name:
-        return _unknown(words)
-    warn(
-        "Invalid flags before the subcommand. If these flags are for\n"
-        "the subcommand, please put them after the subcommand.\n"
-    )
-    print(load(name).help() if name in COMMANDS else group_help(name), file=sys.stderr)
-    return 1
+    # A flag may have its value in the next word.
+    names = (longest_name(rest[at:], {*COMMANDS, *GROUPS}) for at in range(len(rest)))
+    flag = words[0].partition("=")[0]  # its value may be a token
+    if name := next(filter(None, names), ""):
+        warn(f"Flags belong after the command; did you mean {PROGRAM} {name} {flag}?")
+        return 1
+    _report_unknown("", flag, VERSION_WORDS[1:2])
+    return 127
 
 
 def _show_help(words: list[str]) -> int:
@@ -116,7 +125,7 @@ def _show_help(words: list[str]) -> int:
 
 
 def run(command: CommandSpec, words: Sequence[str]) -> int:
-    """Parse the command's flags and run it. For invalid flags, print its help on standard error."""
+    """Parse the command's flags and run it. A wrong command line gets one line."""
     try:
         if command.raw:
             return command.run(Invocation(command, parse_flags((), ()), list(words))) or 0
@@ -127,13 +136,9 @@ def run(command: CommandSpec, words: Sequence[str]) -> int:
     except HelpWanted:
         print(command.help())
         return 0
-    except FlagError as error:
-        warn(str(error))
-    except UsageError as error:
-        if str(error):
-            warn(f"{error}\n")
-    print(command.help(), file=sys.stderr)
-    return 1
+    except (FlagError, UsageError) as error:
+        warn(usage_line(str(error), f"{PROGRAM} {command.name}"))
+        return 1
 
 
 def _wants_help(words: Sequence[str]) -> bool:
@@ -148,14 +153,32 @@ def _run_from_plugin(words: list[str]) -> int:
     commands = cli_commands()
     if name := longest_name(words, commands):
         return run_command(commands[name], words[len(name.split()) :])
-    return _unknown(words)
-
-
-def _unknown(words: list[str]) -> int:
-    """Print the overview, and the error below it, where it is visible."""
-    print(overview(), file=sys.stderr)
-    warn(f"\nThere is no command {PROGRAM} {words[0]}.")
+    names = [*COMMANDS, *GROUPS, *commands]
+    if not any(name.startswith(f"{words[0]} ") for name in commands):
+        _report_unknown("", words[0], names)
+    elif words[1:] and words[1] not in HELP_WORDS:
+        _report_unknown(words[0], words[1], names)
+    else:
+        of_group = {
+            name: each.help for name, each in commands.items() if name.startswith(f"{words[0]} ")
+        }
+        print(f"Subcommands:\n{_listing(of_group)}", file=sys.stdout if words[1:] else sys.stderr)
+        return 0 if words[1:] else 1
     return 127
+
+
+def _report_unknown(group: str, word: str, names: Iterable[str]) -> None:
+    """Report that a group ("" for the program) has no command `word`, with a similar one.
+
+    That may also be in a group below: `list-peers` suggests `operator raft list-peers`.
+    """
+    start = f"{group} ".lstrip()
+    below = [name.removeprefix(start) for name in names if name.startswith(start)]
+    ends = [name for name in below if name.endswith(f" {word}")]
+    close = ends[0] if len(ends) == 1 else closest_name(word, (name.split()[0] for name in below))
+    line = f"{PROGRAM} {group}".rstrip()
+    hint = did_you_mean(close and f"{line} {close}")
+    warn(usage_line(f"There is no command {line} {word}{hint}", line))
 
 
 def overview() -> str:

@@ -41,6 +41,15 @@ def say_now(text: str) -> None:
     print(text, flush=True)
 
 
+def print_json(value: object) -> None:
+    """Print the result of a command for -format=json: one indented document."""
+    import json  # late: not every command needs it
+
+    text = json.dumps(value, indent=4, ensure_ascii=False)
+    # JSON allows these control characters, but their escapes on a terminal would not be JSON.
+    print(re.sub(r"[\x7f-\x9f]", lambda found: f"\\u{ord(found[0]):04x}", text))
+
+
 def say_styled(line: str, style: str) -> None:
     """Print a line; on a terminal with these ANSI parameters, unless NO_COLOR is set."""
     if not sys.stdout.isatty() or "NO_COLOR" in os.environ:

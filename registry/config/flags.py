@@ -12,9 +12,8 @@ import msgspec
 
 from registry.config.key_table import KEYS
 from registry.config.merging import merged, nested
-from registry.errors import ConfigError
 from registry.values.durations import parse_duration
-from registry.values.goflags import Flag, boolean, help_text, integer, parse_flags
+from registry.values.goflags import Flag, FlagError, boolean, help_text, integer, parse_flags
 
 #: The name of this source in errors.
 COMMAND_LINE = "command line"
@@ -216,11 +215,11 @@ AGENT_FLAGS = (
 def parse_agent_flags(arguments: Sequence[str]) -> AgentFlags:
     """Parse the arguments after `registry agent`.
 
-    Raises `ConfigError` (`FlagError`), or `registry.values.goflags.HelpWanted`.
+    Raises `FlagError`, or `registry.values.goflags.HelpWanted`.
     """
     parsed = parse_flags([entry.flag for entry in AGENT_FLAGS], arguments)
     if parsed.arguments:
-        raise ConfigError(f"unexpected arguments: {' '.join(parsed.arguments)}")
+        raise FlagError(f"unexpected arguments: {' '.join(parsed.arguments)}")
     values: dict[str, Any] = {}
     for flag, key in AGENT_FLAGS:
         if key and flag.name in parsed.given:

@@ -27,6 +27,13 @@ class FlagError(ConfigError):
     """Invalid arguments; the message is the line that Go prints."""
 
 
+class UnknownFlag(FlagError):
+    """The command has no such flag. `suggestion` is the flag that was probably meant, or ""."""
+
+    def __init__(self, flag: str, suggestion: str) -> None:
+        super().__init__(f"flag provided but not defined: {flag}{did_you_mean(suggestion)}")
+
+
 class HelpWanted(Exception):
     """`-h` or `-help` was given."""
 
@@ -155,8 +162,7 @@ def parse_flags(
         if flag is None:
             if name in ("h", "help"):
                 raise HelpWanted
-            hint = did_you_mean(closest_name(name, (f"-{each}" for each in table)))
-            raise FlagError(f"flag provided but not defined: -{name}{hint}")
+            raise UnknownFlag(f"-{name}", closest_name(name, (f"-{each}" for each in table)))
         if flag.once and name in given:
             raise FlagError(f"flag can be given only once: -{name}")
         if not has_value:

@@ -359,3 +359,90 @@
           exit: 1
           stdout: []
           stderr: ['Error! This agent has no service with the ID: ${p}-none']
+
+- what: A wrong flag or a missing argument gets one line, which says where the help is, instead of the help
+  why: The help pushes the mistake off the screen
+  cases:
+    cla-policy-json:
+      5:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ["Missing require '-name' flag; see PROGRAM acl policy create -h"]
+    cla-token-json:
+      6:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['invalid value "x" for flag -expires-ttl: parse error; see PROGRAM acl token create -h']
+    cla-role:
+      12:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ["Missing require '-name' flag; see PROGRAM acl role create -h"]
+    cla-auth-method:
+      6:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ["Missing required '-name' flag; see PROGRAM acl auth-method create -h"]
+    cla-binding-rule:
+      7:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ["Missing required '-method' flag; see PROGRAM acl binding-rule create -h"]
+    cmb-rtt:
+      3:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['One or two node names must be specified; see PROGRAM rtt -h']
+      4:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['One or two node names must be specified; see PROGRAM rtt -h']
+    cmb-force-leave-unknown:
+      2:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['A single node name must be specified to force leave; see PROGRAM force-leave -h']
+    cmb-join-self:
+      3:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['At least one address to join must be specified; see PROGRAM join -h']
+    cop-event:
+      3:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['Event name must be specified; see PROGRAM event -h']
+    cop-event-extra:
+      1:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['Too many command line arguments; see PROGRAM event -h']
+    cop-exec:
+      3:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['Must specify a command to execute; see PROGRAM exec -h']
+    cop-watch-bad:
+      1:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['Watch type must be specified; see PROGRAM watch -h']
+    cop-keyring:
+      2:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['One of -list, -list-primary, -install, -use and -remove is required; see PROGRAM keyring -h']

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import os
 import subprocess
 import sys
@@ -209,6 +210,8 @@ def test_commands(server: Server) -> None:
     lines = shown.stdout.splitlines()
     assert [line.split()[0] for line in lines] == [str(newer), str(older)]
     assert lines[0].endswith("'one·three'  counting")
+    listed = json.loads(server.run("history", "-format=json", "cli/a").stdout)
+    assert listed["Versions"][-1]["Index"] == older
     assert server.run("history", f"-at={older}", "cli/a").stdout == "one\ntwo"
     compared = server.run("history", "diff", "-recurse", "cli/", str(older))
     assert compared.stdout.splitlines()[:2] == [f"--- cli/a @{older}", f"+++ cli/a @{newer}"]

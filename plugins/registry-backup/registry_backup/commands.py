@@ -21,6 +21,11 @@ def _configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-token", "--token", default="", help="token of the request")
 
 
+def _configure_status(parser: argparse.ArgumentParser) -> None:
+    _configure(parser)
+    parser.add_argument("-format", "--format", choices=("pretty", "json"), default="pretty")
+
+
 def _send(method: str, arguments: argparse.Namespace) -> Response | None:
     """Return the response, or print the error and return None."""
     client = Client(Settings(address=arguments.http_addr, token=arguments.token))
@@ -38,6 +43,14 @@ def _status(arguments: argparse.Namespace) -> int:
     if (response := _send("GET", arguments)) is None:
         return 1
     report = msgspec.json.decode(response.body, type=Report)
+    if arguments.format == "json":
+        print(msgspec.json.format(response.body, indent=4).decode())
+    else:
+        _describe(report)
+    return 0 if report.last and not report.failure else 1
+
+
+def _describe(report: Report) -> None:
     if last := report.last:
         print(f"Last backup   {_time(last.time_ms)}, index {last.index}, {last.size_bytes} bytes")
         print(f"File          {last.node}:{last.file}")
@@ -46,7 +59,6 @@ def _status(arguments: argparse.Namespace) -> int:
     if failure := report.failure:
         print(f"Failed        {_time(failure.time_ms)} on {failure.node}: {failure.error}")
     print(f"Next backup   {_time(report.next_time_ms)}")
-    return 0 if last and not failure else 1
 
 
 def _now(arguments: argparse.Namespace) -> int:
@@ -64,7 +76,7 @@ COMMANDS = [
     CliCommand(
         name="backup status",
         help="Show the last scheduled snapshot, and when the next one is due",
-        configure=_configure,
+        configure=_configure_status,
         run=_status,
     ),
     CliCommand(

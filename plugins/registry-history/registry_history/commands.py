@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import base64
 import difflib
+import json
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -66,6 +67,7 @@ def _configure_show(parser: argparse.ArgumentParser) -> None:
     _flag(parser, "to", type=int, help="highest index to show")
     _flag(parser, "limit", type=int, default=50, help="how many versions; default: 50")
     _flag(parser, "at", type=int, help="print the value as of this index, and nothing else")
+    _flag(parser, "format", choices=("pretty", "json"), default="pretty", help="of the list")
 
 
 @_with_exit_status
@@ -77,6 +79,9 @@ def _show(arguments: argparse.Namespace) -> None:
         return
     parameters = {"from": getattr(arguments, "from"), "to": arguments.to}
     page = client.get(path, {**parameters, "limit": arguments.limit}).json()
+    if arguments.format == "json":
+        print(json.dumps(page, indent=4))
+        return
     for version in page["Versions"]:
         print(_line(version))
     if not page["Versions"]:

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import json
-
 from registry.cli.acl.objects import TOKEN, Fields, read_text
-from registry.cli.acl.printing import FORMAT, labelled
-from registry.cli.command import CommandError, Invocation, command, fails_as
+from registry.cli.acl.printing import labelled
+from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.denials import need_text, rule_text
-from registry.cli.output import table, warn
+from registry.cli.output import print_json, table, warn
 from registry.client import key_path
 from registry.values.goflags import Flag
 from registry.values.quote import quote
@@ -38,7 +36,10 @@ def explain(call: Invocation) -> int:
         if "accessor" in call.flags.given:
             question["AccessorID"] = TOKEN.full_id(call, call["accessor"])
         answer = call.client.request("POST", "/v1/acl/explain", json_body=question).json()
-    print(json.dumps(answer, indent=4) if call["format"] == "json" else _explanation(answer))
+    if call.wants_json:
+        print_json(answer)
+    else:
+        print(_explanation(answer))
     return 0 if all(each["Allowed"] for each in answer["Decisions"]) else 2
 
 
@@ -84,8 +85,8 @@ def suggest(call: Invocation) -> int:
     for server in answer["Servers"]:
         if server["Error"]:
             warn(f"Rules may be missing: server {server['Node']}: {server['Error']}")
-    if call["format"] == "json":
-        print(json.dumps(answer, indent=4))
+    if call.wants_json:
+        print_json(answer)
     elif recording := [server for server in answer["Servers"] if server["Since"]]:
         print(f"# What the token {accessor} has used.")
         for server in recording:

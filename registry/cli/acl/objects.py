@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from registry.cli.command import CommandError, Invocation, fails_as, read_data
+from registry.cli.command import CommandError, Invocation, UsageError, fails_as, read_data
 from registry.client import key_path
 from registry.errors import NotFound, Rejected
 from registry.values.goflags import Flag, switch
@@ -128,10 +128,10 @@ def given_fields(call: Invocation, **flags: str) -> Fields:
 
 
 def validate_required(call: Invocation, *flags: str, wording: str = "required") -> None:
-    """Raise `CommandError`, with the help text, for the first of these flags that is empty."""
+    """Raise `UsageError` for the first of these flags that is empty."""
     for flag in flags:
         if not call[flag]:
-            raise CommandError(f"Missing {wording} '-{flag}' flag\n{call.command.help()}")
+            raise UsageError(f"Missing {wording} '-{flag}' flag")
 
 
 def read_text(argument: str, failure: str) -> str:

@@ -8,28 +8,21 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from registry.cli.acl.objects import Fields
-from registry.cli.command import Invocation
-from registry.values.goflags import Flag, switch
+from registry.cli.command import FORMAT, Invocation
+from registry.cli.output import print_json
+from registry.values.goflags import switch
 
 #: Returns the lines of an object. The second argument has the labels and values for -meta.
 Describe = Callable[[Fields, Mapping[str, object]], list[str]]
 
 
-def _format(value: str) -> str:
-    # An unknown format must fail before the request, or a new secret would be lost.
-    if value not in ("pretty", "json"):
-        raise ValueError("the formats are pretty and json")
-    return value
-
-
-FORMAT = Flag("format", "Output format: pretty or json. Default: pretty", _format, "pretty")
 OUTPUT_FLAGS = (FORMAT, switch("meta", "Also show hashes and Raft indexes."))
 
 
 def show(call: Invocation, rendered: Fields | Sequence[Fields], describe: Describe) -> None:
     """Print one object or a list of objects, as -format and -meta ask."""
-    if call["format"] == "json":
-        print(json.dumps(rendered, indent=4, ensure_ascii=False))
+    if call.wants_json:
+        print_json(rendered)
         return
     for each in [rendered] if isinstance(rendered, dict) else rendered:
         print("\n".join(describe(each, _meta(each) if call.flags.values.get("meta") else {})))

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import registry.app.agent
-from registry.cli.command import CommandError, Invocation, command
+from registry.cli.command import PROGRAM, CommandError, Invocation, command, usage_line
 from registry.config.flags import agent_help
 from registry.errors import ConfigError, RegistryError
-from registry.values.goflags import HelpWanted
+from registry.values.goflags import FlagError, HelpWanted
 
 
 @command("agent [options]", http="", raw=True)
@@ -17,6 +17,8 @@ def agent(call: Invocation) -> int:
     except HelpWanted:
         print(agent_help())
         return 0
+    except FlagError as error:
+        raise CommandError(f"==> {usage_line(str(error), f'{PROGRAM} agent')}") from error
     except ConfigError as error:
         raise CommandError(f"==> {error.text()}") from error
     except RegistryError as error:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry.cli.command import Invocation, command, fails_as
-from registry.cli.output import table, warn
+from registry.cli.command import FORMAT, Invocation, command, fails_as
+from registry.cli.output import print_json, table, warn
 from registry.client import key_path
 from registry.values.goflags import Flag, pairs_flag, switch
 
@@ -23,11 +23,15 @@ def _node_meta(call: Invocation) -> list[str]:
     return [f"{name}:{value}" for name, value in call["node-meta"]]
 
 
-@command("catalog datacenters [options]")
+@command("catalog datacenters [options]", FORMAT)
 def datacenters(call: Invocation) -> None:
     """Lists the known datacenters, nearest first."""
     call.validate_argument_count(0)
-    for name in _get(call, "datacenters", "/v1/catalog/datacenters", {}):
+    names = _get(call, "datacenters", "/v1/catalog/datacenters", {})
+    if call.wants_json:
+        print_json(names)
+        return
+    for name in names:
         print(name)
 
 
@@ -35,6 +39,7 @@ def datacenters(call: Invocation) -> None:
     "catalog nodes [options]",
     switch("detailed", "Show addresses and metadata too."),
     Flag("filter", "Only nodes that match this filter expression.", default=""),
+    FORMAT,
     Flag("near", "Sort by distance from this node; _agent: from the agent.", default=""),
     NODE_META,
     PEER,
@@ -54,6 +59,9 @@ def nodes(call: Invocation) -> None:
         found = _get(call, "nodes for service", path, parameters)
     else:
         found = _get(call, "nodes", "/v1/catalog/nodes", parameters)
+    if call.wants_json:
+        print_json(found)
+        return
     if not found:
         warn("No nodes match the given query - try expanding your search.")
         return
@@ -80,6 +88,7 @@ def _pairs_text(pairs: dict[str, str] | None) -> str:
 
 @command(
     "catalog services [options]",
+    FORMAT,
     Flag("node", "Only services of this node (name or id).", default=""),
     NODE_META,
     PEER,
@@ -93,6 +102,9 @@ def services(call: Invocation) -> None:
     else:
         parameters = {"node-meta": _node_meta(call), "peer": call["peer"] or None}
         tags_by_name = _get(call, "services", "/v1/catalog/services", parameters)
+    if call.wants_json:
+        print_json({name: sorted(set(tags)) for name, tags in sorted(tags_by_name.items())})
+        return
     if not tags_by_name:
         warn("No services match the given query - try expanding your search.")
         return

@@ -7,6 +7,7 @@ import sys
 from typing import Any
 
 from registry.cli.command import (
+    FORMAT,
     PARTITION_FLAG,
     CommandError,
     Invocation,
@@ -15,7 +16,7 @@ from registry.cli.command import (
     fails_as,
     validate_pattern,
 )
-from registry.cli.output import table, warn
+from registry.cli.output import print_json, table, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import key_path
 from registry.errors import RegistryError
@@ -30,6 +31,7 @@ STATUS_NAMES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
     "members [options]",
     switch("detailed", "Show all tags."),
     Flag("filter", "Only members that match this filter expression.", default=""),
+    FORMAT,
     Flag("segment", "Accepted for compatibility.", default=ALL_SEGMENTS),
     Flag("status", "Only members whose status matches this regular expression.", default=".*"),
     switch("wan", "List the servers of all datacenters (the WAN pool)."),
@@ -48,6 +50,9 @@ def members(call: Invocation) -> int:
     with fails_as("Error retrieving members"):
         found = call.client.get("/v1/agent/members", parameters).json() or []
     matching = [each for each in found if re.search(call["status"], STATUS_NAMES[each["Status"]])]
+    if call.wants_json:
+        print_json(sorted(matching, key=lambda member: member["Name"]))
+        return 0 if matching else 2
     if not matching:
         return 2
     for member in matching:
@@ -85,10 +90,13 @@ def _columns(member: dict[str, Any], *, detailed: bool) -> dict[str, str]:
     }
 
 
-@command("info [options]", http="client")
+@command("info [options]", FORMAT, http="client")
 def info(call: Invocation) -> None:
     """Shows statistics of an agent, in blocks."""
     stats = call.agent_facts("Error querying agent")["Stats"]
+    if call.wants_json:
+        print_json(stats)
+        return
     for block in sorted(stats):
         print(f"{block}:")
         for name in sorted(stats[block]):
@@ -120,16 +128,13 @@ def join(call: Invocation) -> None:
 
 
 @command("leave [options]", http="client")
-def leave(call: Invocation) -> int:
+def leave(call: Invocation) -> None:
     """Makes the agent leave the cluster and stop."""
     if call.arguments:
-        warn(f"Error found unexpected args: [{' '.join(call.arguments)}]")
-        print(call.command.help())
-        return 1
+        raise UsageError(f"Error found unexpected args: [{' '.join(call.arguments)}]")
     with fails_as("Error leaving"):
         call.client.put("/v1/agent/leave")
     print("Graceful leave complete")
-    return 0
 
 
 @command(

@@ -6,7 +6,16 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from registry.cli.command import PROGRAM, CommandError, Invocation, command, fails_as, file_fails_as
+from registry.cli.command import (
+    FORMAT,
+    PROGRAM,
+    CommandError,
+    Invocation,
+    command,
+    fails_as,
+    file_fails_as,
+)
+from registry.cli.output import print_json
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
 from registry.values.goflags import Flag, switch, unsigned
@@ -57,6 +66,7 @@ def read(call: Invocation) -> None:
     "config list [options] -kind <config kind>",
     KIND_FLAG,
     Flag("filter", "Only entries that match this filter expression.", default=""),
+    FORMAT,
     no_client=NO_CLIENT,
 )
 def list_(call: Invocation) -> None:
@@ -66,6 +76,9 @@ def list_(call: Invocation) -> None:
         entries = call.client.get(
             key_path("/v1/config", kind), {"filter": call["filter"] or None}
         ).json()
+    if call.wants_json:
+        print_json(entries)
+        return
     for entry in entries:
         print(entry["Name"])
 

@@ -6,13 +6,13 @@ import sys
 from pathlib import Path
 
 import registry
-from registry.cli.command import PROGRAM, CommandError, Invocation, command
-from registry.cli.output import table
+from registry.cli.command import FORMAT, PROGRAM, CommandError, Invocation, command
+from registry.cli.output import print_json, table
 
 DIRECTORY = Path(registry.__file__).parent / "docs"
 
 
-@command("docs [options] [NAME]", http="")
+@command("docs [options] [NAME]", FORMAT, http="")
 def show(call: Invocation) -> None:
     """Lists the documents of this program, or shows one of them.
 
@@ -20,13 +20,21 @@ def show(call: Invocation) -> None:
     """
     documents = {path.stem: path for path in sorted(DIRECTORY.glob("*.md"))}
     if not call.arguments:
-        print(table([(name, _summary(path)) for name, path in documents.items()]))
+        summaries = {name: _summary(path) for name, path in documents.items()}
+        if call.wants_json:
+            print_json(summaries)
+        else:
+            print(table(list(summaries.items())))
         return
     name = call.only_argument("NAME")
     path = documents.get(name.removesuffix(".md"))
     if path is None:
         raise CommandError(f"There is no document {name}; {PROGRAM} docs lists them.")
-    _print(path.read_text(encoding="utf-8"))
+    text = path.read_text(encoding="utf-8")
+    if call.wants_json:
+        print_json({"Name": path.stem, "Text": text})
+        return
+    _print(text)
 
 
 def _summary(path: Path) -> str:

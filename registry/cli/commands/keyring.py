@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry.cli.command import CommandError, Invocation, UsageError, command, fails_as
-from registry.cli.output import say_outline
+from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as
+from registry.cli.output import print_json, say_outline
 from registry.values.goflags import Flag, integer, switch
 
 PATH = "/v1/operator/keyring"
@@ -27,6 +27,7 @@ _LISTS = {
 
 @command(
     "keyring [options]",
+    FORMAT,
     Flag("install", "Add a key; it is not used before -use.", default="", metavar="key"),
     switch("list", "List the keys and how many nodes have them."),
     switch("list-primary", "List the keys and how many nodes encrypt with them."),
@@ -42,7 +43,7 @@ def keyring(call: Invocation) -> None:
     """
     actions = [flag for flag in (*_CHANGES, *_LISTS) if call[flag]]
     if not actions:
-        raise UsageError("")
+        raise UsageError("One of -list, -list-primary, -install, -use and -remove is required")
     if len(actions) > 1:
         raise CommandError("Only a single action is allowed")
     [action] = actions
@@ -54,6 +55,8 @@ def keyring(call: Invocation) -> None:
         raise CommandError(
             "Error validating local-only: local-only can only be set for list requests"
         )
+    if call.wants_json and action not in _LISTS:
+        raise UsageError("-format=json needs -list or -list-primary")
     parameters = {"relay-factor": call["relay-factor"] or None}
     with fails_as("error"):
         if action in _LISTS:
@@ -65,8 +68,11 @@ def keyring(call: Invocation) -> None:
 
 
 def _list(call: Invocation, parameters: dict[str, Any], field: str, what: str) -> None:
-    say_outline(f"Gathering installed {what}...")
     parameters["local-only"] = "true" if call["local-only"] else None
+    if call.wants_json:
+        print_json(call.client.get(PATH, parameters).json())
+        return
+    say_outline(f"Gathering installed {what}...")
     for pool in call.client.get(PATH, parameters).json():
         print()
         print(f"{_pool_name(pool)}:")

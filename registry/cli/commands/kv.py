@@ -8,6 +8,7 @@ import re
 from typing import Any
 
 from registry.cli.command import (
+    FORMAT,
     QUERY_FAILED,
     CommandError,
     Invocation,
@@ -15,7 +16,7 @@ from registry.cli.command import (
     fails_as,
     read_data,
 )
-from registry.cli.output import say_bytes, warn
+from registry.cli.output import print_json, say_bytes, warn
 from registry.client import ApiError, Response, key_path
 from registry.errors import RegistryError
 from registry.values.goflags import Flag, switch, unsigned
@@ -81,12 +82,14 @@ def _exists(call: Invocation, key: str) -> bool:
     switch("base64", "Show values in base64."),
     switch("detailed", "Show all fields of an entry."),
     _EXACT,
+    FORMAT,
     switch("keys", "List key names only."),
     switch("recurse", "Read everything below the prefix."),
     Flag("separator", 'Where -keys cuts names; default "/".', default="/"),
 )
 def get(call: Invocation) -> None:
-    """Reads a key, or with -recurse or -keys everything below a prefix.
+    """Reads a key, or with -recurse or -keys everything below a prefix. In JSON, values are in
+    base64; a secret value that the token may not read is null.
 
     $ registry kv get app/port
     $ registry kv get -recurse app/
@@ -94,12 +97,19 @@ def get(call: Invocation) -> None:
     """
     key = _only_key(call, needed=not (call["keys"] or call["recurse"]))
     if call["keys"]:
-        for name in _query(call, key, {"keys": True, "separator": call["separator"]}):
+        names = _query(call, key, {"keys": True, "separator": call["separator"]})
+        if call.wants_json:
+            print_json(names)
+            return
+        for name in names:
             print(name)
         return
     entries = _query(call, key, {"recurse": call["recurse"]})
     if not entries and not call["recurse"]:
         raise CommandError(f"Error! No key exists at: {key}")
+    if call.wants_json:
+        print_json(entries if call["recurse"] else entries[0])
+        return
     for number, entry in enumerate(entries):
         if _is_hidden(entry):
             if not call["recurse"] and not call["detailed"]:

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import base64
-import json
 import secrets
 
 from registry import COMPATIBLE_VERSION, REVISION
-from registry.cli.command import CommandError, Invocation, command
-from registry.values.goflags import Flag
+from registry.cli.command import FORMAT, Invocation, command
+from registry.cli.output import print_json
 
 GOSSIP_KEY_BYTES = 32
 PROTOCOL_DEFAULT, PROTOCOL_MIN, PROTOCOL_MAX = 2, 2, 3
-
-FORMAT_FLAG = Flag("format", "pretty or json; default pretty.", default="pretty")
 
 
 @command("keygen [options]", http="")
@@ -22,10 +19,10 @@ def keygen(call: Invocation) -> None:
     print(base64.b64encode(secrets.token_bytes(GOSSIP_KEY_BYTES)).decode())
 
 
-@command("version [options]", FORMAT_FLAG, http="")
+@command("version [options]", FORMAT, http="")
 def version(call: Invocation) -> None:
     """Shows the level of the API and the version of this program."""
-    if call["format"] == "json":
+    if call.wants_json:
         rpc = {"Default": PROTOCOL_DEFAULT, "Min": PROTOCOL_MIN, "Max": PROTOCOL_MAX}
         facts = {
             "Version": COMPATIBLE_VERSION,
@@ -33,10 +30,8 @@ def version(call: Invocation) -> None:
             "Prerelease": "",
             "RPC": rpc,
         }
-        print(json.dumps(facts, indent=4))
+        print_json(facts)
         return
-    if call["format"] != "pretty":
-        raise CommandError(f"Unknown format: {call['format']}")
     # Existing scripts read the API level from the first line.
     print(f"Consul v{COMPATIBLE_VERSION}")
     print(f"Revision {REVISION}")

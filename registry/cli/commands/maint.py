@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from registry.cli.command import CommandError, Invocation, command, fails_as
+from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as
+from registry.cli.output import print_json
 from registry.client import key_path
 from registry.values.goflags import Flag, switch
 
@@ -14,6 +15,7 @@ SERVICE_CHECK_PREFIX = "_service_maintenance:"
     "maint [options]",
     switch("enable", "Switch maintenance on."),
     switch("disable", "Switch maintenance off."),
+    FORMAT,
     Flag("reason", "Reason shown in the health check, with -enable.", default=""),
     Flag("service", "ID of a service; without it the whole node.", default=""),
     http="client",
@@ -30,6 +32,8 @@ def maint(call: Invocation) -> None:
     if "service" in call.flags.given and not service:  # an unset variable of a script
         raise CommandError("The value of -service is empty: leave the flag out to mean the node")
     if enable or disable:
+        if call.wants_json:
+            raise UsageError("-format=json is for the list, without -enable or -disable")
         call.agent_facts()
         _switch(call, "enabl" if enable else "disabl")
     elif service:
@@ -59,10 +63,16 @@ def _show(call: Invocation) -> None:
     node = call.agent_facts()["Config"]["NodeName"]
     with fails_as("Error getting checks"):
         checks = call.client.get("/v1/agent/checks").json()
-    for check_id in sorted(checks):
-        reason = checks[check_id]["Notes"]
-        if check_id == NODE_CHECK:
-            print(f"Node:\n  Name:   {node}\n  Reason: {reason}\n")
-        elif check_id.startswith(SERVICE_CHECK_PREFIX):
-            service = checks[check_id]["ServiceID"]
-            print(f"Service:\n  ID:     {service}\n  Reason: {reason}\n")
+    found = [
+        {"Node": node, "ServiceID": check["ServiceID"], "Reason": check["Notes"]}
+        for check_id, check in sorted(checks.items())
+        if check_id == NODE_CHECK or check_id.startswith(SERVICE_CHECK_PREFIX)
+    ]
+    if call.wants_json:
+        print_json(found)
+        return
+    for each in found:
+        if each["ServiceID"]:
+            print(f"Service:\n  ID:     {each['ServiceID']}\n  Reason: {each['Reason']}\n")
+        else:
+            print(f"Node:\n  Name:   {node}\n  Reason: {each['Reason']}\n")

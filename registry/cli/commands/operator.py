@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from registry.cli.command import CommandError, Invocation, command, duration, fails_as
-from registry.cli.output import table
+from registry.cli.command import FORMAT, CommandError, Invocation, command, duration, fails_as
+from registry.cli.output import print_json, table
 from registry.client import ApiError, Response
 from registry.errors import NotServing, RegistryError
 from registry.values.goflags import Flag, boolean, switch, unsigned
@@ -24,6 +24,7 @@ STOP_PATH = "/v1/operator/ok-to-stop"
 @command(
     "operator raft list-peers [options]",
     switch("detailed", "Show how far each server's log is; needs a leader."),
+    FORMAT,
     no_client=NO_CLIENT,
 )
 def list_peers(call: Invocation) -> None:
@@ -33,18 +34,15 @@ def list_peers(call: Invocation) -> None:
     """
     with fails_as("Error getting peers: Failed to retrieve raft configuration"):
         found = call.client.get("/v1/operator/raft/configuration").json()
-    rows = [["Node", "ID", "Address", "State", "Voter", "RaftProtocol"]]
-    for server in found["Servers"]:
-        state = "leader" if server["Leader"] else "follower"
-        voter = "true" if server["Voter"] else "false"
-        version = server["ProtocolVersion"] or "<=1"
-        rows.append([server["Node"], server["ID"], server["Address"], state, voter, version])
+    servers = found["Servers"]
     if call["detailed"]:
-        progress = _autopilot_state(call)
-        rows[0] += ["Commit Index", "Trails Leader By"]
-        for row, server in zip(rows[1:], found["Servers"], strict=True):
-            row += _progress_cells(progress, server["ID"])
-    print(table(rows), flush=True)
+        state = _autopilot_state(call)
+        servers = [server | _progress(state, server["ID"]) for server in servers]
+    if call.wants_json:
+        print_json(servers)
+    else:
+        print(_peer_table(servers, detailed=call["detailed"]))
+    sys.stdout.flush()
     with suppress(RegistryError):  # older agents lack the endpoint
         log = call.client.get(LOG_PATH).json()
         _describe_engine(log)
@@ -53,14 +51,29 @@ def list_peers(call: Invocation) -> None:
         _describe_conditions(log, _autopilot_state(call)["Servers"].values() if is_known else ())
 
 
-def _progress_cells(state: Any, server_id: str) -> list[str]:
+def _progress(state: Any, server_id: str) -> dict[str, int | None]:
+    """A server's last index, and by how many entries it trails the leader; None if not known."""
     server, leader = (state["Servers"].get(each) for each in (server_id, state["Leader"]))
-    if server is None:
-        return ["-", "-"]
-    if leader is None or leader is server:
-        return [str(server["LastIndex"]), "-"]
+    if server is None or leader is None or leader is server:
+        return {"LastIndex": server and server["LastIndex"], "TrailsLeaderBy": None}
     behind = max(0, leader["LastIndex"] - server["LastIndex"])
-    return [str(server["LastIndex"]), f"{behind} commit{'' if behind == 1 else 's'}"]
+    return {"LastIndex": server["LastIndex"], "TrailsLeaderBy": behind}
+
+
+def _peer_table(servers: Iterable[Any], *, detailed: bool) -> str:
+    rows = [["Node", "ID", "Address", "State", "Voter", "RaftProtocol"]]
+    if detailed:
+        rows[0] += ["Commit Index", "Trails Leader By"]
+    for server in servers:
+        state = "leader" if server["Leader"] else "follower"
+        voter = "true" if server["Voter"] else "false"
+        version = server["ProtocolVersion"] or "<=1"
+        rows.append([server["Node"], server["ID"], server["Address"], state, voter, version])
+        if detailed:
+            index, behind = server["LastIndex"], server["TrailsLeaderBy"]
+            commits = f"{behind} commit{'' if behind == 1 else 's'}"
+            rows[-1] += ["-" if index is None else str(index), "-" if behind is None else commits]
+    return table(rows)
 
 
 def _describe_engine(log: Any) -> None:
@@ -194,7 +207,7 @@ def take_over(call: Invocation) -> int:
     return 0
 
 
-@command("operator ok-to-stop [options] NODE", no_client=NO_CLIENT, flags_anywhere=True)
+@command("operator ok-to-stop [options] NODE", FORMAT, no_client=NO_CLIENT, flags_anywhere=True)
 def ok_to_stop(call: Invocation) -> int:
     """Tells whether the cluster keeps accepting writes if the agent NODE stops now, and why. The
     leader asks all servers for this. It also warns of certificates that expire soon.
@@ -206,9 +219,12 @@ def ok_to_stop(call: Invocation) -> int:
     node = call.only_argument("NODE")
     with fails_as("Error asking the cluster"):
         found = call.client.request("GET", STOP_PATH, {"node": node}, accept=(200, 409)).json()
-    print(f"Yes, {node} can be stopped." if found["OK"] else f"No, do not stop {node} now.")
-    for line in (*found["Reasons"], *(f"Warning: {each}" for each in found["Warnings"])):
-        print(f"  {line}")
+    if call.wants_json:
+        print_json(found)
+    else:
+        print(f"Yes, {node} can be stopped." if found["OK"] else f"No, do not stop {node} now.")
+        for line in (*found["Reasons"], *(f"Warning: {each}" for each in found["Warnings"])):
+            print(f"  {line}")
     return 0 if found["OK"] else 2
 
 
@@ -267,16 +283,14 @@ _SETTINGS = {flag.name: flag.name.title().replace("-", "") for flag in _SETTING_
 
 @command(
     "operator autopilot state [options]",
-    Flag("format", "pretty or json; default pretty.", default="pretty"),
+    FORMAT,
     no_client=NO_CLIENT,
 )
 def autopilot_state(call: Invocation) -> None:
     """Shows the health and the role of each server, and how many servers may fail."""
-    if call["format"] not in ("pretty", "json"):
-        raise CommandError(f"Unknown format: {call['format']}")
     state = _autopilot_state(call)
-    if call["format"] == "json":
-        print(json.dumps(state, indent=4))
+    if call.wants_json:
+        print_json(state)
         return
     _print_fields(state, ("Healthy", "Failure Tolerance", "Optimistic Failure Tolerance", "Leader"))
     print("Voters:", *state["Voters"], sep="\n   ")
@@ -305,10 +319,13 @@ def _autopilot_state(call: Invocation) -> Any:
         return call.client.get("/v1/operator/autopilot/state").json()
 
 
-@command("operator autopilot get-config [options]", no_client=NO_CLIENT)
+@command("operator autopilot get-config [options]", FORMAT, no_client=NO_CLIENT)
 def get_config(call: Invocation) -> None:
     """Shows the settings for new and dead servers."""
     settings = _autopilot(call).json()
+    if call.wants_json:
+        print_json(settings)
+        return
     for name in _SETTINGS.values():
         value = settings[name]
         if isinstance(value, bool):

@@ -9,13 +9,24 @@ import shutil
 import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from itertools import takewhile
+from typing import Any, NoReturn
 
-from registry.cli.command import PROGRAM, CommandError, Invocation, command, fails_as
-from registry.cli.output import table
+from registry.cli.command import (
+    FORMAT,
+    PROGRAM,
+    CommandError,
+    Invocation,
+    command,
+    fails_as,
+    usage_line,
+)
+from registry.cli.output import print_json, table
+from registry.errors import closest_name
 from registry.hooks import CliCommand
 from registry.plugins import Plugins
 from registry.plugins.trial import try_out
+from registry.values.goflags import UnknownFlag
 
 #: The prefix of all hook names.
 _PREFIX = "registry_"
@@ -26,11 +37,14 @@ _NO_TERMINAL = (1 << 16, 24)
 _DISABLED = "disabled: it is in plugins.disable, or missing in plugins.enable"
 
 
-@command("plugins list [options]", http="client", flags_anywhere=True)
+@command("plugins list [options]", FORMAT, http="client", flags_anywhere=True)
 def plugins_list(call: Invocation) -> None:
     """Lists the agent's plugins, built-in ones included, with their hooks and errors."""
     with fails_as("Error listing plugins"):
         found = call.client.get("/v1/agent/plugins", {"disabled": True}).json()
+    if call.wants_json:
+        print_json(found)
+        return
     print(listing(found, shutil.get_terminal_size(fallback=_NO_TERMINAL).columns))
 
 
@@ -54,7 +68,7 @@ def listing(plugins: Sequence[dict[str, Any]], width: int) -> str:
     return table(lines)
 
 
-@command("plugins info [options] NAME", http="client", flags_anywhere=True)
+@command("plugins info [options] NAME", FORMAT, http="client", flags_anywhere=True)
 def info(call: Invocation) -> None:
     """Shows one plugin of the agent: its source, its hooks and its errors."""
     name = call.only_argument("NAME")
@@ -62,7 +76,7 @@ def info(call: Invocation) -> None:
         found = call.client.get("/v1/agent/plugins", {"disabled": True}).json()
     for plugin in found:
         if plugin["Name"] == name:
-            _describe(plugin)
+            (print_json if call.wants_json else _describe)(plugin)
             return
     raise CommandError(f"The agent has no plugin {name} (see {PROGRAM} plugins list)")
 
@@ -97,7 +111,7 @@ def _settings(plugin: dict[str, Any]) -> list[list[str]]:
     return [["Setting", f"{name} = {json.dumps(value)}"] for name, value in settings.items()]
 
 
-@command("plugins check [options] [DIRECTORY...]", http="", flags_anywhere=True)
+@command("plugins check [options] [DIRECTORY...]", FORMAT, http="", flags_anywhere=True)
 def check(call: Invocation) -> int:
     """Loads the installed plugins and those in the given directories, as an agent would.
     Shows them with all their contributions. Opens their storage engines in a temporary
@@ -108,10 +122,13 @@ def check(call: Invocation) -> int:
     plugins = load_all(call.arguments)
     try_out(plugins)
     loaded = plugins.report()
-    for number, plugin in enumerate(loaded):
-        if number:
-            print()
-        _describe(plugin)
+    if call.wants_json:
+        print_json(loaded)
+    else:
+        for number, plugin in enumerate(loaded):
+            if number:
+                print()
+            _describe(plugin)
     return 1 if any(plugin["Errors"] for plugin in loaded) else 0
 
 
@@ -137,12 +154,33 @@ def _without_traceback(record: logging.LogRecord) -> bool:
     return True
 
 
+class _Parser(argparse.ArgumentParser):
+    """Reports a wrong command line in one line, like the built-in commands."""
+
+    def error(self, message: str) -> NoReturn:
+        raise CommandError(usage_line(message, self.prog))
+
+    def parse_all(self, words: list[str]) -> argparse.Namespace:
+        """Like `parse_args`, with a suggestion for a misspelled flag."""
+        try:
+            return self.parse_args(words)
+        except CommandError:
+            # A misspelled flag is the cause if a required one is reported as missing.
+            known = self._option_string_actions
+            for word in takewhile(lambda word: word != "--", words):
+                flag = word.partition("=")[0]
+                is_unknown = flag.startswith("-") and flag not in known
+                if is_unknown and (close := closest_name(flag, reversed(known))):
+                    raise CommandError(str(UnknownFlag(flag, close))) from None
+            raise
+
+
 def run_command(found: CliCommand, words: list[str]) -> int:
     """Run the command of a plugin with these arguments."""
-    parser = argparse.ArgumentParser(prog=f"{PROGRAM} {found.name}", description=found.help)
+    parser = _Parser(prog=f"{PROGRAM} {found.name}", description=found.help)
     found.configure(parser)
     try:
-        parsed = parser.parse_args(words)
+        parsed = parser.parse_all(words)
     except SystemExit as end:
-        return 1 if end.code else 0  # argparse has printed the reason
+        return 1 if end.code else 0  # argparse has printed the help
     return found.run(parsed)

@@ -14,9 +14,9 @@ from typing import Any
 import msgspec
 
 from registry.app.snapshot_records import INTERNAL, SnapshotRow, read_rows, read_state
-from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
+from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as, file_fails_as
 from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify
-from registry.cli.output import table, warn
+from registry.cli.output import print_json, table, warn
 from registry.errors import StorageError
 from registry.values.consul_report import ConsulReport
 from registry.values.goflags import Flag, switch, unsigned
@@ -27,7 +27,7 @@ _NOT_RESTORABLE = "Warning! The file is intact, but this program cannot restore 
 
 @command(
     "snapshot inspect [options] FILE",
-    Flag("format", "pretty or json; default pretty.", default="pretty"),
+    FORMAT,
     Flag("kvdepth", "Parts of a name that group keys, with -kvdetails; default 2.", unsigned, 2),
     switch("kvdetails", "Also show the space that keys take, by prefix."),
     Flag("kvfilter", "Only keys with this prefix, with -kvdetails.", default=""),
@@ -38,9 +38,7 @@ def inspect(call: Invocation) -> None:
 
     For a snapshot of Consul, it also shows what a restore takes, skips and refuses.
     """
-    path, is_json = call.only_argument("FILE"), call["format"].lower() == "json"
-    if not is_json and call["format"] != "pretty":
-        raise CommandError(f"Unknown format: {call['format']}")
+    path, is_json = call.only_argument("FILE"), call.wants_json
     # As in Consul, the two flags that refine the details also ask for them.
     has_keys = call["kvdetails"] or not call.flags.given.isdisjoint(("kvdepth", "kvfilter"))
     meta = _verified(path)
@@ -60,7 +58,7 @@ def inspect(call: Invocation) -> None:
         report = {"Meta": meta, "Stats": types.rows(), "StatsKV": keys.rows() or None, **totals}
         if consul is not None:
             report["Consul"] = msgspec.to_builtins(consul)
-        print(json.dumps(report, indent=3))
+        print_json(report)
     else:
         print(f"\n{types.text('Type')}")
         if has_keys:

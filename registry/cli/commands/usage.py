@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from registry.cli.command import Invocation, command, fails_as
-from registry.cli.output import table
+from registry.cli.command import FORMAT, Invocation, command, fails_as
+from registry.cli.output import print_json, table
 from registry.values.goflags import switch
 
 #: The cells of one table row.
@@ -18,11 +18,15 @@ UsageRow = tuple[Any, ...]
     switch("all-datacenters", "Count in all datacenters, not in one."),
     switch("billable", "Show only instances outside of a service mesh."),
     switch("connect", "Show only instances in a service mesh."),
+    FORMAT,
     no_client="Error initializing client",
 )
 def instances(call: Invocation) -> None:
     """Counts nodes, services and service instances."""
     found = _usage(call)
+    if call.wants_json:
+        print_json(found)
+        return
     is_wide: bool = call["all-datacenters"]
     rows: list[UsageRow]
     parts: list[str] = []

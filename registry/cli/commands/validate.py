@@ -5,9 +5,9 @@ from __future__ import annotations
 import sys
 
 from registry.app.validation import validate_paths
-from registry.cli.command import CommandError, Invocation, command
-from registry.cli.commands.local import FORMAT_FLAG
-from registry.cli.findings_report import print_json, print_report
+from registry.cli.command import FORMAT, CommandError, Invocation, command
+from registry.cli.findings_report import json_report, print_report
+from registry.cli.output import print_json
 from registry.errors import ConfigError
 from registry.values.goflags import Flag, switch
 
@@ -17,7 +17,7 @@ from registry.values.goflags import Flag, switch
     Flag("config-format", "Read every file as hcl or json.", default=""),
     Flag("plugin-dir", "Load plugins from here too; repeatable.", repeat=True, metavar="path"),
     switch("quiet", "Print only errors."),
-    FORMAT_FLAG,
+    FORMAT,
     http="",
 )
 def validate(call: Invocation) -> int:
@@ -32,14 +32,12 @@ def validate(call: Invocation) -> int:
 
     if not call.arguments:
         raise CommandError("Must specify at least one config file or directory")
-    if call["format"] not in ("pretty", "json"):
-        raise CommandError(f"Unknown format: {call['format']}")
     try:
         findings, errors = validate_paths(call.arguments, call["config-format"], call["plugin-dir"])
     except ConfigError as error:
         raise CommandError("-config-format must be either 'hcl' or 'json") from error
-    if call["format"] == "json":
-        print_json(findings, errors.found)
+    if call.wants_json:
+        print_json(json_report(findings, errors.found))
         return 1 if errors.found else 0
     if not call["quiet"]:
         print_report(findings)

@@ -11,8 +11,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from registry.cli.acl.printing import FORMAT
-from registry.cli.command import CLIENT_FLAGS, CommandError, Invocation, command, fails_as
+from registry.cli.command import CLIENT_FLAGS, FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.from_consul.clusters import (
     AnotherRun,
     Source,
@@ -27,7 +26,7 @@ from registry.cli.from_consul.fleet import ADVICE, Stage, agents_of, stage_of
 from registry.cli.from_consul.stopping import OldServers
 from registry.cli.from_consul.survey import survey_source, survey_target
 from registry.cli.from_consul.switch import WAY_BACK, Switch
-from registry.cli.output import say_now, say_outline, say_styled, table
+from registry.cli.output import print_json, say_now, say_outline, say_styled, table
 from registry.cli.processes import ended_by_signals
 from registry.client import Settings
 from registry.errors import RegistryError
@@ -79,8 +78,8 @@ def check(call: Invocation) -> int:
         _validate_target(target)
     with _scratch_file() as snapshot:
         findings = _findings(source, target if has_target else None, snapshot)
-    if call["format"] == "json":
-        _print_json({"Findings": findings})
+    if call.wants_json:
+        print_json({"Findings": msgspec.to_builtins(findings)})
     else:
         _print_findings(findings)
     levels = {finding.level for finding in findings}
@@ -162,8 +161,8 @@ def status(call: Invocation) -> int:
     with fails_as("Error retrieving members"):
         members = members_of(call.client)
         agents, stage = agents_of(members), stage_of(members, lambda: is_in_use(call.client))
-    if call["format"] == "json":
-        _print_json({"Stage": stage, "Next": ADVICE[stage], "Agents": agents})
+    if call.wants_json:
+        print_json(msgspec.to_builtins({"Stage": stage, "Next": ADVICE[stage], "Agents": agents}))
     else:
         old = [agent for agent in agents if agent.program == "consul"]
         rows = [(each.name, each.address, each.role, each.version, each.status) for each in old]
@@ -236,7 +235,3 @@ def _print_findings(findings: Sequence[Finding]) -> None:
         sum(each.level is level for each in findings) for level in (Level.WARNING, Level.BLOCKER)
     )
     say_now(f"Summary: warnings {warnings}, blockers {blockers}")
-
-
-def _print_json(value: object) -> None:
-    print(msgspec.json.format(msgspec.json.encode(value), indent=4).decode())

@@ -118,15 +118,18 @@ def test_join(registry: RunCommand, agent: AgentProcess) -> None:
         "\t* Failed to join 127.0.0.1: "
     )
     assert done.err.endswith("\n\n)\nFailed to join any nodes.\n")
-    assert registry("join").err.startswith("At least one address to join must be specified.\n\nUs")
+    assert registry("join").err.startswith("At least one address to join must be specified; see")
 
 
 def test_leave(cli: RunCommand, stub: Stub) -> None:
     stub.answer("PUT /v1/agent/leave", b"")
     assert cli("leave") == (0, "Graceful leave complete\n", "")
     done = cli("leave", "x", "y")
-    assert (done.status, done.err) == (1, "Error found unexpected args: [x y]\n")
-    assert done.out == cli("leave", "-h").out
+    assert (done.status, done.err) == (
+        1,
+        "Error found unexpected args: [x y]; see registry leave -h\n",
+    )
+    assert done.out == ""
 
 
 def test_force_leave(cli: RunCommand, stub: Stub) -> None:
@@ -315,7 +318,7 @@ def test_keys_are_changed(
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        pytest.param([], "Usage: registry keyring", id="nothing"),
+        pytest.param([], "One of -list, -list-primary, -install", id="nothing"),
         pytest.param(["-list", "-use=a"], "Only a single action is allowed", id="two"),
         pytest.param(["-list", "-relay-factor=6"], "Error parsing relay factor", id="relay"),
         pytest.param(["-use=a", "-local-only"], "Error validating local-only", id="local-only"),
@@ -424,7 +427,7 @@ def test_a_concurrent_change_of_autopilot_is_not_overwritten(cli: RunCommand, st
     assert done == (1, message, "")
     assert stub.requests[1].path == f"{path}?cas=7"
     done = cli("operator", "autopilot", "set-config", "-server-stabilization-time=soon")
-    assert "for flag -server-stabilization-time: time: invalid duration soon\n" in done.err
+    assert "for flag -server-stabilization-time: time: invalid duration soon;" in done.err
     done = cli("operator", "autopilot", "set-config", "-min-quorum=-1")
     assert 'for flag -min-quorum: strconv.ParseUint: parsing "-1": invalid' in done.err
 
@@ -501,8 +504,8 @@ def test_usage_of_an_agent(registry: RunCommand, agent: AgentProcess) -> None:
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        pytest.param([], "Event name must be specified\n\nUsage:", id="no-name"),
-        pytest.param(["-name=e", "a", "b"], "Too many command line arguments.\n\nUsage", id="args"),
+        pytest.param([], "Event name must be specified; see registry event -h", id="no-name"),
+        pytest.param(["-name=e", "a", "b"], "Too many command line arguments; see", id="args"),
         pytest.param(["-name=e", "-tag=t"], "Cannot provide tag filter without", id="tag"),
         pytest.param(["-name=e", "-node=("], "Failed to compile node filter regexp", id="node"),
         pytest.param(["-name=e", "-service=("], "Failed to compile service filter", id="service"),
@@ -603,8 +606,8 @@ def test_exec_without_matching_nodes(registry: RunCommand) -> None:
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        pytest.param([], "Must specify a command to execute\n\nUsage", id="nothing"),
-        pytest.param(["-"], "Must specify a command to execute\n\nUsage", id="empty-script"),
+        pytest.param([], "Must specify a command to execute; see", id="nothing"),
+        pytest.param(["-"], "Must specify a command to execute; see", id="empty-script"),
         pytest.param(["-shell=false", "-"], "Cannot configure -shell=false when", id="script"),
         pytest.param(["-tag=t", "true"], "Cannot provide tag filter without", id="tag"),
         pytest.param(

@@ -73,7 +73,7 @@ def test_keygen(cli: RunCommand) -> None:
 def test_version_as_json(cli: RunCommand) -> None:
     facts = json.loads(cli("version", "-format=json").out)
     assert set(facts) == {"Version", "Revision", "Prerelease", "RPC"}
-    assert cli("version", "-format=xml").err == "Unknown format: xml\n"
+    assert cli("version", "-format=xml").err.startswith('invalid value "xml" for flag -format')
 
 
 @pytest.mark.parametrize(
@@ -262,7 +262,7 @@ def test_a_service_from_flags(registry: RunCommand, agent: AgentProcess) -> None
         pytest.param(["register", "bad.json"], "Error: bad.json", id="bad-file"),
         pytest.param(
             ["register", "-name=a", "-meta=x"],
-            'invalid value "x" for flag -meta: Missing "=" value in argument: x\nUsage: ',
+            'invalid value "x" for flag -meta: Missing "=" value in argument: x; see registry ',
             id="meta",
         ),
         pytest.param(
@@ -363,7 +363,7 @@ def test_maint(registry: RunCommand) -> None:
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        pytest.param([], "Watch type must be specified\n\nUsage", id="no-type"),
+        pytest.param([], "Watch type must be specified; see registry watch -h", id="no-type"),
         pytest.param(["-type=nope"], "Unsupported watch type: nope", id="type"),
         pytest.param(["-type=key"], "Must specify a single key to watch", id="key"),
         pytest.param(["-type=keyprefix"], "Must specify a single prefix to watch", id="prefix"),
@@ -371,7 +371,7 @@ def test_maint(registry: RunCommand) -> None:
         pytest.param(["-topic=nodes"], "-stream needs at least one -topic", id="no-stream"),
         pytest.param(
             ["-stream", "-topic=nodes", "-type=key"],
-            "Invalid parameters with -stream: type\n",
+            "Invalid parameters with -stream: type;",
             id="stream-type",
         ),
         pytest.param(
@@ -669,7 +669,7 @@ def test_login_and_logout(cli: RunCommand, stub: Stub, tmp_path: Path) -> None:
         ),
         pytest.param(
             ["-method=m", "-token-sink-file=s", "-bearer-token-file=t", "-meta=x"],
-            'invalid value "x" for flag -meta: Missing "=" value in argument: x\nUsage: ',
+            'invalid value "x" for flag -meta: Missing "=" value in argument: x; see registry ',
             id="meta",
         ),
         pytest.param(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import pty
 import signal
@@ -13,8 +14,10 @@ from pathlib import Path
 import pytest
 
 from registry import __version__
+from registry.cli.commands import plugins
 from registry.cli.main import main
 from registry.cli.table import COMMANDS, GROUPS, load
+from registry.hooks import CliCommand
 from registry.testing.command_line import RunCommand, Stub
 from registry.testing.process import AgentProcess
 
@@ -132,15 +135,15 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         SERVER_FLAGS,
     ),
     "acl translate-rules": ("token-accessor token-secret", SERVER_FLAGS),
-    "catalog datacenters": ("", SERVER_FLAGS),
-    "catalog nodes": ("detailed filter near node-meta peer service", SERVER_FLAGS),
-    "catalog services": ("node node-meta peer tags", SERVER_FLAGS),
+    "catalog datacenters": ("format", SERVER_FLAGS),
+    "catalog nodes": ("detailed filter format near node-meta peer service", SERVER_FLAGS),
+    "catalog services": ("format node node-meta peer tags", SERVER_FLAGS),
     "config delete": ("cas filename kind modify-index name", SERVER_FLAGS),
-    "config list": ("filter kind", SERVER_FLAGS),
+    "config list": ("filter format kind", SERVER_FLAGS),
     "config read": ("kind name", SERVER_FLAGS),
     "config write": ("cas modify-index", SERVER_FLAGS),
     "debug": ("archive capture duration interval output since", CLIENT_FLAGS),
-    "docs": ("", set()),
+    "docs": ("format", set()),
     "event": ("name node service tag", CLIENT_FLAGS),
     "exec": ("node prefix service shell tag verbose wait wait-repl", SERVER_FLAGS),
     "force-leave": ("partition prune wan", CLIENT_FLAGS),
@@ -150,13 +153,14 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         CLIENT_FLAGS,
     ),
     "from-consul status": ("format", CLIENT_FLAGS),
-    "info": ("", CLIENT_FLAGS),
+    "info": ("format", CLIENT_FLAGS),
     "join": ("partition wan", CLIENT_FLAGS),
     "keygen": ("", set()),
-    "keyring": ("install list list-primary local-only relay-factor remove use", CLIENT_FLAGS),
+    "keyring": ("format install list list-primary local-only relay-factor remove use",
+                CLIENT_FLAGS),
     "kv delete": ("all cas exact modify-index recurse", SERVER_FLAGS),
     "kv export": ("exact partial secrets", SERVER_FLAGS),
-    "kv get": ("base64 detailed exact keys recurse separator", SERVER_FLAGS),
+    "kv get": ("base64 detailed exact format keys recurse separator", SERVER_FLAGS),
     "kv import": ("prefix", SERVER_FLAGS),
     "kv put": ("acquire base64 cas flags modify-index release secret session", SERVER_FLAGS),
     "leave": ("", CLIENT_FLAGS),
@@ -164,10 +168,10 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
              SERVER_FLAGS),
     "login": ("bearer-token-file meta method token-sink-file type", SERVER_FLAGS),
     "logout": ("", SERVER_FLAGS),
-    "maint": ("disable enable reason service", CLIENT_FLAGS),
-    "members": ("detailed filter partition segment status wan", CLIENT_FLAGS),
+    "maint": ("disable enable format reason service", CLIENT_FLAGS),
+    "members": ("detailed filter format partition segment status wan", CLIENT_FLAGS),
     "monitor": ("log-json log-level", CLIENT_FLAGS),
-    "operator autopilot get-config": ("", SERVER_FLAGS),
+    "operator autopilot get-config": ("format", SERVER_FLAGS),
     "operator autopilot set-config": (
         "cleanup-dead-servers disable-upgrade-migration last-contact-threshold max-trailing-logs"
         " min-quorum redundancy-zone-tag server-stabilization-time upgrade-version-tag",
@@ -175,15 +179,15 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     ),
     "operator autopilot state": ("format", SERVER_FLAGS),
     "operator migrate": ("to", SERVER_FLAGS),
-    "operator ok-to-stop": ("", SERVER_FLAGS),
-    "operator raft list-peers": ("detailed", SERVER_FLAGS),
+    "operator ok-to-stop": ("format", SERVER_FLAGS),
+    "operator raft list-peers": ("detailed format", SERVER_FLAGS),
     "operator raft remove-peer": ("address id", SERVER_FLAGS),
     "operator raft transfer-leader": ("id", SERVER_FLAGS),
     "operator take-over": ("force", CLIENT_FLAGS),
-    "operator usage instances": ("all-datacenters billable connect", SERVER_FLAGS),
-    "plugins check": ("", set()),
-    "plugins info": ("", CLIENT_FLAGS),
-    "plugins list": ("", CLIENT_FLAGS),
+    "operator usage instances": ("all-datacenters billable connect format", SERVER_FLAGS),
+    "plugins check": ("format", set()),
+    "plugins info": ("format", CLIENT_FLAGS),
+    "plugins list": ("format", CLIENT_FLAGS),
     "plugins new": ("dir with", set()),
     "reload": ("", CLIENT_FLAGS),
     "rtt": ("partition wan", CLIENT_FLAGS),
@@ -241,16 +245,16 @@ def test_the_overview_lists_all_commands(cli: RunCommand, words: list[str]) -> N
     ("words", "status", "message"),
     [
         pytest.param([], 127, "Usage: registry [--version]", id="nothing"),
-        pytest.param(["nope"], 127, "There is no command registry nope.", id="unknown"),
-        pytest.param(["help", "nope"], 127, "There is no command registry nope.", id="help-of-it"),
+        pytest.param(["nope"], 127, "There is no command registry nope;", id="unknown"),
+        pytest.param(["help", "nope"], 127, "There is no command registry nope;", id="help-of-it"),
         pytest.param(["kv"], 1, "Usage: registry kv <subcommand>", id="group"),
-        pytest.param(["kv", "nope"], 1, "There is no command registry kv nope.", id="in-group"),
+        pytest.param(["kv", "nope"], 1, "There is no command registry kv nope;", id="in-group"),
         pytest.param(["operator"], 1, "    raft          Show or change", id="group-of-groups"),
         pytest.param(["operator", "raft"], 1, "    list-peers         List", id="inner-group"),
         pytest.param(
-            ["operator", "raft", "x"], 1, "no command registry operator raft x.", id="in-inner"
+            ["operator", "raft", "x"], 1, "no command registry operator raft x;", id="in-inner"
         ),
-        pytest.param(["-nope"], 127, "There is no command registry -nope.", id="flag-first"),
+        pytest.param(["-nope"], 127, "There is no command registry -nope;", id="flag-first"),
         pytest.param(
             ["kv", "get", "-nope"], 1, "flag provided but not defined: -nope", id="bad-flag"
         ),
@@ -404,27 +408,51 @@ def test_a_help_flag_in_a_program_belongs_to_the_program(registry: RunCommand) -
 def test_flags_before_the_command(cli: RunCommand, words: list[str]) -> None:
     done = cli("-http-addr=x", *words)
     assert (done.status, done.out) == (1, "")
-    first, second, empty, usage, *_ = done.err.splitlines()
-    assert first == "Invalid flags before the subcommand. If these flags are for"
-    assert (second, empty) == ("the subcommand, please put them after the subcommand.", "")
-    assert usage.startswith(f"Usage: registry {' '.join(words[:2])} ")
+    meant = f"registry {' '.join(words[:2])} -http-addr"
+    assert done.err == f"Flags belong after the command; did you mean {meant}?\n"
+    assert cli("-http-addr", "x", *words) == done
     assert cli("-http-addr=x", "-h", *words) == cli("-h", *words) == cli(*words[:2], "-h")
 
 
+@pytest.mark.parametrize("name", COMMANDS)
+def test_a_wrong_flag_gets_one_line(cli: RunCommand, name: str) -> None:
+    done = cli(*name.split(), "-zzz")
+    line = f"flag provided but not defined: -zzz; see registry {name} -h\n"
+    assert (done.status, done.out, done.err.removeprefix("==> ")) == (1, "", line)
+
+
 @pytest.mark.parametrize(
-    "words", [["kv", "get", "-nope"], ["members", "-wan=x"], ["lock", "-n"]], ids=" ".join
+    ("words", "suggestion"),
+    [
+        ("kv get -recurs", "did you mean -recurse?"),
+        ("agent -sever", "did you mean -server?"),
+        ("agent server", "see registry agent -h"),
+        ("members -wan=x", "see registry members -h"),
+        ("lock -n", "see registry lock -h"),
+        ("memebrs", "did you mean registry members?"),
+        ("kv gte a", "did you mean registry kv get?"),
+        ("operator list-peers", "did you mean registry operator raft list-peers?"),
+        ("--verison", "did you mean registry -version?"),
+        ("zzz", "see registry -h"),
+        ("kv zzz", "see registry kv -h"),
+        ("shelf cuont", "did you mean registry shelf count?"),
+        ("shefl count", "did you mean registry shelf?"),
+        ("shelf count -rwo=1", "did you mean -row?"),
+        ("shelf count -row=x", "see registry shelf count -h"),
+        ("shelf count", "see registry shelf count -h"),
+    ],
 )
-def test_the_help_follows_a_bad_flag(cli: RunCommand, words: list[str]) -> None:
-    error, usage, *_ = cli(*words).err.splitlines()
-    assert "flag" in error or "invalid boolean value" in error
-    assert usage.startswith("Usage: registry ")
+def test_a_mistake_gets_one_line_with_a_suggestion(
+    cli: RunCommand, monkeypatch: pytest.MonkeyPatch, words: str, suggestion: str
+) -> None:
+    def configure(parser: argparse.ArgumentParser) -> None:
+        parser.add_argument("-row", "--row", type=int, required=True)
 
-
-@pytest.mark.parametrize("words", [["nope"], ["kv", "nope"]], ids=" ".join)
-def test_an_unknown_command_is_reported_below_the_help(cli: RunCommand, words: list[str]) -> None:
-    lines = cli(*words).err.splitlines()
-    assert lines[0].startswith("Usage: registry ")
-    assert lines[-1] == f"There is no command registry {' '.join(words)}."
+    of_plugin = CliCommand(name="shelf count", help="", configure=configure, run=lambda _: 0)
+    monkeypatch.setattr(plugins, "cli_commands", lambda: {of_plugin.name: of_plugin})
+    done = cli(*words.split())
+    [line] = done.err.splitlines()
+    assert (bool(done.status), done.out, line.rpartition("; ")[2]) == (True, "", suggestion)
 
 
 def test_flags_after_arguments_are_arguments(registry: RunCommand) -> None:

@@ -1,0 +1,95 @@
+"""`-format=json` of the commands that list or show something."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from registry.cli.command import FORMAT
+from registry.cli.output import print_json
+from registry.cli.table import COMMANDS, load, longest_name
+from registry.testing.command_line import RunCommand, Stub
+
+#: The summary or the first paragraph of a listing command's help has one of these verbs.
+LISTS = re.compile(r"\b(list|show|count|report|read|tell whether|say)s?\b", re.IGNORECASE)
+
+WITHOUT_FORMAT = {
+    "config read": "it always prints JSON",
+    "reload": "it makes a change, and lists only its effects",
+}
+
+
+def test_each_listing_command_has_the_flag() -> None:
+    lacking = set()
+    for name, (_, summary) in COMMANDS.items():
+        command = load(name)
+        about = (command.run.__doc__ or "").partition("\n\n")[0]
+        lists = LISTS.match(summary) or re.search(r"\b([Ll]ists|Shows)\b", about)
+        if lists and FORMAT not in command.flags:
+            lacking.add(name)
+    assert lacking == WITHOUT_FORMAT.keys()
+
+
+#: Command line -> a part of its output, and the value of that part.
+PARTS: dict[str, tuple[Callable[[Any], object], object]] = {
+    "catalog datacenters": (lambda found: found, ["dc1"]),
+    "catalog nodes -service=consul": (lambda found: found[0]["Node"], "cli-node"),
+    "catalog nodes -service=none": (lambda found: found, []),
+    "catalog services": (lambda found: found["consul"], []),
+    "catalog services -node=none": (lambda found: found, {}),
+    "config list -kind=service-splitter": (type, list),
+    "docs": (lambda found: "operations" in found, True),
+    "docs guide": (lambda found: found["Text"][:2], "# "),
+    "info": (lambda found: found["raft"]["state"], "Leader"),
+    "kv get json/a": (lambda found: found["Value"], "MQ=="),
+    "kv get -keys json/": (lambda found: found, ["json/a"]),
+    "kv get -recurse json/": (lambda found: [each["Key"] for each in found], ["json/a"]),
+    "kv get -recurse json/none": (lambda found: found, []),
+    "members -status=alive": (lambda found: "cli-node" in [each["Name"] for each in found], True),
+    "members -status=none": (lambda found: found, []),
+    "operator autopilot get-config": (lambda found: type(found["MinQuorum"]), int),
+    "operator ok-to-stop cli-node": (lambda found: type(found["OK"]), bool),
+    "operator raft list-peers": (lambda found: found[0]["Leader"], True),
+    "operator raft list-peers -detailed": (lambda found: found[0]["TrailsLeaderBy"], None),
+    "operator usage instances": (list, ["dc1"]),
+    "plugins info dns": (lambda found: found["Name"], "dns"),
+    "plugins list": (lambda found: "dns" in [each["Name"] for each in found], True),
+}
+
+
+@pytest.mark.parametrize("line", PARTS)
+def test_the_output_is_one_document(registry: RunCommand, line: str) -> None:
+    assert registry("kv", "put", "json/a", "1").status == 0
+    words = line.split()
+    at = len(longest_name(words, COMMANDS).split())
+    done = registry(*words[:at], "-format=json", *words[at:])
+    part, value = PARTS[line]
+    assert part(json.loads(done.out)) == value
+    assert done.status == registry(*words).status
+
+
+def test_keys_of_gossip(cli: RunCommand, stub: Stub) -> None:
+    stub.answer("GET /v1/operator/keyring", b'[{"Keys": {"k": 3}}]')
+    assert json.loads(cli("keyring", "-list", "-format=json").out) == [{"Keys": {"k": 3}}]
+    assert "needs -list" in cli("keyring", "-use=k", "-format=json").err
+
+
+def test_maintenance(cli: RunCommand, stub: Stub) -> None:
+    checks = {
+        "_service_maintenance:web": {"ServiceID": "web", "Notes": "deploy"},
+        "other": {"ServiceID": "web", "Notes": ""},
+    }
+    stub.answer("GET /v1/agent/self", b'{"Config": {"NodeName": "n"}}')
+    stub.answer("GET /v1/agent/checks", json.dumps(checks).encode())
+    found = json.loads(cli("maint", "-format=json").out)
+    assert found == [{"Node": "n", "ServiceID": "web", "Reason": "deploy"}]
+    assert "is for the list" in cli("maint", "-enable", "-format=json").err
+
+
+def test_control_characters_are_escaped(capsys: pytest.CaptureFixture[str]) -> None:
+    print_json("\u00e4\x1b\x9b")
+    assert capsys.readouterr().out == '"\u00e4\\u001b\\u009b"\n'
