@@ -166,7 +166,9 @@ class NotLeader(Unavailable):
 
     def __init__(self, leader_id: str | None) -> None:
         self.leader_id = leader_id
-        super().__init__(f"not the leader; the leader is {leader_id or 'unknown'}")
+        super().__init__(
+            f"not the leader; {'another server leads' if leader_id else 'none is known'}"
+        )
 
 
 class Overloaded(Unavailable):

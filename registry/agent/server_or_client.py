@@ -395,7 +395,7 @@ class ServerRole(AgentRole):
             try:
                 async with asyncio.timeout(HAND_OVER_S if leave else STOP_HAND_OVER_S):
                     await driver.transfer()
-                    leader = await driver.wait_for_leader()
+                    leader = driver.name_of(await driver.wait_for_leader())
             except (RegistryError, TimeoutError) as error:
                 why = str(error) or "no answer"
                 logger.warning("leadership was not taken over: error=%s", why)

@@ -388,7 +388,7 @@ class Autopilot:
             if known.healthy != healthy:
                 self._since[server.id] = HealthChange(healthy, *now)
                 word = "healthy again" if healthy else "unhealthy"
-                logger.info("server is %s: server=%s", word, server.id)
+                logger.info("server is %s: server=%s", word, self.consensus.name_of(server.id))
 
     def _server_health(self, inputs: AutopilotInput, server: Peer) -> ServerHealth:
         member, since = inputs.member(server.id), self._since[server.id]
@@ -421,7 +421,9 @@ class Autopilot:
             if ready := [server_id for server_id, at in due.items() if at <= now]:
                 index = self.consensus.configuration.index
                 await self.consensus.change_configuration(Promote(id=ready[0], based_on=index))
-                logger.info("promoted a server to voter: server=%s", ready[0])
+                logger.info(
+                    "promoted a server to voter: server=%s", self.consensus.name_of(ready[0])
+                )
             # After its promotion, a replacement looks like a voter that has moved.
             late = (s.id for s in before.configuration.servers if _may_come_back(before, s))
             removal = next_removal(msgspec.structs.replace(self.inputs(), recent=frozenset(late)))
@@ -434,9 +436,8 @@ class Autopilot:
 
     async def _remove(self, removal: Removal) -> None:
         server = removal.server
-        logger.info(
-            "removing a dead server: server=%s member=%s", server.id, removal.member_name or "none"
-        )
+        name = self.consensus.name_of(server.id)
+        logger.info("removing a dead server: server=%s address=%s", name, server.address)
         if removal.member_name:
             # All members must learn that it left. That event then removes it from Raft.
             await self.pool.force_leave(removal.member_name)

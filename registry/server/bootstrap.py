@@ -329,7 +329,7 @@ class Bootstrap(Inquiry):
     async def _create(self, configuration: Configuration) -> None:
         await self.consensus.bootstrap(configuration)
         ids = [server.id for server in configuration.servers]
-        logger.info("created a cluster: servers=[%s]", " ".join(ids))
+        logger.info("created a cluster: servers=[%s]", " ".join(map(self.consensus.name_of, ids)))
         # A server campaigns at once, or the cluster would wait for an election timeout. The servers
         # campaign one after the other, so that they do not split the votes, and repeatedly, because
         # servers that are still joining cannot vote yet. Once there is a leader, it has no effect.

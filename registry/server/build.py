@@ -87,6 +87,7 @@ from registry.server.validation import Validators
 from registry.server.views.subscriptions import Subscriptions
 from registry.state.backup.restore import SwitchState
 from registry.state.base import AgentRequest
+from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
@@ -228,7 +229,9 @@ class _Core:
     ) -> None:
         self.settings, self.machine, self.host, self.caches = settings, machine, host, caches
         facts, hold_s, recorder = settings.facts, settings.hold_timeout_s, host.recorder
-        self.network = network = ServerNetwork(settings.network, recorder, self._find_protocol)
+        self.network = network = ServerNetwork(
+            settings.network, recorder, self._find_protocol, self._stored_name
+        )
         self.driver = driver = _consensus(settings, store, machine, host, network, rng)
         network.enter_cluster(cluster_identity(machine.reader).id)
         self.peers = Peers(network.addresses, network.pool)
@@ -275,6 +278,13 @@ class _Core:
 
         applied.add_done_callback(announce)
 
+    def _stored_name(self, server_id: str) -> str:
+        """The name of a server in the catalog, which outlasts a restart; else its id."""
+        if server_id == self.settings.facts.node_id:
+            return self.settings.facts.node_name
+        node = get_node_by_id(self.machine.reader, server_id)
+        return server_id if node is None else node.node
+
     def _find_protocol(self, first_byte: int) -> ForeignProtocol | None:
         for_connection = self.plugins.protocols.get(first_byte)
         return for_connection() if for_connection else None
@@ -304,6 +314,7 @@ def _consensus(
         reuses_id=settings.reuses_id,
         open_log=host.open_log,
         recorder=host.recorder,
+        name_of=network.addresses.name_of,
         node=LocalNode(
             settings.facts.node_name,
             host.gossip.is_answered,

@@ -8,6 +8,7 @@ documents the errors of each call.
 from __future__ import annotations
 
 from asyncio import Event, Future
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from registry.raft.membership import ConfigChange, Seal
@@ -24,6 +25,8 @@ class Consensus(Protocol):
     role_changes: Publisher[RoleChange]
     #: Set while a leader may take the silence of an agent or a session for its failure.
     may_judge: Event
+    #: Returns the name of the server with an id, for logs and errors; the id if it is unknown.
+    name_of: Callable[[str], str]
 
     async def run(self) -> None:
         """Apply committed commands until cancelled."""

@@ -77,7 +77,8 @@ class LeaderTasks:
             self._leading.clear()
             self._ended.set()
         if change.leader_id:
-            logger.info("New leader elected: payload=%s term=%d", change.leader_id, change.term)
+            name = self._consensus.name_of(change.leader_id)
+            logger.info("New leader elected: payload=%s term=%d", name, change.term)
 
     async def run(self) -> None:
         """Do the leader's work whenever this server leads, until cancelled."""

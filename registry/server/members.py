@@ -104,7 +104,7 @@ def validate_level(level: int, servers: Iterable[Peer], members: Iterable[Server
     for server in servers:
         member = known.get(server.id)
         if member is None or member.feature_level < level:
-            raise ServerTooOld(server.id if member is None else member.name, level)
+            raise ServerTooOld(f"at {server.address}" if member is None else member.name, level)
 
 
 def lone_server(

@@ -536,7 +536,8 @@ class Reconciler:
             logger.debug("ignored a gossip claim: member=%s reason=%s", member.name, reason)
             return isinstance(change, AddLearner)  # tried again when the server answers
         await self.consensus.change_configuration(change)
-        logger.info("raft configuration changed: member=%s change=%s", member.name, change)
+        text = "raft configuration changed: member=%s change=%s address=%s"
+        logger.info(text, member.name, change.__struct_config__.tag, server.rpc_address)
         if isinstance(change, AddLearner):
             self.on_server_added()
         return True

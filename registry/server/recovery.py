@@ -218,5 +218,5 @@ def _recover(
         "recovered by hand: index=%d cluster=%s servers=[%s]",
         index,
         recovered.cluster_id,
-        " ".join(server.id for server in servers),
+        " ".join(server.address for server in servers),
     )

@@ -40,7 +40,12 @@ class Promised(msgspec.Struct, frozen=True):
     position: LogPosition
 
 
-def promised(own_id: str, own: Configuration, answers: Mapping[str, PeersAnswer]) -> Promised | str:
+def promised(
+    own_id: str,
+    own: Configuration,
+    answers: Mapping[str, PeersAnswer],
+    name_of: Callable[[str], str] = str,
+) -> Promised | str:
     """Derive the bounds of this server's promises from the answers of the others.
 
     Returns a text with the reason if the answers are not sufficient.
@@ -68,7 +73,7 @@ def promised(own_id: str, own: Configuration, answers: Mapping[str, PeersAnswer]
         for voter in voter_ids(configuration)
         if voter != own_id
     }
-    if missing := sorted(voters - usable.keys()):
+    if missing := sorted(map(name_of, voters - usable.keys())):
         return (
             f"there is no leader, and these voters have not answered: {' '.join(missing)}; start "
             "them, or recover by hand if they are gone for good (see raft/peers.info)"
@@ -102,7 +107,7 @@ class Rejoin(Inquiry):
         except Unavailable as error:
             self._log_reason(str(error))
             return False
-        found = promised(consensus.server_id, consensus.configuration, answers)
+        found = promised(consensus.server_id, consensus.configuration, answers, consensus.name_of)
         if isinstance(found, str):
             self._log_reason(found)
             return False
@@ -128,11 +133,9 @@ class Rejoin(Inquiry):
         address = next((s.rpc_address for s in self.servers() if s.id in members), None)
         if address is None:
             raise Unavailable("gossip no longer lists the servers that answered")
-        own_id = self.consensus.server_id
         logger.warning(
             "the cluster lists this server, but its disk is blank: it has its former entry removed "
-            "and joins as a new server: id=%s",
-            own_id,
+            "and joins as a new server"
         )
         await self.remove(address)
 

@@ -38,6 +38,7 @@ class AlwaysLeader:
     leader_id = "s1"
     cluster_id = "c1"
     is_leader = True
+    name_of: Callable[[str], str] = str
     outage = ""
     is_refusing = False
 

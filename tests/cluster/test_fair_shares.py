@@ -58,9 +58,7 @@ def assert_serves(agent: AgentProcess) -> None:
     assert dns.query.udp(question, agent.address, 30, agent.ports["dns"]).answer
     agent.client.put(f"/v1/agent/join/{agent.address}:{agent.ports['serf_lan']}")
     assert "Too many open files" not in agent.log_tail(100_000)
-    # Each accepted registration rightly has its line.
-    lines = [each for each in agent.log_path.read_text().splitlines() if "Synced check" not in each]
-    assert sum(map(len, lines)) < 20_000
+    assert sum(map(len, agent.log_path.read_text().splitlines())) < 20_000
 
 
 @pytest.mark.parametrize("files", [1024, pytest.param(256, marks=pytest.mark.slow)])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import json
 import stat
 import sys
 import time
@@ -68,11 +69,11 @@ async def back_up(agent: InProcessAgent, after: Path) -> Path:
     return await next_backup(agent, after)
 
 
-async def run(command: str, agent: InProcessAgent) -> int:
+async def run(command: str, agent: InProcessAgent, *flags: str) -> int:
     (found,) = [each for each in commands.COMMANDS if each.name == f"backup {command}"]
     parser = argparse.ArgumentParser()
     found.configure(parser)
-    arguments = parser.parse_args([f"-http-addr={agent.http.base_url}"])
+    arguments = parser.parse_args([f"-http-addr={agent.http.base_url}", *flags])
     return await asyncio.to_thread(found.run, arguments)
 
 
@@ -94,6 +95,8 @@ async def test_backups_are_private_can_be_restored_and_old_ones_go(
         assert status["Last"]["SizeBytes"] == third.stat().st_size
         assert await run("status", agent) == 0
         assert f"File          test-node:{third}\n" in capsys.readouterr().out
+        assert await run("status", agent, "-format=json") == 0
+        assert json.loads(capsys.readouterr().out) == status
         assert "consul_plugins_backup_saved 3\n" in (await agent.http.get("/metrics")).text
 
         await agent.http.put("/v1/kv/a", content=b"changed")

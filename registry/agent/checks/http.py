@@ -81,7 +81,7 @@ class HttpRunner(BoundRunner):
             if not response.code:
                 return self._failure(str(error))
             text = "Check error while reading body: check=%s error=%s"
-            logger.warning(text, self.context.check_id, error)
+            logger.debug(text, self.context.check_id, error)
         return self._result(response)
 
     def _result(self, response: Response) -> CheckResult:

@@ -65,10 +65,13 @@ class Probes:
         timeout_ns: int,
         late_s: float = 0.0,
         was_slow: bool = False,
+        *,
+        has_failed: bool = False,
     ) -> tuple[CheckResult | None, bool]:
         """Run a check that has been due for `late_s`, as soon as the bounds allow.
 
         Returns the result, or None if the agent is overloaded, and `was_slow` for the next run.
+        `has_failed` says that the previous run failed, so that a traceback is no news.
         """
         clock = self._clock
         due = clock.monotonic() - late_s
@@ -80,7 +83,7 @@ class Probes:
                 began, youth = clock.monotonic(), _Youth(self._young, clock)
                 timeout = TargetTimeout(timeout_ns / SECOND, clock)
                 try:
-                    result = await _run_once(runner, check_id, timeout_ns, timeout)
+                    result = await _run_once(runner, check_id, timeout_ns, timeout, has_failed)
                 except Overloaded as error:
                     self._note_late(check_id, str(error))
                     return None, was_slow
@@ -116,14 +119,13 @@ class _Youth:
 
 
 async def _run_once(
-    runner: CheckRunner, check_id: str, timeout_ns: int, timeout: TargetTimeout
+    runner: CheckRunner, check_id: str, timeout_ns: int, timeout: TargetTimeout, has_failed: bool
 ) -> CheckResult:
     """Run the check once. Every error but `Overloaded` becomes a critical result."""
     try:
         async with timeout:
             result = await runner.run()
     except TimeoutError:
-        logger.warning("Timed out running check: check=%s", check_id)
         if isinstance(runner, TellsTimeout):
             return runner.timed_out(timeout_ns)
         return CheckResult(CRITICAL, timed_out_text(timeout_ns))
@@ -131,10 +133,9 @@ async def _run_once(
         raise
     except Exception as error:
         raise_if_exhausted(error)
-        if isinstance(error, RegistryError):  # its text already says in one line what is wrong
-            logger.error("check failed to run: check=%s error=%s", check_id, error)
-        else:
-            logger.exception("check failed to run: check=%s", check_id)
+        if not isinstance(error, RegistryError):  # else the output says all
+            level = logging.DEBUG if has_failed else logging.ERROR
+            logger.log(level, "check failed to run: check=%s", check_id, exc_info=True)
         return CheckResult(CRITICAL, str(error) or type(error).__name__)
     if not isinstance(result, CheckResult) or result.status not in STATUSES:
         return CheckResult(CRITICAL, f"the check's kind returned no valid result: {result!r}")

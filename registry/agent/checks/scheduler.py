@@ -65,12 +65,9 @@ def counted_result(check: LocalCheck, result: CheckResult) -> CheckResult | None
         progress.failures = 0
         count = progress.successes = min(progress.successes + 1, needed)
     if count >= needed or result.status == check.status:
-        if result.status == CRITICAL:
-            logger.warning("Check is now critical: check=%s", check.check_id)
-        else:
-            logger.debug("Check status updated: check=%s status=%s", check.check_id, result.status)
         return result
-    logger.warning(
+    logger.log(
+        logging.WARNING if count == 1 else logging.DEBUG,  # once for each series
         "Check %s but has not reached %s threshold: check=%s status=%s count=%d threshold=%d",
         outcome, kind, check.check_id, result.status, count, needed,
     )  # fmt: skip
@@ -125,16 +122,19 @@ async def run_check(
                 ran(False)
     interval_s = period_s(definition)
     pause_s, head_start_s = _first_pause(progress, interval_s, clock.monotonic(), rng, starts)
-    timeout_ns, was_slow = timeout_of(definition), False
+    timeout_ns, was_slow, has_failed = timeout_of(definition), False, False
     while True:
         due = round((clock.monotonic() + pause_s) / TICK_S) * TICK_S
         await pause(clock, max(0.0, due - clock.monotonic()))
         late_s = clock.monotonic() - due
-        result, was_slow = await probes.run(runner, definition.id, timeout_ns, late_s, was_slow)
+        result, was_slow = await probes.run(
+            runner, definition.id, timeout_ns, late_s, was_slow, has_failed=has_failed
+        )
         if result is None:
             pause_s = OVERLOAD_RETRY_S * rng.uniform(0.5, 1.5)
             continue
-        result = _without_credentials(result, definition)
+        result, has_failed = _without_credentials(result, definition), result.status == CRITICAL
+        logger.debug("Check status updated: check=%s status=%s", definition.id, result.status)
         counters = progress.successes, progress.failures
         if (counted := counted_result(check, result)) is not None:
             report(counted)
@@ -169,11 +169,14 @@ def _first_pause(
 
 
 async def _follow(runner: Follower, check_id: str, report: Report, clock: Clock) -> None:
+    logged: type[Exception] | None = None
     while True:
         try:
             await runner.follow(report)
         except Exception as error:
-            logger.exception("check failed: check=%s", check_id)
+            level = logging.DEBUG if type(error) is logged else logging.ERROR
+            logged = type(error)
+            logger.log(level, "check failed: check=%s", check_id, exc_info=True)
             report(CheckResult(CRITICAL, str(error) or type(error).__name__))
         await pause(clock, FOLLOW_RETRY_SECONDS)
 

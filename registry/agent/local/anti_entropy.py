@@ -464,7 +464,7 @@ class AntiEntropy:
         for start in range(0, len(checks) or 1, LIST.maximum):
             await self._write(replace(command, checks=checks[start : start + LIST.maximum]), token)
         for check in command.checks:
-            logger.info("Synced check: check=%s", check.check_id)
+            logger.debug("Synced check: check=%s", check.check_id)
 
     async def _write(self, command: Command, token: str | None = None) -> None:
         """Write with the token of a service or check, or with the agent token if it is None."""

@@ -71,6 +71,8 @@ class LocalCheck:
     progress: CheckProgress = field(default_factory=CheckProgress)
     #: The check was taken over from Consul, and has neither a result nor the catalog's state yet.
     awaits_state: bool = False
+    #: Whether it has had a result since the agent started; before, its status is only assumed.
+    has_result: bool = False
     #: A hash of what the check tests. Its times, thresholds and texts do not count.
     probe: int = field(init=False)
 
@@ -88,7 +90,7 @@ class LocalCheck:
         self.status, self.output = before.status, before.output
         self.critical_since, self.awaits_state = before.critical_since, before.awaits_state
         if self.probe == before.probe:
-            self.progress = before.progress
+            self.progress, self.has_result = before.progress, before.has_result
 
     @property
     def has_verdict(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import random
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
@@ -62,8 +63,9 @@ from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult
 from registry.redaction import redact_urls
 from registry.state.topics import TopicHub, Waiter
-from registry.values.catalog import CRITICAL, Check, fold
+from registry.values.catalog import CRITICAL, PASSING, Check, fold
 from registry.values.durations import SECOND
+from registry.values.limits import shortened
 from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent")
@@ -687,6 +689,10 @@ class LocalState:
         if self.config.discard_check_output:
             output = ""
         output_only = check.status == status
+        # A new check is critical already, so its first failure changes no status.
+        if not output_only or (status != PASSING and not check.has_result):
+            _log_status(check, status, output)
+        check.has_result = True
         if output_only and check.output == output:
             return
         now = self.clock.monotonic()
@@ -726,6 +732,16 @@ def _differences(records: _Records, defined: Mapping[str, object]) -> tuple[list
 def _stored_files(records: _Records, ids: Iterable[str]) -> dict[str, None]:
     """Return which of these records are stored, as files to remove."""
     return {key: None for key in ids if key in records and records[key].source != FROM_FILE}
+
+
+def _log_status(check: LocalCheck, status: str, output: str) -> None:
+    logger.log(
+        logging.INFO if status == PASSING else logging.WARNING,
+        "Check is now %s: check=%s output=%s",
+        status,
+        check.check_id,
+        json.dumps(shortened(output.strip()), ensure_ascii=False),
+    )
 
 
 def _log_maintenance(change: str, service_id: str) -> None:

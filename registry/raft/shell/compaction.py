@@ -69,7 +69,9 @@ def install_snapshot(parts: ShellParts, meta: SnapshotMeta, staged: Staged | Non
     if machine.applied_index != meta.index:
         raise Corrupt(f"snapshot {meta.id} holds the state at index {machine.applied_index}")
     log.finish_install(meta)
-    logger.info("installed a snapshot; node=%s index=%d", parts.server_id, meta.index)
+    logger.info(
+        "installed a snapshot; node=%s index=%d", parts.name_of(parts.server_id), meta.index
+    )
 
 
 class Compaction:
@@ -169,7 +171,9 @@ class Compaction:
         if target > base:
             meta = parts.log.compact(target)
             self._state.core.compacted(meta)
-            logger.info("compacted the log; node=%s index=%d", parts.server_id, target)
+            logger.info(
+                "compacted the log; node=%s index=%d", parts.name_of(parts.server_id), target
+            )
 
     # -- receiving ---------------------------------------------------------------------------
 

@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from registry.errors import NotLeader, Rejected, TimedOut, TooLarge
 from registry.raft.core import RaftCore
-from registry.raft.membership import ConfigChange, Seal
+from registry.raft.membership import ChangeRejected, ConfigChange, Seal
 from registry.raft.messages import AnyMessage, Configuration, EntryKind, LogPosition, Segment
 from registry.raft.ready import RaftRole
 from registry.raft.shell.applier import Applier
@@ -67,6 +68,7 @@ class RaftDriver:
         open_log: OpenLog = open_no_log,
         recorder: Recorder | None = None,
         node: LocalNode | None = None,
+        name_of: Callable[[str], str] = str,
     ) -> None:
         """Load and verify the stored state; nothing else happens before `run`.
 
@@ -79,6 +81,8 @@ class RaftDriver:
         """
         settings = settings or RaftSettings()
         self.server_id = server_id
+        #: Returns the name of the server with an id, for logs and errors; the id if it is unknown.
+        self.name_of = name_of
         self._settings = settings
         self._log = log = DiskLog(store)
         snapshots = FileSnapshots(snapshot_directory) if snapshot_directory else MemorySnapshots()
@@ -97,6 +101,7 @@ class RaftDriver:
             open_log,
             recorder,
             node=node or LocalNode(),
+            name_of=name_of,
         )
         self._startup = startup = CoreStartup(
             parts, reuses_id=reuses_id, born_at=parts.node.born_at
@@ -115,7 +120,7 @@ class RaftDriver:
             parts, inbox, self.change_configuration, compaction.offer
         )
         self._transitions = transitions = Transitions(
-            state, transport, proposals, reads, compaction, segments, metrics
+            state, transport, proposals, reads, compaction, segments, metrics, name_of
         )
         switch = SegmentSwitch(
             state,
@@ -255,7 +260,8 @@ class RaftDriver:
             term, index = self._state.core.propose_configuration(change)
             self._proposals.expect(term, index, future)
 
-        await self._request(append)
+        with self._naming(None if isinstance(change, Seal) else change.id):
+            await self._request(append)
 
     async def bootstrap(self, configuration: Configuration) -> None:
         """Start a new cluster with `configuration`, which must list this server (R-55, R-58).
@@ -326,7 +332,8 @@ class RaftDriver:
         limit_s = 1.5 * self._settings.election_timeout_ms / 1000
         try:
             async with asyncio.timeout(limit_s):
-                await self._request(begin)
+                with self._naming(target):
+                    await self._request(begin)
         except TimeoutError:
             raise TimedOut(f"leadership was not taken over within {limit_s:.1f} s") from None
 
@@ -353,6 +360,17 @@ class RaftDriver:
     def gone(self, peer: str) -> None:
         """Report that the process of `peer` has ended, as far as the network shows."""
         self._inbox.submit(lambda: self._state.core.gone(peer))
+
+    @contextmanager
+    def _naming(self, server_id: str | None) -> Iterator[None]:
+        """Name the server in a rejection that starts with its id. The core knows only ids."""
+        try:
+            yield
+        except ChangeRejected as error:
+            subject, _, rest = str(error).partition(" ")
+            if subject != server_id:
+                raise
+            raise ChangeRejected(f"{self.name_of(subject)} {rest}") from error
 
     async def _request(self, begin: Callable[[asyncio.Future[Any]], None]) -> None:
         if not self._state.is_running:

@@ -100,7 +100,7 @@ class LeaderSnapshots:
 
     async def _send_snapshot(self, peer: str) -> None:
         """Send `peer` a snapshot. Until then the log keeps all entries after it (R-54)."""
-        parts = self._parts
+        parts, name = self._parts, self._parts.name_of(peer)
         self.pins[peer] = parts.log.first_index() - 1
         meta: SnapshotMeta | None = None
         index, delivered = 0, False
@@ -108,13 +108,13 @@ class LeaderSnapshots:
             async with asyncio.timeout(parts.settings.snapshot_transfer_ms_max / 1000):
                 meta = await self._recent_snapshot()
                 self.pins[peer] = index = meta.index
-                logger.info("sending a snapshot; peer=%s index=%d", peer, index)
+                logger.info("sending a snapshot; peer=%s index=%d", name, index)
                 self._sendings[peer] = self._new_sending(peer, meta)
                 delivered = await self._sendings[peer].run()
         except Corrupt:
             raise  # our own state is damaged: this server must stop
         except (StorageError, TimeoutError) as error:
-            logger.warning("snapshot not delivered: %s; peer=%s index=%d", error, peer, index)
+            logger.warning("snapshot not delivered: %s; peer=%s index=%d", error, name, index)
             if meta is not None and isinstance(error, StorageError):
                 # The file is unreadable or damaged: the next attempt needs a new one.
                 parts.executor.submit(parts.snapshots.drop, meta.id)

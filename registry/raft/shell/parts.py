@@ -110,6 +110,8 @@ class ShellParts:
     open_log: OpenLog = open_no_log
     recorder: Recorder = field(default_factory=NullRecorder)
     node: LocalNode = field(default_factory=LocalNode, kw_only=True)
+    #: See `RaftDriver.name_of`.
+    name_of: Callable[[str], str] = field(default=str, kw_only=True)
     #: See `RaftDriver.may_judge`.
     may_judge: asyncio.Event = field(default_factory=asyncio.Event, kw_only=True)
     #: Snapshots are written and read in this single thread, never on the event loop.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 
 from registry.errors import NotLeader
 from registry.raft.messages import Configuration
@@ -31,6 +32,7 @@ class Transitions:
         compaction: Compaction,
         segments: SegmentWork,
         metrics: RaftMetrics,
+        name_of: Callable[[str], str],
     ) -> None:
         self.role_changes = Publisher[RoleChange]()
         self.configurations = Publisher[Configuration]()
@@ -43,6 +45,7 @@ class Transitions:
         self._compaction = compaction
         self._segments = segments
         self._metrics = metrics
+        self._name_of = name_of
         self._leader_changed = Waiters()
         self._configuration_changed = Waiters()
         self._published: Configuration | None = None
@@ -53,9 +56,9 @@ class Transitions:
             "raft role is %s: %s; node=%s term=%d leader=%s",
             change.role.value,
             change.reason,
-            core.config.id,
+            self._name_of(core.config.id),
             change.term,
-            change.leader_id or "unknown",
+            self._name_of(change.leader_id) if change.leader_id else "unknown",
         )
         self._metrics.role_changed(change.role, change.reason)
         # The leader's other tasks stop before any request learns that leadership is lost.

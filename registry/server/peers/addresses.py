@@ -11,7 +11,7 @@ the same, whatever gossip says.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from registry.raft.messages import Configuration
 from registry.server.members import ServerMember, server_of
@@ -24,8 +24,10 @@ logger = logging.getLogger("registry.server")
 class AddressBook:
     """The server addresses as this server knows them."""
 
-    def __init__(self, datacenter: str) -> None:
-        self._datacenter = datacenter
+    def __init__(self, datacenter: str, stored_name: Callable[[str], str] = str) -> None:
+        """`stored_name` is the fallback of `name_of` for a server that gossip has not listed."""
+        self._datacenter, self._stored_name = datacenter, stored_name
+        self._names: dict[str, str] = {}  # by server id; also of configured servers that have left
         self._members: dict[str, ServerMember] = {}  # by name; without members that have left
         self._holders: dict[str, ServerMember] = {}  # by server id
         self._configured: dict[str, str] = {}
@@ -34,6 +36,10 @@ class AddressBook:
         self._reported: dict[str, list[str]] = {}  # by server id: names in the last logged conflict
         #: The id of each server whose address may have changed.
         self.changes = Publisher[str]()
+
+    def name_of(self, server_id: str) -> str:
+        """The server's node name, for logs and errors."""
+        return self._names.get(server_id) or self._stored_name(server_id)
 
     def address_of(self, server_id: str) -> str:
         """The address as "ip:port"; "" if the server is unknown."""
@@ -86,8 +92,11 @@ class AddressBook:
         alive = [member for member in claimants if member.status is not MemberStatus.FAILED]
         if claimants:
             self._holders[server_id] = self._choose(server_id, alive or claimants)
+            self._names[server_id] = self._holders[server_id].name
         else:
             self._holders.pop(server_id, None)
+            if server_id not in self._configured:
+                self._names.pop(server_id, None)
         names = sorted(member.name for member in alive)
         if len(alive) > 1 and self._reported.get(server_id) != names:
             self._report(server_id, alive)

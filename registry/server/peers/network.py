@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 import msgspec
@@ -54,6 +55,7 @@ class ServerNetwork:
         settings: NetworkSettings,
         recorder: Recorder,
         find_protocol: FindProtocol = lambda first_byte: None,
+        stored_name: Callable[[str], str] = str,
     ) -> None:
         self.settings = settings
         self.hello = Hello(
@@ -62,7 +64,7 @@ class ServerNetwork:
             server_id=settings.server_id,
             address=format_address((settings.advertise_host, settings.port)),
         )
-        self.addresses = AddressBook(settings.datacenter)
+        self.addresses = AddressBook(settings.datacenter, stored_name)
         self.addresses.changes.subscribe(self._address_changed)
         #: For requests to other servers. Raft has its own connections.
         self.pool = Pool(self.hello, settings.pool)

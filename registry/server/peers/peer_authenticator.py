@@ -122,11 +122,13 @@ class PeerAuthenticator:
         except TimeoutError:
             address = self._addresses.address_of(server_id)
             where = f"does not answer at {address}" if address else "is not known here"
-            return f"server {server_id!r} {where}, so the caller from {host} cannot be verified"
+            name = self._addresses.name_of(server_id)
+            return f"server {name!r} {where}, so the caller from {host} cannot be verified"
         if has_dialled:
             return None
+        name = self._addresses.name_of(server_id)
         return (
-            f"server {server_id!r} is at {self._addresses.address_of(server_id)} and did not call; "
+            f"server {name!r} is at {self._addresses.address_of(server_id)} and did not call; "
             f"the caller from {host} has its id: is that a copy of its disk?"
         )
 

@@ -118,7 +118,7 @@ class _Link:
         except TooLarge as error:
             # The sizes of entries and snapshot chunks are limited far below this. Only a wrong
             # setting leads here.
-            logger.error("dropped an oversized raft message: peer=%s error=%s", self.peer, error)
+            logger.error("dropped an oversized raft message: peer=%s error=%s", self.address, error)
             return True
 
     def _clear(self) -> None:
@@ -275,7 +275,8 @@ class RpcTransport:
             self._addresses.connected(peer, address)
             connection.when_ended(partial(self._addresses.disconnected, peer, address))
             if self._reported.pop(peer, None) is not None:
-                logger.info("raft peer is reachable again: peer=%s address=%s", peer, address)
+                name = self._addresses.name_of(peer)
+                logger.info("raft peer is reachable again: peer=%s address=%s", name, address)
             return connection
         assert failure is not None, "at least one address was tried"
         self._report(peer, failure)
@@ -302,7 +303,8 @@ class RpcTransport:
 
     def _report(self, peer: str, error: Unreachable) -> None:
         """Log an unreachable peer once per address and per reason, not at every attempt."""
-        logger.debug("raft peer is unreachable: peer=%s error=%s", peer, error)
+        name = self._addresses.name_of(peer)
+        logger.debug("raft peer is unreachable: peer=%s error=%s", name, error)
         if isinstance(error, NoGreeting | HandshakeFailed):
             return  # the RPC pool logs it if it continues
         address, reason = self._reported.get(peer, ("", ""))
@@ -312,7 +314,7 @@ class RpcTransport:
         self._reported[peer] = error.address, error.reason
         logger.warning(
             "raft peer is unreachable: peer=%s address=%s reason=%s",
-            peer,
+            name,
             error.address,
             error.reason,
         )

@@ -26,7 +26,7 @@ from registry.testing.command_line import RunCommand
         pytest.param(
             "registry operator ",
             "",
-            ["autopilot", "migrate", "ok-to-stop", "raft", "usage"],
+            ["autopilot", "migrate", "ok-to-stop", "raft", "take-over", "usage"],
             id="group-of-groups",
         ),
         pytest.param("registry kv get -ke", "", ["-keys"], id="flag"),

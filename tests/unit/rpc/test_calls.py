@@ -148,7 +148,7 @@ async def test_each_call_gets_its_own_answer(connection: Connection) -> None:
 @pytest.mark.parametrize(
     ("method", "body", "kind", "text"),
     [
-        ("refuse", b"", NotLeader, "not the leader; the leader is server-2"),
+        ("refuse", b"", NotLeader, "not the leader; another server leads"),
         (
             "nothing",
             b"",

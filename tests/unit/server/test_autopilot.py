@@ -67,6 +67,7 @@ class Cluster:
         self.configuration = Configuration(servers, 5)
         self.may_judge = asyncio.Event()
         self.may_judge.set()
+        self.name_of = str
         self.autopilot = Autopilot(
             "dc1",
             self,

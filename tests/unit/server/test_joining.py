@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.errors import Rejected
 from registry.hooks import ExternalLog
 from registry.raft.messages import VotingRole
 from registry.raft.ready import RaftRole
@@ -187,6 +188,27 @@ async def test_a_new_server_joins_catches_up_and_becomes_a_voter(cluster: Cluste
     result = await late.server.read(KvGet(key=b"k"), ReadOptions())
     assert result.value is not None
     assert result.value.value == b"v"
+
+
+async def test_logs_and_errors_name_servers(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    monkeypatch.setattr(autopilot, "HEALTH_INTERVAL_S", 0.05)
+    monkeypatch.setattr(autopilot, "ACT_INTERVAL_S", 0.1)
+    async with running() as cluster:
+        for name in "abc":
+            cluster.start(name, expect=3)
+        await cluster.leader()
+        cluster.start("d")
+        await until(lambda: "promoted a server to voter: server=d" in caplog.text)
+        former = await cluster.leader()
+        with pytest.raises(Rejected, match=f"^{former.name} can not lead"):
+            await former.driver.transfer(former.id)
+        await cluster.kill(former.name)
+        await until(lambda: f"raft peer is unreachable: peer={former.name} " in caplog.text)
+        assert f"elected: payload={(await cluster.leader()).name} " in caplog.text
+    assert [name for name in "abcd" if server_id(name) in caplog.text] == []
 
 
 async def test_a_server_below_the_level_of_the_state_joins_after_its_upgrade(

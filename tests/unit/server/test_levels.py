@@ -43,7 +43,7 @@ def test_a_level_that_all_servers_have_is_accepted(members: list[Member]) -> Non
     ("members", "name"),
     [
         pytest.param([member("a", 2), member("b", 1)], "b", id="alive"),
-        pytest.param([member("a", 2)], server_id("b"), id="not in the pool"),
+        pytest.param([member("a", 2)], f"at {SERVERS[1].address}", id="not in the pool"),
     ],
 )
 def test_the_error_names_the_server_that_is_too_old(members: list[Member], name: str) -> None:

@@ -50,6 +50,17 @@ def test_the_address_of_a_server(configured: str, events: list[Member], expected
     assert book.address_of(A) == expected
 
 
+def test_a_name_outlasts_gossip_but_not_the_configuration() -> None:
+    book = AddressBook(DATACENTER, lambda server_id: "stored")
+    book.configure(Configuration((RaftServer(A, AT_1),)))
+    assert book.name_of(A) == "stored"
+    book.member_changed(a_at(1))
+    book.member_changed(a_at(1, MemberStatus.LEFT))
+    assert book.name_of(A) == "a"
+    book.configure(Configuration(()))
+    assert book.name_of(A) == "stored"
+
+
 def test_address_changes_are_reported() -> None:
     book = AddressBook(DATACENTER)
     reported: list[tuple[str, str]] = []
