@@ -170,7 +170,7 @@ def test_a_failed_join_is_reported(tmp_path: Path, flag: str) -> None:
     retry = ["-retry-interval=10ms", "-retry-max=2"]
     status, output = run(*dev(f"{flag}=127.0.0.1:{port}", *retry), cwd=tmp_path)
     assert status == 1
-    assert output.count("Join cluster failed, will retry: cluster=LAN") == 2
+    assert output.count("Join cluster failed, will retry: cluster=LAN") == 1
     assert output.splitlines()[-1].startswith("==> max join retry exhausted, exiting: Failed")
 
 

@@ -40,11 +40,13 @@ class CoordinateSync:
     async def run(self) -> None:
         """Update the catalog until cancelled; retry after errors."""
         denied_s = RETRY_SECONDS  # short at first: the token may be created soon after the start
+        was_denied = False
         while True:
             try:
-                stored = await self.send()
+                stored, was_denied = await self.send(), False
             except PermissionDenied as denied:
-                logger.warning("Coordinate update blocked by ACLs: error=%s", denied)
+                level, was_denied = logging.DEBUG if was_denied else logging.WARNING, True
+                logger.log(level, "Coordinate update blocked by ACLs: error=%s", denied)
                 await asyncio.sleep(denied_s)
                 denied_s = min(2 * denied_s, self.pause_s())
                 continue

@@ -118,7 +118,7 @@ async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
         reason = "; ".join(reasons) or "only this agent itself answers"
         if is_last:
             raise JoinFailed(f"max join retry exhausted, exiting: {reason}")
-        if reason != logged or (is_counted and not count):
+        if reason != logged:
             logger.warning(
                 "Join cluster failed, will retry: cluster=%s retry_interval=%s error=%s",
                 plan.pool,

@@ -134,7 +134,7 @@ class AntiEntropy:
         self._node_in_sync = False
         self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
-        self._failures = 0
+        self._failures, self._logged_failure = 0, ""
         #: What the servers have denied since the last full sync began: ("service", id) and so on.
         self._denied: set[tuple[str, str]] = set()
         self._after_denial_s = AFTER_DENIAL_S
@@ -201,17 +201,14 @@ class AntiEntropy:
 
     async def run(self) -> None:
         """Sync after changes and at intervals until cancelled."""
-        logged = ""
         while True:
             try:
                 await self._sync_due()
-                self._failures, logged = 0, ""
+                self._failures, self._logged_failure = 0, ""
                 self._set_outdated(False)
             except RegistryError as error:
                 self._failures += 1
-                if logged != str(error):
-                    logged = str(error)
-                    logger.warning("failed to sync, will try again: error=%s", error)
+                self._log_failure(error)
                 is_outage, unsynced = isinstance(error, Unavailable), self._local.unsynced_checks
                 is_outdated = self._is_outdated or any(
                     check.status == CRITICAL for check in unsynced.values()
@@ -250,7 +247,13 @@ class AntiEntropy:
         try:
             await self.sync_changes(self._local.version)
         except RegistryError as error:
-            logger.error("failed to sync changes: error=%s", error)
+            self._log_failure(error)
+
+    def _log_failure(self, error: RegistryError) -> None:
+        """Log each reason once, until a sync succeeds."""
+        if self._logged_failure != str(error):
+            self._logged_failure = str(error)
+            logger.warning("failed to sync, will try again: error=%s", error)
 
     async def sync_changes(self, version: int | None = None) -> None:
         """Write all marked records. Raises the first `RegistryError` after trying the others.
@@ -432,7 +435,9 @@ class AntiEntropy:
             with self._unless_denied("service", service_id):
                 await self._write_checks(command, self._local.token_of(service))
                 self._denied.discard(("service", service_id))
-                logger.info("Synced service: service=%s", service_id)
+                level = logging.DEBUG if service.is_repeated else logging.INFO
+                logger.log(level, "Synced service: service=%s", service_id)
+                service.is_repeated = False
             if self._local.unsynced_services.get(service_id) is service:
                 del self._local.unsynced_services[service_id]
         else:

@@ -40,6 +40,8 @@ class LocalService:
     source: str
     client: str = ""  # the address of the client that registered it; "" for this machine
     listing: Listing | None = None  # only from a plugin
+    #: It was registered again without a change, so its next sync is no news for the log.
+    is_repeated: bool = False
 
 
 @dataclass(slots=True)

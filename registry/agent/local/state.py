@@ -516,6 +516,8 @@ class LocalState:
 
     def _put_service(self, service: LocalService) -> None:
         definition = service.definition
+        if (before := self.services.get(definition.id)) and before.given == service.given:
+            service.is_repeated = before.is_repeated or definition.id not in self.unsynced_services
         self.services[definition.id] = self.unsynced_services[definition.id] = service
         self.service_ids.add(definition.id)
         self.removed_services.discard(definition.id)

@@ -29,6 +29,7 @@ from registry.membership.serf.values import (
     Deliver,
     Left,
     MemberEvent,
+    MemberEventKind,
     NameLost,
     PersistKeyring,
     QueryAnswer,
@@ -201,7 +202,10 @@ class GossipPool:
         if isinstance(event, MemberEvent):
             kind, member = event.kind.name, event.member
             # Operators search the log for these words: EventMemberJoin, EventMemberFailed …
-            self._log.info("serf: EventMember%s: %s %s", kind.title(), member.name, member.address)
+            # An update is a change of tags, which every member would log for every other.
+            level = logging.DEBUG if event.kind is MemberEventKind.UPDATE else logging.INFO
+            text = "serf: EventMember%s: %s %s"
+            self._log.log(level, text, kind.title(), member.name, member.address)
             self._consul.member_changed(event)
         self._listeners.put(event)
 

@@ -105,7 +105,7 @@ async def test_retrying_ends_with_the_first_answer(caplog: pytest.LogCaptureFixt
     with caplog.at_level(logging.WARNING):
         await keep_joining(pool, plan("a", wan=True))
     assert pool.asked == [("a", True)] * 3
-    assert len(caplog.records) == 2
+    assert len(caplog.records) == 1  # the reason stays the same
     assert "Join cluster failed, will retry: cluster=WAN" in caplog.text
 
 

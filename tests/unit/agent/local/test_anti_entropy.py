@@ -396,6 +396,21 @@ async def test_registering_without_a_leader_succeeds(
     assert list(await catalog.services()) == ["web"]
 
 
+async def test_repeated_registrations_are_logged_once(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "registry")
+    await sync.sync_full()
+    caplog.clear()
+    for catalog.down, port in [(True, 1), (True, 1), (False, 1), (False, 1), (False, 2)]:
+        await local.add_service(replace(service("web"), port=port))
+        await sync.flush()
+    assert caplog.messages == [
+        "failed to sync, will try again: error=No cluster leader",
+        *["Synced service: service=web"] * 2,
+    ]
+
+
 async def test_a_rejected_write_does_not_stop_the_others(
     local: LocalState, sync: AntiEntropy, catalog: Catalog
 ) -> None:
