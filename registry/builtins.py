@@ -41,6 +41,7 @@ FEATURES: list[str] = [
     "kubernetes",
     "mesh",
     "queries",
+    "timeline",
 ]
 
 

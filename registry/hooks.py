@@ -457,8 +457,8 @@ class ChangeSink(msgspec.Struct, frozen=True, kw_only=True):
     With `where="leader"` only the leader delivers, and the next leader continues at the same
     position. With "server" every server delivers on its own.
 
-    With `wants_origin`, every write records its origin; otherwise only writes with a reason or an
-    identity do. `name` identifies the sink's saved position and must be unique in the cluster.
+    `name` identifies the sink's saved position and must be unique in the cluster. `wants_origin` is
+    no longer needed: every write of an HTTP client records its origin.
     """
 
     name: str

@@ -56,7 +56,6 @@ from registry.config.values import AgentConfig
 from registry.hooks import FrontEndServer, MetricsSink
 from registry.membership.serf.values import UserEvent
 from registry.plugin_api import HttpRelay
-from registry.plugins import Plugins
 from registry.plugins.lifecycle import Lifecycle
 from registry.raft.shell.disk import stored_identity
 from registry.runtime.task_supervisor import TaskSupervisor
@@ -223,7 +222,6 @@ class AgentParts:
             take_over_log=role.take_over_log,
             own_log_status=role.own_log_status,
             metrics=metrics,
-            wants_origin=_wants_origin(config, self._plugins),
             events=self._events,
             log_tap=tap,
             datacenters=role.datacenters,
@@ -332,7 +330,6 @@ class AgentParts:
     def _plugins_changed(self) -> None:
         self._role.use_plugins(self._plugins)
         self._metrics_feed.replace(self._metrics_sinks())
-        self.facade.wants_origin = _wants_origin(self.facade.config, self._plugins)
         self.facade.fields_changed()
         self._config_changed()
 
@@ -340,9 +337,3 @@ class AgentParts:
 def _server_token(role: AgentRole) -> str:
     authorizer = role.server.authorizer if isinstance(role, ServerRole) else None
     return authorizer.server_tokens.own if authorizer else ""
-
-
-def _wants_origin(config: AgentConfig, plugins: Plugins) -> bool:
-    # Sinks may run on other agents. With access control they get the accessor in any case.
-    sinks = plugins.change_sinks()
-    return config.acl.enabled or any(sink.wants_origin for sink in sinks)

@@ -62,8 +62,6 @@ class AgentFacade:
     metrics: Metrics = field(default_factory=Metrics)
     #: Results of `?cached` reads that have no view.
     results: ResultCache = field(default_factory=ResultCache)
-    #: Whether every write records its client, even without a reason or an identity.
-    wants_origin: bool = False
     events: Events = field(default_factory=LocalEvents)
     #: Live view of the agent's log, for `/v1/agent/monitor`.
     log_tap: LogTap = field(default_factory=LogTap)

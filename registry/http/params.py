@@ -177,7 +177,7 @@ DRY_RUN: Final = QueryFlag(
 WOULD_WRITE: Final = SuccessResponse(about="With `dry-run`: the write would succeed", status=204)
 REASON: Final = Parsed(
     "reason",
-    "The reason for the change, passed to plugins that follow changes.",
+    "The reason for the change, for the timeline and for plugins that follow changes.",
     {"type": "string", "maxLength": REASON_CHARACTERS_MAX},
     parse=_parse_reason,
     invalid=ErrorResponse(400, f"reason is longer than {REASON_CHARACTERS_MAX} characters"),

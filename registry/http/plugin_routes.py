@@ -181,7 +181,7 @@ class PluginAgent:
         self.loop, self.api = asyncio.get_running_loop(), _api_of_client(request)
         self.config, self.token = agent.config, agent.token
         self.node_name, self.node_id = agent.node_name, agent.node_id
-        self.datacenter, self.wants_origin = agent.datacenter, agent.wants_origin
+        self.datacenter = agent.datacenter
         self.permissions = self.api.permissions
 
 

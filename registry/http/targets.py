@@ -43,6 +43,7 @@ from registry.http.params import (
     STALE,
     WAIT,
 )
+from registry.state.acl.tables import AclCommand
 from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin
 from registry.values.absent_features import DEFAULT_SCOPE
 
@@ -210,6 +211,8 @@ def blocking_ms(request: ApiRequest, wait_ns: int | None) -> int:
 
 async def write(request: ApiRequest, command: Command) -> Any:
     """Return the result of a command in the target. Raise `HttpError` if it is rejected."""
+    if command.origin is None and isinstance(command, AclCommand):
+        command = replace(command, origin=origin_of(request, ""))
     result = await request.agent.write(command)
     if isinstance(result, Refused):
         raise to_error(result)
@@ -242,21 +245,15 @@ async def denial_first(
 
 
 def with_origin(request: ApiRequest, command: Command) -> Command:
-    """Return the command with the client's address, identity and `?reason=`, for plugins.
+    """Return the command with the client's address, identity and `?reason=`.
 
-    Without identity and reason, the command stays unchanged, unless a plugin wants the address.
     Raise `HttpError` 400 if the reason is too long.
     """
-    origin = origin_of(request, REASON.of(request) or "")
-    return command if origin is None else replace(command, origin=origin)
+    return replace(command, origin=origin_of(request, REASON.of(request) or ""))
 
 
-def origin_of(request: ApiRequest, reason: str) -> WriteOrigin | None:
-    """Return the origin of the request's writes, or None if nothing needs it."""
-    identity = request.identity
-    if not reason and identity is None and not request.agent.wants_origin:
-        return None
-    origin = WriteOrigin(request.client[0], reason)
-    if identity is not None:
-        origin = replace(origin, identity=identity.name, roles=identity.roles)
-    return origin
+def origin_of(request: ApiRequest, reason: str) -> WriteOrigin:
+    """Return the origin of the request's writes."""
+    if (identity := request.identity) is None:
+        return WriteOrigin(request.client[0], reason)
+    return WriteOrigin(request.client[0], reason, identity.name, identity.roles)

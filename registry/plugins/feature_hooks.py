@@ -62,6 +62,14 @@ def registry_instance_lookups() -> Iterable[tuple[str, Any]]:
 
 
 @hookspec
+def registry_stream_feeds() -> Iterable[tuple[str, Any]]:
+    """Return further topics of `/v1/stream`, each a name with a function that reads its items
+    (`registry.http.endpoints.stream_topics.Feed`). Called for each stream with an unknown topic.
+    """
+    raise NotImplementedError
+
+
+@hookspec
 def registry_state_gauges() -> Iterable[Any]:
     """Return measures of the state (`registry.agent.telemetry.server_gauges.MeasureState`).
 

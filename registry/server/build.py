@@ -149,7 +149,7 @@ def build_server(
         core.driver,
         host.recorder,
         on_start=cluster.autopilot.begin,
-        first=housekeeping.create_identity,
+        first=housekeeping.begin,
         tasks=(
             partial(sessions.keep_timers, cluster.reconciler.grace_s),
             sessions.timers.run,

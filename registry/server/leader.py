@@ -34,6 +34,7 @@ from registry.state.kv import (
 )
 from registry.state.level import RaiseLevel, state_level
 from registry.state.machine import StateMachine
+from registry.state.topics import ALL
 from registry.values.recorder import Recorder, timed
 
 logger = logging.getLogger("registry.server.leader")
@@ -134,10 +135,11 @@ class Housekeeping:
     def __init__(self, machine: StateMachine, propose: WriteCommand, own_level: int) -> None:
         self._machine, self._propose, self._own_level = machine, propose, own_level
 
-    async def create_identity(self) -> None:
+    async def begin(self) -> None:
         """To be run first: without an identity, the pool may have members of other clusters."""
         if not cluster_identity(self._machine.reader).id:
             await self._propose(CreateIdentity())
+        await self._raise_level()
 
     async def release_locks(self) -> None:
         """Release the locks of ended sessions in small steps. Sleeps while there are none."""
@@ -172,4 +174,5 @@ class Housekeeping:
             # After a failed reap, wait: it would fail again at once.
             if is_due and not isinstance(await self._propose(KvReap()), Refused):
                 continue
-            await asyncio.sleep(REAP_INTERVAL_SECONDS)
+            with self._machine.topics.waiting((ALL,)) as restored:  # a backup may be of a low level
+                await is_set_within(restored.event, REAP_INTERVAL_SECONDS)

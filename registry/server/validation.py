@@ -101,7 +101,7 @@ def kv_writes(command: Command) -> Iterator[KvWrite]:
 
 def public_origin(origin: base.WriteOrigin | None) -> Origin | None:
     """The origin of a write in the form that plugins receive."""
-    if origin is None:
+    if origin is None or (origin.agent and not origin.accessor):
         return None
     identity = Identity(origin.identity, origin.roles) if origin.identity else None
     return Origin(origin.client, origin.reason, identity, origin.accessor)

@@ -32,6 +32,23 @@ _INDEX_PREFIX = STATE + encode_parts("index")
 PLAIN_ROWS: Final = {_INDEX_PREFIX: index_row}
 
 
+class Event(msgspec.Struct, frozen=True, gc=False):
+    """A change that a command describes itself, for `after_command` of other families.
+
+    `kind` is a noun such as "acl", and `action` a participle such as "created". `is_routine` marks
+    changes that programs make in great numbers, such as logins.
+    """
+
+    kind: str
+    action: str
+    name: str = ""
+    node: str = ""
+    service: str = ""
+    service_id: str = ""
+    reason: str = ""
+    is_routine: bool = False
+
+
 class Transaction(Overlay):
     """The state as the commands of one batch read and change it, and the topics that they touch.
 
@@ -42,13 +59,16 @@ class Transaction(Overlay):
 
     __slots__ = (
         "_mark",
+        "catalog_changes",
         "decoded",
         "deleted_nodes",
         "ended_sessions",
+        "events",
         "index",
+        "key_changes",
         "now_ms",
+        "origin",
         "released",
-        "status_changes",
         "touched",
         "trees_deleted",
     )
@@ -67,8 +87,15 @@ class Transaction(Overlay):
         self.released = 0
         #: Number of keys that the current command deleted with `kv.delete_tree`.
         self.trees_deleted = 0
-        #: Node name and check id of each check whose status the current command changed.
-        self.status_changes: list[tuple[str, str]] = []
+        #: The sender of the current command.
+        self.origin: WriteOrigin | None = None
+        #: The old and the new record of each node, service and check that the current command
+        #: changed, for `after_command`. None stands for a record that does not exist.
+        self.catalog_changes: list[tuple[Any, Any]] = []
+        #: Likewise each key with its old and new entry. A deleted tree is its prefix and two None.
+        self.key_changes: list[tuple[bytes, Any, Any]] = []
+        #: Its other changes that people want to know of.
+        self.events: list[Event] = []
         #: The ids of the sessions that the current command ended, for `after_command`.
         self.ended_sessions: list[str] = []
         #: The names of the nodes that it deleted, likewise.
@@ -80,14 +107,16 @@ class Transaction(Overlay):
         self.index = index
         self.now_ms = now_ms
         self.released = self.trees_deleted = 0
-        self.status_changes, self.ended_sessions, self.deleted_nodes = [], [], []
+        self.catalog_changes, self.key_changes, self.events = [], [], []
+        self.ended_sessions, self.deleted_nodes = [], []
         self._mark = len(self.touched)
 
     def undo(self) -> None:
         self.rollback()
         self.decoded.clear()
         del self.touched[self._mark :]
-        self.status_changes, self.ended_sessions, self.deleted_nodes = [], [], []
+        self.catalog_changes, self.key_changes, self.events = [], [], []
+        self.ended_sessions, self.deleted_nodes = [], []
 
     def touch(self, *topics: Topic) -> None:
         self.touched.extend(topics)
@@ -126,7 +155,7 @@ def max_index(reader: Reader, *names: str) -> int:
 
 
 class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """The sender of a write. No command in the log depends on it."""
+    """The sender of a write. It may be recorded, but the result of no command depends on it."""
 
     client: str = ""  # the IP address of the HTTP client
     reason: str = ""  # the reason that the client gave
@@ -134,6 +163,7 @@ class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     roles: tuple[str, ...] = ()
     accessor: str = ""  # of the token; the leader sets it, whatever the sender has put here
     is_dry_run: bool = False  # the leader checks the command and returns `WOULD_SUCCEED`
+    agent: str = ""  # the name of the node, if its agent syncs its own services and checks
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
@@ -207,17 +237,6 @@ class AgentRequest(Command, frozen=True, kw_only=True):
     """
 
     node: str
-
-
-class CommandObserver:
-    """Keeps something in memory about the commands that one server has applied.
-
-    Each state machine creates one object of each subclass in its schema. It is not replicated.
-    """
-
-    def observe(self, tx: Transaction) -> None:
-        """Called after each command that was not refused. It must not change `tx`."""
-        raise NotImplementedError
 
 
 class Refused(msgspec.Struct, frozen=True, tag=True):

@@ -267,6 +267,7 @@ def put_entry(
     create_index = existing.create_index if existing is not None else tx.index
     entry = KvEntry(tx.index, create_index, flags, lock_index, session, value)
     tx.put(ENTRIES + key, _encode(entry))
+    tx.key_changes.append((key, existing, entry))
     if (holder := existing.session if existing is not None else "") != session:
         _move_lock(tx, key, holder, session)
     tx.mark_changed(_INDEX, kv_topic(key))
@@ -291,6 +292,7 @@ def delete_key(tx: Transaction, key: bytes) -> None:
 
 def _delete_entry(tx: Transaction, key: bytes, existing: KvEntry) -> None:
     _remove(tx, key, existing)
+    tx.key_changes.append((key, existing, None))
     _put_tombstone(tx, _TOMBSTONES, _TOMBSTONE_DUE, key)
 
 
@@ -312,6 +314,7 @@ def delete_tree(tx: Transaction, prefix: bytes) -> None:
     if not entries:
         return
     tx.trees_deleted += len(entries)
+    tx.key_changes.append((prefix, None, None))
     if len(entries) > room:
         _remove_range(tx, prefix)
     else:

@@ -22,7 +22,10 @@ from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 
 #: The level of this version. A release with new commands or new behaviour raises it by one.
-FEATURE_LEVEL: Final = 1
+FEATURE_LEVEL: Final = 2
+
+#: From this level on, the state records when things changed and who changed them.
+HISTORY_LEVEL: Final = 2
 
 _TABLE = STATE + encode_parts("feature-level")
 LEVEL_KEY = _TABLE + b"state"
@@ -36,6 +39,14 @@ def announced_level(level_max: int) -> int:
 def state_level(reader: Reader) -> int:
     raw = reader.get(LEVEL_KEY)
     return 1 if raw is None else decode_u64(raw)
+
+
+def has_level(tx: Transaction, level: int) -> bool:
+    """Whether the state has reached this level. Fast enough to be asked by each command."""
+    known: int | None = tx.decoded.get(LEVEL_KEY)
+    if known is None:
+        known = tx.decoded[LEVEL_KEY] = state_level(tx)
+    return known >= level
 
 
 def _level_error(level: int) -> str | None:
@@ -73,6 +84,7 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
     def apply(self, tx: Transaction) -> bool:
         if self.to >= state_level(tx):
             tx.put(LEVEL_KEY, encode_u64(self.to))
+            tx.decoded[LEVEL_KEY] = self.to
         return True
 
 

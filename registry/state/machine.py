@@ -46,7 +46,7 @@ from registry.state.backup.restore import (
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.bounds import bounds_decoder
 from registry.state.catalog import commands as catalog_commands
-from registry.state.catalog import coordinates, health, summaries
+from registry.state.catalog import coordinates, health, history, summaries
 from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
 from registry.state.changes import ChangeJournal
@@ -72,6 +72,7 @@ SCHEMA: Final = Schema(
     catalog_commands,
     catalog_queries,
     health,
+    history,
     summaries,
     coordinates,
     operator,
@@ -220,7 +221,6 @@ class StateMachine:
         self._decoded: dict[bytes, Any] = {}  # `Transaction.decoded` of the last written batch
         #: The index of the last change of each key, service and node.
         self.recent = RecentChanges(self.index)
-        self.observers = {kind: kind() for kind in SCHEMA.observers}
         #: The change journal for change sinks. None while there are no sinks.
         self.journal: ChangeJournal | None = None
 
@@ -298,7 +298,7 @@ class StateMachine:
             return SKIPPED
         try:
             command = SCHEMA.command_decoder.decode(entry.data)
-            tx.now_ms = command.now_ms
+            tx.now_ms, tx.origin = command.now_ms, command.origin
             result = command.apply(tx)
             if type(result) is not Refused:
                 for listener in SCHEMA.listeners:
@@ -317,8 +317,6 @@ class StateMachine:
             tx.undo()
             return result
         note_subjects(tx)
-        for observer in self.observers.values():
-            observer.observe(tx)
         if self.journal is not None:
             self.journal.note(tx.index, tx, command.origin)
         return result

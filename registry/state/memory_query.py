@@ -6,7 +6,7 @@ from typing import Any, Protocol
 
 from registry.acl.permissions import Permissions
 from registry.state.access import validate_declared
-from registry.state.base import CommandObserver, Query
+from registry.state.base import Query
 from registry.state.recent import RecentChanges
 from registry.state.topics import TopicHub
 from registry.storage.store import Reader
@@ -16,8 +16,6 @@ class StateMemory(Protocol):
     """The attributes of `StateMachine` that these queries read."""
 
     recent: RecentChanges
-    #: The one object of each `CommandObserver` type.
-    observers: dict[type[CommandObserver], Any]
     topics: TopicHub
 
     @property

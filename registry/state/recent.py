@@ -31,7 +31,7 @@ from registry.state.catalog.records import (
 )
 from registry.state.kv import session_locks_topic
 from registry.state.sessions import node_sessions_topic
-from registry.state.topics import ALL, Topic, kv_topic, kv_tree_topic
+from registry.state.topics import ALL, Topic, feed_topic, kv_topic, kv_tree_topic
 
 #: Rows for each kind of topic. A row takes about 200 bytes.
 ROWS_MAX: Final = 20_000
@@ -40,7 +40,7 @@ NAMES_LENGTH_MAX: Final = 4 << 20
 
 #: The parts that a client can follow: one item (a key, a service, a node), or all items of a kind.
 RecentKind = Literal[
-    "key", "prefix", "service", "services", "node", "nodes", "checks", "sessions", "locks"
+    "key", "prefix", "service", "services", "node", "nodes", "checks", "sessions", "locks", "feed"
 ]
 
 #: Published when a server becomes the leader or stops being it.
@@ -66,6 +66,7 @@ TOPIC_KINDS: Final[dict[RecentKind, tuple[str, ...]]] = {
     "checks": _topic_kinds(node_checks_topic("")),
     "sessions": _topic_kinds(node_sessions_topic("")),
     "locks": _topic_kinds(session_locks_topic("")),
+    "feed": _topic_kinds(feed_topic("")),
 }
 
 #: The kinds of topics in `LastChanges`. Checks are not included, because they change all the time.
@@ -77,7 +78,7 @@ _SHOWN_KINDS: Final = {
 
 
 class Followed(msgspec.Struct, frozen=True, array_like=True):
-    """A part of the state. `name` is a key, a prefix, or the name of a service or node."""
+    """A part of the state. `name` is a key, a prefix, or the name of a service, node or feed."""
 
     kind: RecentKind
     name: bytes = b""

@@ -96,7 +96,7 @@ def _readable(
 ) -> tuple[bytes, ...] | None:
     """The changed items that the token may read; None if the client must read the part again."""
     resource = _RESOURCES.get(part.kind, part.kind)
-    if not names or permissions.reads_all(resource):
+    if not names or part.kind == "feed" or permissions.reads_all(resource):  # a feed filters itself
         return names
     if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
         return None

@@ -15,7 +15,7 @@ from typing import Any, Union
 import msgspec
 
 from registry.state.access.rechecked import Rechecked
-from registry.state.base import Command, CommandObserver, Query, Transaction
+from registry.state.base import Command, Query, Transaction
 
 
 class Schema:
@@ -27,7 +27,6 @@ class Schema:
         self.queries: tuple[type[Query], ...] = ()
         #: The functions `after_command` of the modules. They run inside `apply`, in this order.
         self.listeners: tuple[Callable[[Transaction], None], ...] = ()
-        self.observers: tuple[type[CommandObserver], ...] = ()
         self.add(*modules)
 
     def add(self, *modules: ModuleType) -> None:
@@ -42,7 +41,6 @@ class Schema:
         self.listeners += tuple(
             each.after_command for each in new if hasattr(each, "after_command")
         )
-        self.observers = tuple(_subclasses(CommandObserver, self.modules))
         for decoder in ("command_decoder", "query_decoder"):
             vars(self).pop(decoder, None)
 

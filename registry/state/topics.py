@@ -55,6 +55,11 @@ def table_topic(table: str) -> Topic:
     return ("table", table)
 
 
+def feed_topic(name: str) -> Topic:
+    """Touched when a feed gets an item. A feed is a list whose items have their own indexes."""
+    return ("feed", name)
+
+
 class Waiter:
     """Waits for any number of topics. `event` is set when one of them is published."""
 

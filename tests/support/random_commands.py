@@ -32,6 +32,7 @@ from registry.features.queries.definitions import (
     Template,
 )
 from registry.features.queries.state import CreateQuery, DeleteQuery, UpdateQuery
+from registry.features.timeline.recording import RecordEvent
 from registry.state.access.rechecked import Rechecked
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.base import Command
@@ -216,6 +217,9 @@ class RandomCommands:
     def raise_level(self) -> Command:
         return RaiseLevel(to=FEATURE_LEVEL)
 
+    def record_event(self) -> Command:
+        return RecordEvent(kind="leader", action="elected", node=self._one(*NODES))
+
     def lock(self) -> Command:
         kind = self._one(KvLock, KvLock, KvUnlock)
         command: Command = kind(key=self._one(*KEYS), value=b"1", session=self._session())
@@ -344,7 +348,8 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.delete_tree: 2,
     RandomCommands.reap: 1,
     RandomCommands.release: 2,
-    RandomCommands.raise_level: 1,
+    RandomCommands.raise_level: 4,
+    RandomCommands.record_event: 1,
     RandomCommands.lock: 4,
     RandomCommands.create_session: 4,
     RandomCommands.end_session: 3,

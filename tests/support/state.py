@@ -11,6 +11,7 @@ from registry.server.skipping import log_failure
 from registry.state.backup.dump import STATE_STOP
 from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
 from registry.state.base import Command, Query
+from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
@@ -76,6 +77,13 @@ class Replica:
 
     def checksum(self) -> str:
         return checksum(self.machine.reader)
+
+
+def newest_replica(store: Store | None = None) -> Replica:
+    """A replica whose state has the feature level of this version."""
+    replica = Replica(store)
+    replica.apply(RaiseLevel(to=FEATURE_LEVEL))
+    return replica
 
 
 def checksum(reader: Reader) -> str:

@@ -61,7 +61,6 @@ def registry_change_sinks() -> list[ChangeSink]:
             deliver=_deliver,
             kinds=frozenset({"kv", "complete"}),
             where="server",
-            wants_origin=True,
         )
     ]
 

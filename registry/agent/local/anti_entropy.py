@@ -38,7 +38,7 @@ from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied, RegistryError, Rejected, Unavailable
-from registry.state.base import Command, ReadOptions, Refused
+from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
@@ -478,6 +478,7 @@ class AntiEntropy:
             backend = backend.acting_as(token)
         if self._is_stopped:
             raise Unavailable(STOPPED)
+        command = replace(command, origin=WriteOrigin(agent=self._node.node))
         try:
             async with asyncio.timeout(None) as write:
                 self._in_flight.add(write)

@@ -34,7 +34,7 @@ import msgspec
 from registry.errors import PermissionDenied, RegistryError, TokenNotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
 from registry.http.endpoints.kv import key_json
-from registry.http.endpoints.stream_topics import FollowedTopic, Item
+from registry.http.endpoints.stream_topics import FollowedFeed, FollowedTopic, Item
 from registry.http.formatting import batches
 from registry.http.operations import TEXT, ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import DATACENTER, INDEX
@@ -44,6 +44,7 @@ from registry.runtime.tasks import task_group
 from registry.state.base import Query
 from registry.state.kv import KvGet
 from registry.state.pages import Pages
+from registry.state.recent import Followed
 from registry.state.recent_queries import Changed, ChangedAfter
 from registry.values import limits
 
@@ -76,7 +77,7 @@ _ID: Final = r"([0-9]{1,19})(?:-([0-9a-f]*))?"
 
 _TOPICS: Final = (
     "`key:NAME`, `prefix:NAME`, `names:PREFIX`, `service:NAME`, `services`, `node:NAME`, `nodes`, "
-    "`node-summaries`, `checks`, `sessions` or `locks`"
+    "`node-summaries`, `checks`, `sessions`, `locks`, or that of a feature"
 )
 
 
@@ -112,10 +113,11 @@ async def stream(request: ApiRequest) -> ApiResponse:
     for `Last-Event-ID`. `error`: why reading fails.
     """
     validate_datacenter(request)
-    topics = [_topic(text) for text in dict.fromkeys(_TOPIC.of(request))]
+    topics = [_topic(request, text) for text in dict.fromkeys(_TOPIC.of(request))]
     if len(topics) > TOPICS_MAX:
         raise _TOO_MANY.error()
-    request.declare(each for topic in topics for each in topic.kind.subjects_of(topic.name))
+    own = [topic for topic in topics if isinstance(topic, FollowedTopic)]
+    request.declare(each for topic in own for each in topic.kind.subjects_of(topic.name))
     seen = _LAST_ID.of(request) or _SEEN.of(request) or "0"
     index, cluster_id = (0, "") if seen == "now" else _seen(seen)
     follower = _Follower(request, topics, Changed(index, cluster_id, ()))
@@ -128,10 +130,13 @@ async def stream(request: ApiRequest) -> ApiResponse:
     return ApiResponse(200, b"", EVENTS_TYPE, headers, stream=events, is_endless=True)
 
 
-def _topic(text: str) -> FollowedTopic:
-    if (topic := FollowedTopic.parse(text)) is None:
+def _topic(request: ApiRequest, text: str) -> FollowedTopic | FollowedFeed:
+    if (topic := FollowedTopic.parse(text)) is not None:
+        return topic
+    feeds = dict(request.agent.plugins.from_features("registry_stream_feeds"))
+    if text not in feeds:
         raise _UNKNOWN_TOPIC.error(repr(text))
-    return topic
+    return FollowedFeed(encode_json(text), feeds[text], Followed("feed", text.encode()))
 
 
 def _seen(text: str) -> tuple[int, str]:
@@ -145,7 +150,10 @@ def _seen(text: str) -> tuple[int, str]:
 class _Follower:
     """Produces the events for one connection."""
 
-    def __init__(self, request: ApiRequest, topics: list[FollowedTopic], seen: Changed) -> None:
+    def __init__(
+        self, request: ApiRequest, topics: list[FollowedTopic | FollowedFeed], seen: Changed
+    ) -> None:
+        self._request = request
         self._agent, self._shared = request.agent, request.shared
         self._options = msgspec.structs.replace(request.options, takes_pages=True)
         #: Only streams with the same scope share reads.
@@ -155,6 +163,8 @@ class _Follower:
         self._parts = tuple(topic.part for topic in topics)
         #: The last state that was sent completely.
         self._seen = seen
+        #: The index of the last item that was sent, by feed. It may be ahead of `_seen`.
+        self._fed: dict[bytes, int] = {}
 
     async def changed(self, *, waits: bool = False) -> Changed:
         """Return the changes that the client does not have yet.
@@ -202,11 +212,16 @@ class _Follower:
             await asyncio.sleep(pause_s)
 
     async def _changes(
-        self, topic: FollowedTopic, names: tuple[bytes, ...] | None
+        self, topic: FollowedTopic | FollowedFeed, names: tuple[bytes, ...] | None
     ) -> AsyncIterator[bytes]:
         """Yield the events for the items with these names, or for all items if None."""
         if names is None:
             yield _event("reset", b'{"Topic":%b}' % topic.json)
+        if isinstance(topic, FollowedFeed):
+            if names != ():
+                async for piece in self._feed(topic, is_reset=names is None):
+                    yield piece
+        elif names is None:
             for piece in await self._everything(topic):
                 yield piece
         elif len(names) == 1:
@@ -214,6 +229,19 @@ class _Follower:
         else:
             for at in range(0, len(names), AT_ONCE):
                 yield await self._items(topic, names[at : at + AT_ONCE])
+
+    async def _feed(self, feed: FollowedFeed, *, is_reset: bool) -> AsyncIterator[bytes]:
+        sent = self._fed.pop(feed.json, 0)
+        after = None if is_reset else max(sent, self._seen.index)
+        try:
+            async for index, (key, value) in feed.read(self._request, after):
+                sent = index
+                yield _change(feed, key, value)
+        except TokenNotFound:
+            raise
+        except PermissionDenied:  # it must not end the other topics
+            return
+        self._fed[feed.json] = sent
 
     async def _everything(self, topic: FollowedTopic) -> list[bytes]:
         query = topic.kind.everything(topic.name)
@@ -268,7 +296,7 @@ class _Follower:
         return show(topic.kind.show(found))
 
 
-def _change(topic: FollowedTopic, key: bytes, value: bytes) -> bytes:
+def _change(topic: FollowedTopic | FollowedFeed, key: bytes, value: bytes) -> bytes:
     data = b'{"Topic":%b,"Key":%b,"Value":%b}' % (topic.json, key, value)
     return _event("change", data)
 

@@ -7,12 +7,12 @@ endpoint that lists these items, so a client can start with a normal GET and the
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from registry.http import subjects
-from registry.http.api import encode_json
+from registry.http.api import ApiRequest, encode_json
 from registry.http.endpoints.kv import entry_json, key_json
 from registry.http.endpoints.session import session_view
 from registry.http.schemas.catalog_views import check_view, instance_view
@@ -39,6 +39,11 @@ Item = tuple[bytes, bytes]
 
 #: Converts the rows of a query to items.
 TopicView = Callable[[Iterable[Any]], Iterator[Item]]
+
+
+#: Reads a list to which items are only added: those after an index, or for None the latest ones. It
+#: yields each with its index. A write of an item touches `registry.state.topics.feed_topic`.
+Feed = Callable[[ApiRequest, int | None], AsyncIterator[tuple[int, Item]]]
 
 
 class TopicKind(NamedTuple):
@@ -165,6 +170,14 @@ WHOLE: Final = {
         lambda _: subjects.of_paths("/v1/session/list", "/v1/kv/"),
     ),
 }
+
+
+class FollowedFeed(NamedTuple):
+    """A topic of a feature that a client follows."""
+
+    json: bytes
+    read: Feed
+    part: recent.Followed
 
 
 class FollowedTopic(NamedTuple):

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied
-from registry.state.base import Command, Query, Transaction, max_index
+from registry.state.base import Command, Event, Query, Transaction, max_index
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
@@ -110,6 +110,14 @@ class AclQuery(Query, frozen=True, kw_only=True):
         return isinstance(value, Token) and value.local
 
 
+def note_change(
+    tx: Transaction, name: str, old: object, new: object, *, is_routine: bool = False
+) -> None:
+    """Add the event for a change of access control. None stands for a missing record."""
+    action = "created" if old is None else "deleted" if new is None else "changed"
+    tx.events.append(Event("acl", action, name, is_routine=is_routine))
+
+
 class _Pointer(msgspec.Struct, frozen=True, array_like=True):
     id: str
 
@@ -163,6 +171,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
         self.put(tx, record, record.id)
         self.names.put(tx, _Pointer(record.id), record.name.lower())
         self._mark_changed(tx, record)
+        note_change(tx, f"{self.noun} {record.name}", known, record)
         if known is None or known.name != record.name:
             tx.touch(*self.link_topics((AclLink(record.id),)), LINKS_TOPIC)
         return record
@@ -171,6 +180,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
         """Delete a record and return it. Links to it stay stored, but are never shown or used."""
         if (known := self._take(tx, record_id)) is not None:
             tx.touch(*self.link_topics((AclLink(known.id),)), LINKS_TOPIC)
+            note_change(tx, f"{self.noun} {known.name}", known, None)
         return known
 
     def _take(self, tx: Transaction, record_id: str) -> _Named | None:
@@ -219,7 +229,9 @@ def first_to_expire(reader: Reader) -> Token | None:
 
 def save_token(tx: Transaction, token: Token) -> Token:
     """Store a valid token, and return it with its indexes."""
-    token = tx.with_indexes(token, remove_token(tx, token.accessor_id))
+    known = _take_token(tx, token.accessor_id)
+    token = tx.with_indexes(token, known)
+    note_change(tx, _token_name(token), known, token, is_routine=bool(token.auth_method))
     pointer = _Pointer(token.accessor_id.lower())
     TOKENS.put(tx, token, pointer.id)
     _SECRETS.put(tx, pointer, _secret_key(token.secret_id))
@@ -233,6 +245,16 @@ def save_token(tx: Transaction, token: Token) -> Token:
 
 def remove_token(tx: Transaction, accessor: str) -> Token | None:
     """Delete a token and return it, or None if it is missing."""
+    if (token := _take_token(tx, accessor)) is not None:
+        note_change(tx, _token_name(token), token, None, is_routine=bool(token.auth_method))
+    return token
+
+
+def _token_name(token: Token) -> str:
+    return f"token {token.accessor_id} {token.description}".rstrip()
+
+
+def _take_token(tx: Transaction, accessor: str) -> Token | None:
     token = find_token(tx, accessor)
     if token is not None:
         TOKENS.delete(tx, accessor.lower())

@@ -338,6 +338,7 @@ def _store_node(tx: Transaction, node: Node) -> None:
             tx.touch(node_ids_topic(node.id))
         NODE_IDS.put(tx, NodeName(node.node), fold(node.id))
     NODES.put(tx, node, fold(node.node))
+    tx.catalog_changes.append((previous, node))
     tx.mark_changed("nodes", table_topic("nodes"), node_topic(node.node))
     for name in _service_names_on(tx, node.node):
         _mark_instances_changed(tx, name)
@@ -361,6 +362,7 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
         NODE_IDS.delete(tx, fold(node.id))
         tx.touch(node_ids_topic(node.id))
     NODES.delete(tx, fold(name))
+    tx.catalog_changes.append((node, None))
     tx.mark_changed("nodes", table_topic("nodes"), node_topic(name))
     sessions.invalidate_sessions_of_node(tx, name, spares_ttl=spares_ttl)
 
@@ -394,6 +396,7 @@ def store_service(tx: Transaction, service: Service, existing: Service | None) -
             _rename_instance(tx, existing, service.name)
     key = (fold(service.node), fold(service.id))
     SERVICES.put(tx, service, *key)
+    tx.catalog_changes.append((existing, service))
     INSTANCES.put(tx, service, fold(service.name), *key)
     if destination := connect_destination(service):
         CONNECT.put(tx, Pointer(service.node, service.id), fold(destination), *key)
@@ -435,6 +438,7 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> None:
     for check in list(checks_of_instance(tx, service)):
         delete_check(tx, node, check.check_id)
     SERVICES.delete(tx, fold(node), fold(service_id))
+    tx.catalog_changes.append((service, None))
     _unlink_destination(tx, service)
     tx.mark_changed("checks")
     tx.mark_changed("services", table_topic("services"), node_services_topic(node))
@@ -475,8 +479,6 @@ def set_check(tx: Transaction, check: Check, *, has_node: bool = False) -> Refus
         if service is None:
             return MISSING_SERVICE
         check = msgspec.structs.replace(check, service_name=service.name, service_tags=service.tags)
-    if existing is not None and existing.status != check.status:
-        tx.status_changes.append((fold(check.node), fold(check.check_id)))
     if not _is_same(check, existing):
         _store_check(tx, tx.with_indexes(check, existing), existing)
     if check.status == CRITICAL:
@@ -491,6 +493,7 @@ def _store_check(tx: Transaction, check: Check, existing: Check | None) -> None:
             _mark_check_changed(tx, existing)  # the previous owner lost this check
     key = (fold(check.node), fold(check.check_id))
     CHECKS.put(tx, check, *key)
+    tx.catalog_changes.append((existing, check))
     pointer = Pointer(check.node, check.check_id)
     CHECKS_BY_STATE.put(tx, pointer, check.status, *key)
     if check.service_name:
@@ -558,6 +561,7 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> None:
         return
     _unlink_check(tx, check)
     CHECKS.delete(tx, fold(node), fold(check_id))
+    tx.catalog_changes.append((check, None))
     _mark_check_changed(tx, check)
     if not check.service_id:
         tx.mark_changed("services")  # as in Consul, although the services are the same

@@ -112,6 +112,15 @@ _CATALOG = [
     *_gets(SERVICE, "config/service-defaults", shows="<service>"),
     *_gets(SERVICE, "config/service-defaults/<service>"),
     *_gets(NODE, "internal/ui/summary", shows="<node>"),
+    *_gets(NODE, "timeline?kind=node timeline?node=<node> timeline/checks", shows="<node>"),
+    *_gets(INSTANCE, "timeline?service=<service> timeline?kind=check", shows="<output>"),
+    *_gets(
+        INSTANCE, "timeline/checks?service=<service> timeline/checks?node=<node>", shows="<check>"
+    ),
+    *_gets(KEY, "timeline?prefix=<prefix> timeline?kind=lock&since=1h", shows="<key>"),
+    *_gets(f"{KEY} {SESSION}", "timeline?prefix=<key>", shows="<session_name>"),
+    *_gets(KEY, "stream?topic=timeline", shows="<key>"),
+    *_gets("acl::read", "timeline?kind=acl&limit=1000", shows="<description>"),
     *_gets("", "internal/ui/certificates"),
     *_gets("", "internal/ui/times?index=1 internal/ui/overview"),
     _txn(NODE, "Node", "get", "<node_id>", Node={"Node": "<node>"}),

@@ -146,7 +146,7 @@ async def write_then_read(request: ApiRequest) -> ApiResponse:
 async def test_a_handler_reads_and_writes_in_process(serve: Serve, datacenter: str) -> None:
     route = Route("/v1/mine", api_endpoint(write_then_read), methods=["PUT"])
     elsewhere = Elsewhere(InstantBackend())
-    client = await serve(HttpRoute(route), wants_origin=True, datacenters=elsewhere)
+    client = await serve(HttpRoute(route), datacenters=elsewhere)
     response = await client.put(f"/v1/mine?dc={datacenter}", content=b"body")
     assert response.json() == ["body", datacenter]
     assert response.headers["X-Consul-Index"] != "0"

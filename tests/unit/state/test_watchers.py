@@ -43,6 +43,7 @@ from registry.features.queries.state import (
     ListQueries,
     RunQuery,
 )
+from registry.features.timeline.queries import CheckRecords, ReadTimeline
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
 from registry.state import kv
@@ -120,6 +121,9 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     KvSearch: asked(KvSearch, text=("a", "1"), prefix=PREFIXES, limit=(1, 100)),
     ActionsOfNode: asked(ActionsOfNode, node=NODES[1:]),
     KvCount: asked(KvCount),
+    # Without keys: the readers of a busy one wake only once a second.
+    ReadTimeline: asked(ReadTimeline, kinds=(("check", "lock"), ("service", "leader"))),
+    CheckRecords: asked(CheckRecords, now_ms=(START_MS,), service=("", "web"), node=("", "n1")),
     HeldLocks: asked(HeldLocks, session=("", *(session_id(number) for number in range(1, 5)))),
     SessionInfo: asked(SessionInfo, id=[session_id(number) for number in range(1, 5)]),
     SessionList: asked(SessionList),

@@ -38,6 +38,7 @@ from registry.state.acl.tables import (
     TokenMaker,
     find_token,
     login_key,
+    note_change,
     remove_token,
     save_token,
     with_current_links,
@@ -81,6 +82,7 @@ def all_rules(reader: Reader) -> Iterator[BindingRule]:
 
 
 def store_rule(tx: Transaction, rule: BindingRule) -> None:
+    note_change(tx, _rule_name(rule), find_rule(tx, rule.id), rule)
     _RULES.put(tx, rule, rule.auth_method.lower(), rule.id)
     _RULE_IDS.put(tx, _Owner(rule.auth_method.lower()), rule.id)
     _mark_rule_changed(tx, rule)
@@ -90,6 +92,11 @@ def _remove_rule(tx: Transaction, rule: BindingRule) -> None:
     _RULES.delete(tx, rule.auth_method.lower(), rule.id)
     _RULE_IDS.delete(tx, rule.id)
     _mark_rule_changed(tx, rule)
+    note_change(tx, _rule_name(rule), rule, None)
+
+
+def _rule_name(rule: BindingRule) -> str:
+    return f"binding rule {rule.id} of {rule.auth_method}"
 
 
 def _topic(kind: str, name: str = "") -> Topic:
@@ -123,7 +130,9 @@ class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True)
     def apply(self, tx: Transaction) -> AclAuthMethod | Refused:
         method = self.outcome(tx)
         if isinstance(method, AclAuthMethod):
-            method = tx.with_indexes(method, find_method(tx, method.name))
+            known = find_method(tx, method.name)
+            method = tx.with_indexes(method, known)
+            note_change(tx, f"auth method {method.name}", known, method)
             _METHODS.put(tx, method, method.name.lower())
             tx.mark_changed(_INDEX, _topic("method", method.name), _topic("method"))
         return method
@@ -157,7 +166,8 @@ class DeleteAuthMethod(AclCommand, tag="acl-method-delete", frozen=True, kw_only
     def apply(self, tx: Transaction) -> None:
         while _remove_group(tx, self.name, self.only_local):
             pass
-        if find_method(tx, self.name):
+        if known := find_method(tx, self.name):
+            note_change(tx, f"auth method {known.name}", known, None)
             _METHODS.delete(tx, self.name.lower())
             tx.mark_changed(_INDEX, _topic("method", self.name), _topic("method"))
 

@@ -181,9 +181,9 @@ async def lock_waits(request: ApiRequest) -> ApiResponse:
 async def overview(request: ApiRequest) -> OverviewObject:
     """List problems that no other page shows.
 
-    `Flapping`: checks whose status has changed four times or more in the last ten minutes, as far
-    as the leader remembers. `WaitsForRestart`: settings that have changed in this agent's
-    configuration files since it started, and that need a restart.
+    `Flapping`: checks whose status has changed four times or more in the last ten minutes.
+    `WaitsForRestart`: settings that have changed in this agent's configuration files since it
+    started, and that need a restart.
     """
     request.declare(subjects.of_paths("/v1/health/state/any"))
     query = FlappingChecks(now_ms=time.time_ns() // 1_000_000)

@@ -28,7 +28,7 @@ from registry.state.access.catalog import (
     validate_owner_write,
     writes_node,
 )
-from registry.state.base import AgentRequest, Command, Query, Refused, Transaction, max_index
+from registry.state.base import AgentRequest, Command, Event, Query, Refused, Transaction, max_index
 from registry.state.catalog.commands import delete_service
 from registry.state.catalog.records import fold, get_node, get_service
 from registry.state.tables import Table
@@ -80,6 +80,8 @@ class Sources(msgspec.Struct, frozen=True, kw_only=True):
     services: dict[str, RegistrationSource]
     modify_index: int = 0
 
+
+_REQUESTS: Final = {BEGIN_MAINTENANCE: "requested", END_MAINTENANCE: "end-requested"}
 
 ACTIONS: Final = Table("orders", AgentAction)
 SOURCES: Final = Table("sources", Sources)
@@ -136,12 +138,19 @@ class RequestAction(AgentRequest, tag="order-give", frozen=True, kw_only=True):
         node = get_node(tx, self.node)
         if node is None:
             return Refused(f"there is no node {self.node}", "not-found")
-        if self.service_id and get_service(tx, self.node, self.service_id) is None:
+        service = get_service(tx, self.node, self.service_id) if self.service_id else None
+        if self.service_id and service is None:
             reason = f"there is no service with the id {self.service_id} on {node.node}"
             return Refused(reason, "not-found")
         _store_action(tx, node.node, self.service_id, self.kind, self.reason)
         if self.kind == REMOVE:
             delete_service(tx, self.node, self.service_id)
+        elif self.kind in _REQUESTS:  # the change itself will have the agent as its author
+            name = service.name if service else ""
+            action = _REQUESTS[self.kind]
+            tx.events.append(
+                Event("maintenance", action, "", node.node, name, self.service_id, self.reason)
+            )
         return tx.index
 
 

@@ -12,7 +12,7 @@ from registry.agent.local.anti_entropy import AFTER_EDIT_S, AntiEntropy, scale_f
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
 from registry.errors import NoLeader, RegistryError, Rejected
-from registry.state.base import Command, ReadOptions, Refused
+from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
@@ -161,10 +161,11 @@ async def test_removals(local: LocalState, sync: AntiEntropy, catalog: Catalog) 
     catalog.taken()
     await local.remove_check("a")
     await sync.flush()
-    assert catalog.taken() == [Deregister(node="n1", check_id="a")]
+    origin = WriteOrigin(agent="n1")
+    assert catalog.taken() == [Deregister(node="n1", check_id="a", origin=origin)]
     await local.remove_service("web")
     await sync.flush()
-    assert catalog.taken() == [Deregister(node="n1", service_id="web")]
+    assert catalog.taken() == [Deregister(node="n1", service_id="web", origin=origin)]
     assert (list(await catalog.services()), list(await catalog.checks())) == ([], ["node"])
     await sync.flush()
     assert catalog.taken() == []

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import pytest
-
-from registry.features.console.state import flapping
 from registry.features.console.state.flapping import (
-    CHANGES_MIN,
-    WINDOW_MS,
     FlappingCheck,
     FlappingChecks,
 )
 from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.history import FLAPPING_CHANGES_MIN as CHANGES_MIN
+from registry.state.catalog.history import FLAPPING_WINDOW_MS as WINDOW_MS
 from registry.state.txn import CheckOperation, KvOperation, Txn
 from registry.values.catalog import Check
-from support.state import START_MS, Replica
+from support.state import Replica, newest_replica
 
 MINUTE = 60_000
 
@@ -30,12 +27,12 @@ def change_status(replica: Replica, check_id: str, changes: int, *, apart_ms: in
 
 def found(replica: Replica) -> list[FlappingCheck]:
     query = FlappingChecks(now_ms=replica.now_ms)
-    answer: list[FlappingCheck] = query.find(replica.machine, "")[1]
+    answer: list[FlappingCheck] = replica.ask(query)
     return answer
 
 
 def test_a_check_flaps_from_the_fourth_change_on() -> None:
-    replica = Replica()
+    replica = newest_replica()
     change_status(replica, "calm", CHANGES_MIN - 1)
     began = replica.now_ms + MINUTE
     change_status(replica, "Wild", CHANGES_MIN)
@@ -47,7 +44,7 @@ def test_a_check_flaps_from_the_fourth_change_on() -> None:
 
 
 def test_slow_changes_and_old_ones_do_not_count() -> None:
-    replica = Replica()
+    replica = newest_replica()
     change_status(replica, "slow", 20, apart_ms=WINDOW_MS // 3)
     assert found(replica) == []
     change_status(replica, "quick", 5, apart_ms=1)
@@ -57,7 +54,7 @@ def test_slow_changes_and_old_ones_do_not_count() -> None:
 
 
 def test_a_write_with_the_same_status_does_not_count() -> None:
-    replica = Replica()
+    replica = newest_replica()
     for output in "abcdefgh":
         check = Check(check_id="c", name="c", status="passing", output=output)
         replica.apply(Register(node="n", address="10.0.0.1", checks=(check,)))
@@ -65,7 +62,7 @@ def test_a_write_with_the_same_status_does_not_count() -> None:
 
 
 def test_a_refused_command_does_not_count() -> None:
-    replica = Replica()
+    replica = newest_replica()
     change_status(replica, "c", 0)
     bad = Check(check_id="x", name="x", service_id="none")
     for number in range(10):
@@ -75,7 +72,7 @@ def test_a_refused_command_does_not_count() -> None:
 
 
 def test_a_failed_transaction_does_not_count() -> None:
-    replica = Replica()
+    replica = newest_replica()
     change_status(replica, "c", 0)
     fails = KvOperation(verb="check-index", key=b"none", index=1)
     for number in range(10):
@@ -86,16 +83,17 @@ def test_a_failed_transaction_does_not_count() -> None:
 
 
 def test_a_deleted_check_is_not_listed() -> None:
-    replica = Replica()
+    replica = newest_replica()
     change_status(replica, "c", 9)
     replica.apply(Deregister(node="N1"))
     assert found(replica) == []
 
 
-def test_the_number_of_remembered_checks_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(flapping, "CHECKS_MAX", 2)
-    replica = Replica()
-    for check_id in "abc":
-        change_status(replica, check_id, 5, apart_ms=1)
-    assert [check.check_id for check in found(replica)] == ["b", "c"]
-    assert found(replica)[0].since_ms > START_MS
+def test_a_check_that_has_calmed_down_can_flap_again() -> None:
+    replica = newest_replica()
+    change_status(replica, "c", 5, apart_ms=1)
+    replica.now_ms += WINDOW_MS
+    change_status(replica, "c", 1, apart_ms=1)
+    assert found(replica) == []
+    change_status(replica, "c", 1, apart_ms=1)
+    assert [check.changes for check in found(replica)] == [4]

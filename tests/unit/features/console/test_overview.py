@@ -12,6 +12,7 @@ from registry.server.peers.calls import AutopilotCall
 from registry.state.topics import kv_topic
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
+from support.state import newest_replica
 from support.waiting import until
 
 
@@ -26,7 +27,8 @@ async def test_times_show_when_a_key_was_changed(serve: Any) -> None:
 
 
 async def test_the_overview_has_flapping_checks_and_pending_restarts(serve: Any) -> None:
-    server: HttpServer = await serve(pending_restart=("ports.http",))
+    backend = InstantBackend(newest_replica().machine)
+    server: HttpServer = await serve(backend=backend, pending_restart=("ports.http",))
     async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         for number in range(6):
             status = ("passing", "critical")[number % 2]

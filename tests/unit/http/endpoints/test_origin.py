@@ -23,9 +23,9 @@ class RecordingBackend(InstantBackend):
 TXN = [{"KV": {"Verb": "set", "Key": "a", "Value": "MQ=="}}]
 
 
-async def writes(wants_origin: bool, query: str) -> list[WriteOrigin | None]:
+async def writes(query: str) -> list[WriteOrigin | None]:
     backend = RecordingBackend()
-    facade = make_facade(backend=backend, wants_origin=wants_origin)
+    facade = make_facade(backend=backend)
     async with (
         serving(facade) as server,
         plain_client(f"http://127.0.0.1:{server.port}") as client,
@@ -40,17 +40,12 @@ async def writes(wants_origin: bool, query: str) -> list[WriteOrigin | None]:
 
 
 @pytest.mark.parametrize(
-    ("wants_origin", "query", "expected"),
-    [
-        (False, "", None),
-        (False, "?reason=", None),
-        (False, "?reason=new%20port", WriteOrigin("127.0.0.1", "new port")),
-        (True, "", WriteOrigin("127.0.0.1", "")),
-    ],
-    ids=["nobody asks", "empty", "reason", "a plugin asks"],
+    ("query", "reason"),
+    [("", ""), ("?reason=", ""), ("?reason=new%20port", "new port")],
+    ids=["none", "empty", "reason"],
 )
-async def test_origin(wants_origin: bool, query: str, expected: WriteOrigin | None) -> None:
-    assert await writes(wants_origin, query) == [expected] * 3
+async def test_origin(query: str, reason: str) -> None:
+    assert await writes(query) == [WriteOrigin("127.0.0.1", reason)] * 3
 
 
 async def test_a_too_long_reason_is_rejected() -> None:

@@ -1,0 +1,296 @@
+"""`/v1/timeline`: the entries of the timeline, and the histories of checks."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from msgspec.structs import replace
+
+from registry.errors import PermissionDenied
+from registry.features.timeline.queries import (
+    LAST,
+    CheckRecord,
+    CheckRecords,
+    ReadTimeline,
+    TimelinePage,
+)
+from registry.features.timeline.storage import Entry, Position
+from registry.http import subjects
+from registry.http.api import ApiRequest, ReadResponse, Routes, encode_json
+from registry.http.endpoints.stream_topics import Item
+from registry.http.long_responses import set_list
+from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
+from registry.http.params import READ, parse_uint
+from registry.http.reads import ask, read_response
+from registry.http.schemas.views import View
+from registry.values.durations import parse_duration
+
+routes = Routes(is_namespaced=True)
+
+KINDS: Final = (
+    *("check", "service", "node", "maintenance", "key", "lock"),
+    *("member", "leader", "acl", "restore"),
+)
+LIMIT: Final = 100
+LIMIT_MAX: Final = 1000
+
+_PATH: Final = "/v1/timeline"
+_STATES: Final = ("passing", "warning", "critical", "any")
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_YEAR_9999_MS: Final = 253_370_764_800_000
+_ID: Final = r"([0-9]{1,18})-([0-9]{1,9})"
+
+
+class AuthorObject(View, frozen=True, omit_defaults=True):
+    """`Description` is that of the token, and names the agent or plugin that has used it."""
+
+    description: str = ""
+    accessor_id: str = ""
+    address: str = ""
+
+
+class TimelineEntryObject(View, frozen=True, omit_defaults=True):
+    """One change. With `Count`, it stands for so many since `FirstTime`, and describes the last.
+
+    `Prefix`: it is about keys that start with `Key`. Empty fields are left out.
+    """
+
+    id: str
+    index: int
+    time: str
+    kind: str
+    action: str
+    previous: str = ""
+    node: str = ""
+    service: str = ""
+    service_id: str = ""
+    check_id: str = ""
+    key: str = ""
+    prefix: bool = False
+    name: str = ""
+    output: str = ""
+    author: AuthorObject | None = None
+    reason: str = ""
+    count: int = 0
+    first_time: str = ""
+
+
+class TimelineObject(View, frozen=True):
+    entries: list[TimelineEntryObject]
+    more: bool
+
+
+class CheckHistoryObject(View, frozen=True, omit_defaults=True):
+    """`Since` and `Availability` are missing until a check from an older version changes."""
+
+    node: str
+    check_id: str
+    service_id: str
+    service: str
+    status: str
+    changes: int
+    flapping: bool
+    since: str = ""
+    availability: float | None = None
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def _time_text(time_ms: int) -> str:
+    at = _EPOCH + timedelta(milliseconds=min(max(time_ms, 0), _YEAR_9999_MS))
+    return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def _parse_time(text: str) -> int:
+    """Milliseconds since 1970, of a time in RFC 3339 or of a duration before now."""
+    if ":" not in text:
+        if (duration_ns := parse_duration(text)) < 0:
+            raise ValueError("negative")
+        return _now_ms() - duration_ns // 1_000_000
+    at = datetime.fromisoformat(text.replace(" ", "+"))  # an unescaped "+" arrives as a space
+    if at.tzinfo is None:
+        raise ValueError("no time zone")
+    return (at - _EPOCH) // timedelta(milliseconds=1)
+
+
+def _parse_id(text: str) -> Position:
+    if (found := re.fullmatch(_ID, text)) is None:
+        raise ValueError("not an ID")
+    return int(found[1]), int(found[2])
+
+
+def _parse_kinds(text: str) -> tuple[str, ...]:
+    kinds = tuple(dict.fromkeys(text.split(",")))
+    if not set(kinds) <= set(KINDS):
+        raise ValueError("unknown")
+    return kinds
+
+
+def _parse_limit(text: str) -> int:
+    if not 1 <= (limit := parse_uint(text)) <= LIMIT_MAX:
+        raise ValueError("out of range")
+    return limit
+
+
+def _parse_state(text: str) -> str:
+    if text not in _STATES:
+        raise ValueError("unknown")
+    return "" if text == "any" else text
+
+
+def _invalid(name: str, remedy: str) -> ErrorResponse:
+    return ErrorResponse(400, f'Invalid {name} "…": use {remedy}')
+
+
+def _time_parameter(name: str, about: str) -> Parsed[int]:
+    forms = "a duration such as 10m, or a time such as 2025-01-31T12:00:00Z"
+    schema = {"type": "string", "examples": ["10m", "2025-01-31T12:00:00Z"]}
+    invalid = _invalid(name, forms)
+    return Parsed(name, f"{about}: {forms}.", schema, parse=_parse_time, invalid=invalid)
+
+
+def _id_parameter(name: str, about: str) -> Parsed[Position]:
+    schema = {"type": "string", "pattern": f"^{_ID}$"}
+    return Parsed(name, about, schema, parse=_parse_id, invalid=_invalid(name, "an entry's ID"))
+
+
+_SINCE: Final = _time_parameter("since", "Only changes from then on")
+_UNTIL: Final = _time_parameter("until", "Only changes until then")
+_BEFORE: Final = _id_parameter("before", "Only entries before the one with this `ID`.")
+_AFTER: Final = _id_parameter("after", "The first entries after the one with this `ID`.")
+_SERVICE: Final = Parameter("service", "Only those of the service with this name.")
+_NODE: Final = Parameter("node", "Only those of this node.")
+_PREFIX: Final = Parameter(
+    "prefix", "Only keys and locks with this prefix; with `service` or `node`, those in addition."
+)
+_KIND: Final = Parsed(
+    "kind",
+    f"Only these kinds, separated by commas: {', '.join(KINDS)}.",
+    {"type": "string", "examples": ["check,key"]},
+    parse=_parse_kinds,
+    invalid=_invalid("kind", f"some of {', '.join(KINDS)}"),
+)
+_LIMIT: Final = Parsed(
+    "limit",
+    f"The most entries to return, {LIMIT} by default.",
+    {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX},
+    parse=_parse_limit,
+    invalid=_invalid("limit", f"1 to {LIMIT_MAX}"),
+)
+_STATE: Final = Parsed(
+    "state",
+    "Only checks with this status.",
+    one_of(*_STATES),
+    parse=_parse_state,
+    invalid=_invalid("state", f"one of {', '.join(_STATES)}"),
+)
+
+
+def _entry_view(entry: Entry) -> TimelineEntryObject:
+    is_folded = entry.count > 1
+    return TimelineEntryObject.of(
+        entry,
+        id=f"{entry.index}-{entry.sequence}",
+        time=_time_text(entry.time_ms),
+        key=entry.key.decode("utf-8", "replace"),
+        prefix=entry.is_prefix,
+        author=AuthorObject.of(entry.author) if entry.author else None,
+        count=entry.count if is_folded else 0,
+        first_time=_time_text(entry.first_ms) if is_folded else "",
+    )
+
+
+def _views(request: ApiRequest, page: TimelinePage) -> list[TimelineEntryObject]:
+    """The entries, except those about things that `block_endpoints` covers."""
+    paths = request.subjects
+    return [
+        _entry_view(each) for each in page.entries if not paths or paths.allows(_subjects(each))
+    ]
+
+
+def _subjects(entry: Entry) -> list[subjects.Subject]:
+    """The paths of the endpoints that show the same things as the entry."""
+    if entry.kind in ("key", "lock"):
+        return subjects.of_key(entry.key)
+    if entry.kind == "acl":
+        return [subjects.Subject("/v1/acl/", is_prefix=True)]
+    return _catalog_subjects(entry.service, entry.node)
+
+
+def _catalog_subjects(service: str, node: str) -> list[subjects.Subject]:
+    of_service = subjects.of_service(service) if service else []
+    return of_service + (subjects.of_node(node) if node else [])
+
+
+@routes.get(_PATH, *READ, _SINCE, _UNTIL, _SERVICE, _NODE, _PREFIX, _KIND, _LIMIT, _BEFORE, _AFTER)
+async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
+    """List what has changed, when, and who changed it.
+
+    The oldest entry comes first. Without `after`, these are the newest entries, and `More` means
+    that there are older ones; with it, that there are newer ones. The token sees the entries of
+    what it may read. `Author` needs acl read, except for the token's own changes. The topic
+    `timeline` of `/v1/stream` sends the same entries.
+    """
+    until_ms = _UNTIL.of(request)
+    query = ReadTimeline(
+        limit=_LIMIT.of(request) or LIMIT,
+        after=_AFTER.of(request),
+        before=_BEFORE.of(request) or LAST,
+        since_ms=_SINCE.of(request) or 0,
+        until_ms=LAST[0] if until_ms is None else until_ms,
+        kinds=_KIND.of(request) or (),
+        service=_SERVICE.of(request),
+        node=_NODE.of(request),
+        prefix=_PREFIX.bytes_of(request) or None,
+    )
+    request.declare(_catalog_subjects(query.service, query.node))
+    request.declare(subjects.of_key(query.prefix) if query.prefix else ())
+    meta = await ask(request, query)
+    page: TimelinePage = meta.value
+    return read_response(query, meta, TimelineObject(_views(request, page), page.has_more))
+
+
+async def feed(request: ApiRequest, after: int | None) -> AsyncIterator[tuple[int, Item]]:
+    """The topic `timeline` of `/v1/stream`. The key of an item is the `ID` of its entry."""
+    if request.subjects is not None and not request.subjects.allows(subjects.of_paths(_PATH)):
+        raise PermissionDenied
+    query = ReadTimeline(limit=LIMIT, after=None if after is None else (after, LAST[1]))
+    while True:
+        page: TimelinePage = (await ask(request, query, at_once=True)).value
+        for view in _views(request, page):
+            yield view.index, (encode_json(view.id), encode_json(view))
+        if after is None or not page.has_more:
+            return
+        query = replace(query, after=page.entries[-1].position)
+
+
+def _history_view(record: CheckRecord) -> CheckHistoryObject:
+    return CheckHistoryObject.of(
+        record,
+        service=record.service_name,
+        flapping=record.is_flapping,
+        since="" if record.since_ms is None else _time_text(record.since_ms),
+    )
+
+
+@routes.get("/v1/timeline/checks", *READ, _SERVICE, _NODE, _STATE)
+async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
+    """List checks with the time of their last change of status, and their availability.
+
+    `Availability` is the share of the last day in which the check was not critical. `Changes`
+    counts those of the last hour, up to 50. `Flapping` means four changes or more in ten minutes.
+    The checks of a service include those of its nodes.
+    """
+    service, node, state = _SERVICE.of(request), _NODE.of(request), _STATE.of(request) or ""
+    request.declare(_catalog_subjects(service, node) or subjects.of_paths("/v1/health/state/any"))
+    query = CheckRecords(now_ms=_now_ms(), service=service, node=node, state=state)
+    meta = await ask(request, query, takes_pages=True)
+    response = read_response(query, meta, list[CheckHistoryObject]())
+    await set_list(response, meta.value, _history_view, None)
+    return response

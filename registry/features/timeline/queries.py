@@ -1,0 +1,224 @@
+"""Reads of the timeline and of the histories of checks, filtered by the reader's permissions."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Generator, Iterable, Iterator
+from itertools import islice, takewhile
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.features.timeline.storage import TOPIC, Entry, Position, kind_topic, runs
+from registry.state.access import any_token, has_permission, rows_where, unfiltered
+from registry.state.access.catalog import may_read_check
+from registry.state.base import Listing, Query, max_index
+from registry.state.catalog.history import HOUR_MS, history_of
+from registry.state.catalog.records import (
+    CHECKS,
+    CHECKS_BY_STATE,
+    checks_of_instance,
+    checks_of_node,
+    fold,
+    get_check,
+    instances_of,
+    node_level_checks,
+)
+from registry.state.topics import Topic, table_topic
+from registry.storage.store import Reader
+from registry.values.catalog import Check
+
+FIRST: Final[Position] = (0, 0)
+LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)
+
+_KEY_KINDS: Final = ("key", "lock")
+
+
+class TimelinePage(msgspec.Struct, frozen=True):
+    entries: list[Entry]  # oldest first
+    has_more: bool
+
+
+class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
+    """The first `limit` entries behind `after`, or without it the last ones: a `TimelinePage`.
+
+    With `prefix` and also `service` or `node`, an entry has to match only one of the two. The index
+    is that of the last entry. Readers of a folded entry wake at most once a second.
+    """
+
+    limit: int = 100
+    after: Position | None = None
+    before: Position = LAST
+    since_ms: int = 0
+    until_ms: int = LAST[0]
+    kinds: tuple[str, ...] = ()
+    service: str = ""
+    node: str = ""
+    prefix: bytes | None = None
+
+    filtered_by = ("key", "node", "service", "acl", "operator")
+    authorize = any_token
+    visible = unfiltered
+
+    def listed_prefixes(self) -> list[bytes]:
+        is_of_catalog = self.prefix is None and (self.service or self.node)
+        has_keys = not self.kinds or not set(self.kinds).isdisjoint(_KEY_KINDS)
+        return [self.prefix or b""] if has_keys and not is_of_catalog else []
+
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        # Otherwise the header would tell whether a guessed name has entries.
+        is_selective = bool(self.service or self.node or self.prefix)
+        return is_selective and self.may_hide(permissions)
+
+    def run(self, reader: Reader) -> tuple[int, TimelinePage]:
+        return self.run_as(ALL_PERMISSIONS, reader)
+
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TimelinePage]:
+        shown = (_shown(permissions, entry) for entry in self._in_order(reader))
+        found = list(islice(filter(None, shown), self.limit + 1))
+        entries = found[: self.limit]
+        if self.after is None:
+            entries.reverse()
+        index = entries[-1].index if entries else 0
+        return index, TimelinePage(entries, len(found) > self.limit)
+
+    def _kinds(self) -> tuple[str, ...]:
+        only_keys = self.prefix is not None and not (self.service or self.node)
+        return self.kinds or (_KEY_KINDS if only_keys else ())
+
+    def _in_order(self, reader: Reader) -> Iterator[Entry]:
+        """The entries that fit, from the end at which the page begins."""
+        reverse, kinds = self.after is None, self._kinds()
+        found = runs(reader, kinds, self.after or FIRST, self.before, reverse=reverse)
+        if reverse:
+            found = (takewhile(lambda entry: entry.time_ms >= self.since_ms, run) for run in found)
+        merged = heapq.merge(*found, key=lambda entry: entry.position, reverse=reverse)
+        return filter(self._fits, merged)
+
+    def _fits(self, entry: Entry) -> bool:
+        if self.kinds and entry.kind not in self.kinds:
+            return False
+        if entry.time_ms < self.since_ms or (entry.first_ms or entry.time_ms) > self.until_ms:
+            return False
+        prefix = self.prefix
+        if entry.kind in _KEY_KINDS:
+            if prefix is None:
+                return not (self.service or self.node)
+            return entry.key.startswith(prefix) or (
+                entry.is_prefix and prefix.startswith(entry.key)
+            )
+        if not (self.service or self.node):
+            return prefix is None
+        wanted = (self.service, entry.service), (self.node, entry.node)
+        return all(fold(name) == fold(found) for name, found in wanted if name)
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return tuple(map(kind_topic, self._kinds())) or (TOPIC,)
+
+
+def _shown(permissions: Permissions, entry: Entry) -> Entry | None:
+    """The entry without the fields that the token may not see, or None if it is hidden."""
+    if permissions is ALL_PERMISSIONS:
+        return entry
+    if not _may_read(permissions, entry):
+        return None
+    if entry.kind == "lock" and not has_permission(permissions, "session", entry.node, "read"):
+        entry = replace(entry, node="", name="")
+    author = entry.author
+    is_own = author and author.accessor_id and author.accessor_id == permissions.accessor
+    if author and not is_own and not has_permission(permissions, "acl", "", "read"):
+        entry = replace(entry, author=None)
+    return entry
+
+
+def _may_read(permissions: Permissions, entry: Entry) -> bool:
+    if entry.kind in _KEY_KINDS:
+        return permissions.allows("key", entry.key, "read") and not (
+            entry.is_prefix and permissions.hides_some("key", entry.key)
+        )
+    if not (entry.node or entry.service):
+        return permissions.allows("acl" if entry.kind == "acl" else "operator", "", "read")
+    names = ("node", entry.node), ("service", entry.service)
+    return all(permissions.allows(resource, name, "read") for resource, name in names if name)
+
+
+class CheckRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """A check with its history. `since_ms` and `availability` are None if it has none yet."""
+
+    node: str
+    check_id: str
+    service_id: str
+    service_name: str
+    status: str
+    since_ms: int | None
+    availability: float | None
+    changes: int  # in the last hour
+    is_flapping: bool
+
+
+class CheckRecords(Listing, tag="timeline-checks", frozen=True, kw_only=True):
+    """The checks that match all given fields, as of `now_ms`.
+
+    The checks of a service include those of its nodes.
+    """
+
+    now_ms: int
+    service: str = ""
+    node: str = ""
+    state: str = ""
+
+    waits_for = (table_topic("checks"), table_topic("services"))
+    filtered_by = ("node", "service")
+    visible = rows_where(may_read_check)
+    authorize = any_token
+
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return bool(self.service or self.node) and self.may_hide(permissions)
+
+    def rows(self, reader: Reader) -> Generator[CheckRecord, None, int]:
+        return self.rows_as(ALL_PERMISSIONS, reader)
+
+    def rows_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> Generator[CheckRecord, None, int]:
+        for check in self._checks(permissions, reader):
+            fits = self.state in ("", check.status) and fold(self.node) in ("", fold(check.node))
+            if fits and may_read_check(permissions, check):
+                yield self._record(reader, check)
+        return max_index(reader, "checks", "services")
+
+    def _checks(self, permissions: Permissions, reader: Reader) -> Iterable[Check]:
+        if self.service:
+            return _checks_of_service(permissions, reader, self.service)
+        if self.node:
+            return checks_of_node(reader, self.node)
+        if self.state:
+            pointers = CHECKS_BY_STATE.scan(reader, self.state)
+            return filter(None, (get_check(reader, each.node, each.id) for each in pointers))
+        return CHECKS.scan(reader)
+
+    def _record(self, reader: Reader, check: Check) -> CheckRecord:
+        history, now_ms = history_of(reader, check), self.now_ms
+        return CheckRecord(
+            node=check.node,
+            check_id=check.check_id,
+            service_id=check.service_id,
+            service_name=check.service_name,
+            status=check.status,
+            since_ms=history.since_ms if history else None,
+            availability=history.availability(check.status, now_ms) if history else None,
+            changes=len(history.changes_within(HOUR_MS, now_ms)) if history else 0,
+            is_flapping=bool(history and history.is_flapping(now_ms)),
+        )
+
+
+def _checks_of_service(permissions: Permissions, reader: Reader, name: str) -> Iterator[Check]:
+    last_node = None
+    for service in instances_of(reader, name):
+        # The checks of a node would tell where a hidden service runs.
+        if permissions.allows("service", service.name, "read"):
+            if fold(service.node) != last_node:
+                yield from node_level_checks(reader, last_node := fold(service.node))
+            yield from checks_of_instance(reader, service)

@@ -1,0 +1,199 @@
+"""Turns the changes of a command into entries of the timeline, as a part of that command.
+
+A write that changes nothing, the renewal of a session and a new output of a check leave no entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from registry.agent.local.maintenance import is_maintenance_id
+from registry.features.timeline.storage import BUSY, Author, Entry, Source, Writer
+from registry.state.access import servers_only
+from registry.state.acl.tables import find_token
+from registry.state.base import Command, Event, Transaction, WriteOrigin
+from registry.state.catalog.records import get_node
+from registry.state.kv import KvEntry
+from registry.state.level import HISTORY_LEVEL, has_level
+from registry.state.sessions import find_session
+from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service
+from registry.values.session import Session
+
+#: Longer outputs and keys are cut, in characters and bytes. Other texts are cut at half of this.
+OUTPUT_MAX: Final = 512
+_KEY_MAX: Final = 512
+_TEXT_MAX: Final = 256
+
+#: Entries per window from which on a source is busy. Wider sources have higher limits, so that the
+#: narrowest one that covers the noise is busy first.
+SUBJECT_LIMIT: Final = 10  # one key, check, instance or node
+FOLDER_LIMIT: Final = 50  # the keys directly in a folder
+_TREE_LIMITS: Final = ((2, 100), (1, 200), (0, 1000))  # all keys below a folder, by its depth
+
+_NO_ORIGIN: Final = WriteOrigin()
+
+
+class RecordEvent(Command, tag="timeline-event", frozen=True, kw_only=True):
+    """Add an entry for something that no command does, such as an election."""
+
+    kind: str
+    action: str
+    node: str = ""
+
+    level = HISTORY_LEVEL
+    authorize = servers_only
+
+    def apply(self, tx: Transaction) -> None:
+        tx.events.append(Event(self.kind, self.action, node=self.node))
+
+
+def after_command(tx: Transaction) -> None:
+    """Record the changes of the current command."""
+    if not (tx.key_changes or tx.catalog_changes or tx.events) or not has_level(tx, HISTORY_LEVEL):
+        return
+    writer, origin, sequence = Writer.of(tx), tx.origin or _NO_ORIGIN, 0
+    if tx.catalog_changes or tx.events:
+        for entry, lane in _other_entries(tx):
+            subject = f"{entry.kind}\0{entry.node}\0{entry.service_id}\0{entry.check_id}"
+            is_foldable = entry.kind in ("check", "service", "node", "member")
+            sources = [(subject.encode(), SUBJECT_LIMIT, None)] if is_foldable else []
+            writer.add(tx, _completed(tx, entry, origin, sequence), sources, lane)
+            sequence += 1
+    for key, old, new in tx.key_changes:
+        for kind, action in _key_actions(old, new):
+            is_tree = old is new
+            _record_key(tx, writer, origin, (kind, action, sequence), key, new, is_tree=is_tree)
+            sequence += 1
+
+
+def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin, sequence: int) -> Entry:
+    entry.index, entry.sequence, entry.time_ms = tx.index, sequence, tx.now_ms
+    entry.reason = (entry.reason or origin.reason)[:_TEXT_MAX]
+    entry.name = entry.name[:_TEXT_MAX]
+    entry.author = _author(tx, origin)
+    return entry
+
+
+def _author(tx: Transaction, origin: WriteOrigin) -> Author | None:
+    """The sender of the command; None for the leader itself."""
+    if origin is _NO_ORIGIN:
+        return None
+    token = find_token(tx, origin.accessor) if origin.accessor else None
+    name, address = origin.identity, origin.client
+    if origin.agent:
+        node = get_node(tx, origin.agent)
+        name, address = f"agent {origin.agent}", node.address if node else ""
+    description = token.description if token else ""
+    text = f"{name} ({description})" if name and description else name or description
+    return Author(text[:_TEXT_MAX], origin.accessor, address[:_TEXT_MAX])
+
+
+# Keys and locks
+
+_WRITTEN, _DELETED = ("key", "written"), ("key", "deleted")
+_ACQUIRED, _RELEASED = ("lock", "acquired"), ("lock", "released")
+
+
+def _key_actions(old: KvEntry | None, new: KvEntry | None) -> tuple[tuple[str, str], ...]:
+    """The kind and action of each entry. A value that comes with a lock has none of its own."""
+    holder = old.session if old else ""
+    if new is None:
+        return (_RELEASED, _DELETED) if holder else (_DELETED,)
+    if new.session == holder:
+        return (_WRITTEN,)
+    return (_ACQUIRED,) if new.session else (_RELEASED,)
+
+
+def _record_key(
+    tx: Transaction,
+    writer: Writer,
+    origin: WriteOrigin,
+    what: tuple[str, str, int],
+    key: bytes,
+    new: KvEntry | None,
+    *,
+    is_tree: bool,
+) -> None:
+    kind, action, sequence = what
+    # Each author has its own sources: a program cannot hide the edit of a person.
+    who = f"{kind}\0{origin.accessor}\0{origin.client}\0{origin.identity}\0".encode()
+    is_prefix, key = is_tree or len(key) > _KEY_MAX, key[:_KEY_MAX]
+    sources = []
+    for source in _key_sources(who + b"*" if is_prefix else who, key):
+        if kind == "key" and writer.grow(
+            tx, source[0], action, sequence, origin.reason[:_TEXT_MAX]
+        ):
+            return
+        sources.append(source)
+    entry = Entry(kind, action, key=key, is_prefix=is_prefix)
+    if action == "acquired" and new and isinstance(held := find_session(tx, new.session), Session):
+        entry.node, entry.name = held.node, held.name
+    writer.add(tx, _completed(tx, entry, origin, sequence), sources)
+
+
+def _key_sources(who: bytes, key: bytes) -> Iterator[Source]:
+    """The sources of a change of a key, the narrowest first."""
+    yield who + b"k" + key, SUBJECT_LIMIT, None
+    folder = key[: key.rfind(b"/") + 1]
+    yield who + b"f" + folder, FOLDER_LIMIT, folder
+    parts = key.split(b"/", 2)
+    for depth, limit in _TREE_LIMITS:
+        if depth < len(parts):
+            tree = b"/".join((*parts[:depth], b""))
+            yield who + b"t" + tree, limit, tree
+
+
+# The catalog, and events
+
+
+def _other_entries(tx: Transaction) -> Iterator[tuple[Entry, str]]:
+    """Each entry with its lane, which is "" for that of its kind."""
+    removed = {_owner(old) for old, new in tx.catalog_changes if not new and type(old) is not Check}
+    for old, new in tx.catalog_changes:
+        record = new or old
+        if type(record) is Service:
+            entry = Entry("service", _registration(old, new), node=record.node)
+            entry.service, entry.service_id = record.name, record.id
+            yield entry, ""
+        elif type(record) is Node:
+            yield Entry("node", _registration(old, new), node=record.node), ""
+        elif old and new and old.status == new.status:
+            continue
+        elif record.check_id == SERF_CHECK_ID:
+            action = "left" if new is None else "joined" if new.status == PASSING else "failed"
+            yield Entry("member", action, node=record.node), ""
+        elif new is None and _owner(old) in removed:
+            continue  # the entry of its service or node says it
+        elif found := _check_entry(record, old, new):
+            yield found, ""
+    for event in tx.events:
+        entry = Entry(event.kind, event.action, name=event.name, reason=event.reason)
+        entry.node, entry.service, entry.service_id = event.node, event.service, event.service_id
+        yield entry, BUSY if event.is_routine else ""
+
+
+def _owner(record: Any) -> tuple[str, str]:
+    """The node and service id of a node, of a service, or of the owner of a check."""
+    service_id = record.id if type(record) is Service else getattr(record, "service_id", "")
+    return record.node.lower(), service_id.lower()
+
+
+def _registration(old: object, new: object) -> str:
+    return "registered" if old is None else "deregistered" if new is None else "changed"
+
+
+def _check_entry(check: Check, old: Check | None, new: Check | None) -> Entry | None:
+    """The entry for a new status. A check that is passing from the start has none."""
+    if is_maintenance_id(check.check_id):
+        entry = Entry("maintenance", "enabled" if new else "disabled")
+        entry.reason = new.notes if new else ""
+    elif old is None and check.status == PASSING:
+        return None
+    else:
+        entry = Entry("check", new.status[:_TEXT_MAX] if new else "deregistered")
+        entry.check_id, entry.name = check.check_id, check.name
+        entry.previous = old.status[:_TEXT_MAX] if old else ""
+        entry.output = new.output[:OUTPUT_MAX] if new else ""
+    entry.node, entry.service, entry.service_id = check.node, check.service_name, check.service_id
+    return entry

@@ -1,0 +1,296 @@
+"""Stores the entries of the timeline, so that noise cannot push out the rare ones.
+
+    timeline        lane, position -> Entry
+    timeline-lanes  "all"          -> Lanes     the size of each lane
+    timeline-rates  slot           -> _Rate     the number of recent entries of a source
+    timeline-folds  source         -> Fold      the entry that grows while its source is busy
+
+Each kind of entry has a *lane* with its own budget. An entry has *sources*, such as its key and the
+folders above it, each with a limit of entries per `WINDOW_MS`. A source above its limit is *busy*:
+its changes are folded into one entry per window, which ends in the lane `BUSY`. A folded change
+counts for no other source, so a busy key does not make its folder busy. It costs one row write.
+
+The constants here are a part of `apply`. A change of one needs a feature level.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from registry.state.base import Transaction
+from registry.state.tables import Table, rows_under
+from registry.state.topics import Topic, feed_topic
+from registry.storage.keys import STATE, encode_parts
+from registry.storage.store import Reader, prefix_stop
+
+AGE_MS_MAX: Final = 7 * 24 * 3_600_000
+WINDOW_MS: Final = 10 * 60_000
+
+BUSY: Final = "busy"
+#: The number of entries in a lane. Other lanes have `_BUDGET`.
+BUDGETS: Final = {"check": 10_000, "service": 10_000, "key": 10_000, "member": 5_000, BUSY: 5_000}
+_BUDGET: Final = 2_000
+#: Entries that are removed together. A lane exceeds its budget by less than this.
+TRIMMED_AT_ONCE: Final = 64
+
+#: Every read sorts the folds. The entries of further busy sources go into `BUSY` one by one.
+FOLDS_MAX: Final = 128
+#: Sources are hashed to this many rows, which need no removal. A collision restarts a count.
+_RATE_SLOTS: Final = 16_384
+_TIDY_EVERY_MS: Final = 60_000
+
+#: Touched by each new entry.
+TOPIC: Final = feed_topic("timeline")
+
+#: The index of a command, and the number of an entry within it.
+Position = tuple[int, int]
+
+#: The name of a source, its limit, and the prefix of its keys if it is a folder.
+Source = tuple[bytes, int, bytes | None]
+
+
+class Author(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    description: str = ""
+    accessor_id: str = ""
+    address: str = ""
+
+
+class Entry(msgspec.Struct, gc=False, array_like=True, omit_defaults=True):
+    """One change, or `count` changes since `first_ms`, of which it describes the last."""
+
+    kind: str
+    action: str
+    index: int = 0
+    sequence: int = 0
+    time_ms: int = 0
+    author: Author | None = None
+    key: bytes = b""
+    is_prefix: bool = False  # it is about keys that start with `key`
+    count: int = 0
+    first_ms: int = 0
+    reason: str = ""
+    node: str = ""
+    service: str = ""
+    service_id: str = ""
+    name: str = ""
+    check_id: str = ""
+    previous: str = ""
+    output: str = ""
+
+    @property
+    def position(self) -> Position:
+        return self.index, self.sequence
+
+
+class Fold(msgspec.Struct, array_like=True):
+    """A busy source. `entry` is None until its first change in this window."""
+
+    opened_ms: int
+    limit: int
+    entry: Entry | None = None
+
+
+class Lane(msgspec.Struct, array_like=True):
+    count: int = 0
+    #: No entry has a lower position. Scans begin here, behind the rows that were deleted.
+    start: bytes = b""
+
+
+class Lanes(msgspec.Struct, array_like=True):
+    by_name: dict[str, Lane] = {}
+    tidied_ms: int = 0
+
+
+class _Rate(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    checksum: int  # of the source's name
+    began_ms: int
+    count: int
+
+
+_ENTRIES: Final = STATE + encode_parts("timeline")
+_FOLDS: Final = STATE + encode_parts("timeline-folds")
+_RATES: Final = STATE + encode_parts("timeline-rates")
+_LANES: Final = Table("timeline-lanes", Lanes)
+_LANES_KEY: Final = _LANES.key("all")
+
+_pack_position = struct.Struct(">QI").pack
+_encode = msgspec.msgpack.Encoder().encode
+_decode_entry = msgspec.msgpack.Decoder(Entry).decode
+_decode_fold = msgspec.msgpack.Decoder(Fold).decode
+_decode_rate = msgspec.msgpack.Decoder(_Rate).decode
+
+
+def _read_entry(entry: Entry | None) -> int:
+    if entry is not None and not 0 <= entry.sequence < 1 << 32:
+        raise ValueError("the sequence number is out of range")
+    return entry.index if entry else 0
+
+
+def _read_rate(key: bytes, value: bytes) -> int:
+    _decode_rate(value)
+    return 0
+
+
+PLAIN_ROWS: Final = {
+    _ENTRIES: lambda key, value: _read_entry(_decode_entry(value)),
+    _FOLDS: lambda key, value: _read_entry(_decode_fold(value).entry),
+    _RATES: _read_rate,
+}
+
+
+def kind_topic(kind: str) -> Topic:
+    return feed_topic(f"timeline.{kind}")
+
+
+def _lane_prefix(name: str) -> bytes:
+    return b"%b%b\0\0" % (_ENTRIES, name.encode())
+
+
+def _lanes(reader: Reader) -> Lanes:
+    return _LANES.get(reader, "all") or Lanes()
+
+
+def _folds(reader: Reader) -> dict[bytes, Fold]:
+    return {name: _decode_fold(raw) for name, raw in rows_under(reader, _FOLDS)}
+
+
+def runs(
+    reader: Reader, kinds: Sequence[str], after: Position, before: Position, *, reverse: bool
+) -> Iterator[Iterator[Entry]]:
+    """Sorted runs with all entries of these kinds between two positions, and some of other kinds.
+
+    No kinds means all kinds.
+    """
+    folded = (fold.entry for fold in _folds(reader).values() if fold.entry)
+    between = (entry for entry in folded if after < entry.position < before)
+    yield iter(sorted(between, key=lambda entry: entry.position, reverse=reverse))
+    for name, lane in _lanes(reader).by_name.items():
+        prefix = _lane_prefix(name)
+        start, stop = max(lane.start, _pack_position(*after) + b"\0"), _pack_position(*before)
+        if start < stop and (not kinds or name in kinds or name == BUSY):
+            rows = reader.scan(prefix + start, prefix + stop, reverse=reverse)
+            yield (_decode_entry(raw) for _, raw in rows)
+
+
+@dataclass(slots=True)
+class Writer:
+    """Adds entries. It has the decoded lanes and folds, and lives in `Transaction.decoded`."""
+
+    lanes: Lanes
+    folds: dict[bytes, Fold]
+
+    @classmethod
+    def of(cls, tx: Transaction) -> Writer:
+        """The writer for the current command. Once a minute, it first removes old entries."""
+        writer: Writer | None = tx.decoded.get(_ENTRIES)
+        if writer is None:
+            writer = tx.decoded[_ENTRIES] = cls(_lanes(tx), _folds(tx))
+        # The clocks of leaders differ, so only the distance between two times counts.
+        if abs(tx.now_ms - writer.lanes.tidied_ms) >= _TIDY_EVERY_MS:
+            writer._tidy(tx)
+        return writer
+
+    def grow(self, tx: Transaction, name: bytes, action: str, sequence: int, reason: str) -> bool:
+        """Count a change in the entry of a busy source. Returns False if there is no such entry.
+
+        This is the short form of `add` for a change that differs from the last in nothing else.
+        """
+        fold = self.folds.get(name)
+        if fold is None or (entry := fold.entry) is None:
+            return False
+        if entry.time_ms // 1000 != tx.now_ms // 1000:  # readers wake once a second
+            tx.touch(TOPIC, kind_topic(entry.kind))
+        entry.index, entry.sequence, entry.time_ms = tx.index, sequence, tx.now_ms
+        entry.action, entry.reason = action, reason
+        entry.count += 1
+        tx.put(_FOLDS + name, _encode(fold))
+        return True
+
+    def add(self, tx: Transaction, entry: Entry, sources: Sequence[Source], lane: str = "") -> None:
+        """Store an entry, or fold it for the first of its sources that is busy.
+
+        The lane is that of its kind by default.
+        """
+        tx.touch(TOPIC, kind_topic(entry.kind))
+        busy = next((each for each in sources if each[0] in self.folds), None)
+        busy = busy or next((each for each in sources if _count(tx, each[0]) > each[1]), None)
+        if busy is None:
+            self._append(tx, lane or entry.kind, entry)
+        elif busy[0] in self.folds or len(self.folds) < FOLDS_MAX:
+            self._fold(tx, entry, *busy)
+        else:
+            self._append(tx, BUSY, entry)
+
+    def _fold(
+        self, tx: Transaction, entry: Entry, name: bytes, limit: int, prefix: bytes | None
+    ) -> None:
+        fold = self.folds.setdefault(name, Fold(tx.now_ms, limit))
+        last, fold.entry = fold.entry, entry
+        entry.count, entry.first_ms = (last.count + 1, last.first_ms) if last else (1, tx.now_ms)
+        if prefix is not None:
+            entry.key, entry.is_prefix = prefix, True
+        tx.put(_FOLDS + name, _encode(fold))
+
+    def _append(self, tx: Transaction, name: str, entry: Entry) -> None:
+        position = _pack_position(entry.index, entry.sequence)
+        if (lane := self.lanes.by_name.get(name)) is None:
+            lane = self.lanes.by_name[name] = Lane()
+        tx.put(_lane_prefix(name) + position, _encode(entry))
+        lane.count, lane.start = lane.count + 1, min(lane.start, position)
+        if lane.count >= BUDGETS.get(name, _BUDGET) + TRIMMED_AT_ONCE:
+            _trim(tx, name, lane, until_ms=None)
+        tx.put(_LANES_KEY, _encode(self.lanes))
+
+    def _tidy(self, tx: Transaction) -> None:
+        for name, fold in sorted(self.folds.items()):
+            if abs(tx.now_ms - fold.opened_ms) >= WINDOW_MS:
+                self._close(tx, name, fold)
+        lanes, until_ms = self.lanes.by_name.items(), tx.now_ms - AGE_MS_MAX
+        # With more to remove, the next command continues.
+        if not any(_trim(tx, name, lane, until_ms) == TRIMMED_AT_ONCE for name, lane in lanes):
+            self.lanes.tidied_ms = tx.now_ms
+        tx.put(_LANES_KEY, _encode(self.lanes))
+
+    def _close(self, tx: Transaction, name: bytes, fold: Fold) -> None:
+        """End the window of a fold. A source that was above its limit until now stays busy."""
+        if (entry := fold.entry) is not None:
+            self._append(tx, BUSY, entry)
+        if entry and entry.count > fold.limit and abs(tx.now_ms - entry.time_ms) < WINDOW_MS:
+            self.folds[name] = Fold(tx.now_ms, fold.limit)
+            tx.put(_FOLDS + name, _encode(self.folds[name]))
+        else:
+            del self.folds[name]
+            tx.delete(_FOLDS + name)
+
+
+def _count(tx: Transaction, source: bytes) -> int:
+    """Count one entry of a source, and return the number in its current window."""
+    checksum = zlib.crc32(source)
+    key = b"%b%x" % (_RATES, checksum % _RATE_SLOTS)
+    began_ms, count = tx.now_ms, 1
+    if (raw := tx.get(key)) is not None:
+        rate = _decode_rate(raw)
+        if rate.checksum == checksum and abs(tx.now_ms - rate.began_ms) < WINDOW_MS:
+            began_ms, count = rate.began_ms, rate.count + 1
+    tx.put(key, _encode((checksum, began_ms, count)))
+    return count
+
+
+def _trim(tx: Transaction, name: str, lane: Lane, until_ms: int | None) -> int:
+    """Remove the first entries of a lane; with `until_ms`, only older ones. Returns how many."""
+    prefix, removed = _lane_prefix(name), 0
+    for key, raw in tx.scan(prefix + lane.start, prefix_stop(prefix), limit=TRIMMED_AT_ONCE):
+        if until_ms is not None and _decode_entry(raw).time_ms >= until_ms:
+            break
+        tx.delete(key)
+        lane.start, removed = key[len(prefix) :], removed + 1
+    lane.count -= removed
+    if removed:
+        tx.touch(TOPIC)
+    return removed

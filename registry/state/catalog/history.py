@@ -1,0 +1,114 @@
+"""The history of each check: since when it has its status, its downtime, and its last changes.
+
+    catalog.check-history   node, check id -> CheckHistory
+    catalog.flapping        node, check id -> Pointer      it was flapping at its last change
+
+A history has a bounded size and is deleted with its check. A check from before `HISTORY_LEVEL` gets
+one when its status changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from registry.state.base import Transaction
+from registry.state.catalog.records import Pointer, fold, get_check
+from registry.state.level import HISTORY_LEVEL, has_level
+from registry.state.tables import Table
+from registry.storage.store import Reader
+from registry.values.catalog import CRITICAL, Check
+
+HOUR_MS: Final = 3_600_000
+#: Availability covers the current hour and this many before it.
+_HOURS: Final = 24
+
+#: A check is flapping if its status changed at least this often within the window.
+FLAPPING_CHANGES_MIN: Final = 4
+FLAPPING_WINDOW_MS: Final = 10 * 60 * 1000
+
+#: The times of this many changes are kept.
+CHANGES_MAX: Final = 50
+
+
+class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
+    """Times are in ms since 1970."""
+
+    first_ms: int  # when the history began
+    since_ms: int  # when the check got its status
+    changes_ms: tuple[int, ...] = ()  # the last changes of the status, oldest first
+    #: The time in the status critical before `since_ms`, by the number of the hour since 1970.
+    down_ms: dict[int, int] = {}
+
+    def changes_within(self, window_ms: int, now_ms: int) -> list[int]:
+        return [at for at in self.changes_ms if at > now_ms - window_ms]
+
+    def is_flapping(self, now_ms: int) -> bool:
+        last = self.changes_ms[-FLAPPING_CHANGES_MIN:]
+        return len(last) == FLAPPING_CHANGES_MIN and last[0] > now_ms - FLAPPING_WINDOW_MS
+
+    def availability(self, status: str, now_ms: int) -> float:
+        """The share of the last day in which a check that now has `status` was not critical."""
+        known_ms = now_ms - max(self.first_ms, (now_ms // HOUR_MS - _HOURS) * HOUR_MS)
+        if known_ms <= 0:
+            return float(status != CRITICAL)
+        return max(0.0, 1 - sum(self._downtime(status, now_ms).values()) / known_ms)
+
+    def ended(self, status: str, now_ms: int) -> CheckHistory:
+        """The history after a change from `status` to another."""
+        changes_ms = (*self.changes_ms[1 - CHANGES_MAX :], now_ms)
+        return CheckHistory(self.first_ms, now_ms, changes_ms, self._downtime(status, now_ms))
+
+    def _downtime(self, status: str, now_ms: int) -> dict[int, int]:
+        last = now_ms // HOUR_MS
+        first = last - _HOURS
+        down_ms = {hour: ms for hour, ms in self.down_ms.items() if first <= hour <= last}
+        if status == CRITICAL and self.since_ms < now_ms:
+            for hour in range(max(first, self.since_ms // HOUR_MS), last + 1):
+                ms = min(now_ms, (hour + 1) * HOUR_MS) - max(self.since_ms, hour * HOUR_MS)
+                down_ms[hour] = min(HOUR_MS, down_ms.get(hour, 0) + ms)
+        return down_ms
+
+
+_HISTORIES: Final = Table("catalog.check-history", CheckHistory)
+_FLAPPING: Final = Table("catalog.flapping", Pointer)
+
+
+def history_of(reader: Reader, check: Check) -> CheckHistory | None:
+    return _HISTORIES.get(reader, fold(check.node), fold(check.check_id))
+
+
+def flapping_checks(reader: Reader, now_ms: int) -> Iterator[tuple[Check, CheckHistory]]:
+    for pointer in _FLAPPING.scan(reader):
+        check = get_check(reader, pointer.node, pointer.id)
+        if check and (history := history_of(reader, check)) and history.is_flapping(now_ms):
+            yield check, history
+
+
+def after_command(tx: Transaction) -> None:
+    """Update the histories of the checks that the command has changed."""
+    for old, new in tx.catalog_changes:
+        if type(new or old) is Check and has_level(tx, HISTORY_LEVEL):
+            _update(tx, old, new)
+
+
+def _update(tx: Transaction, old: Check | None, new: Check | None) -> None:
+    check, now_ms = new or old, tx.now_ms
+    assert check is not None
+    key = fold(check.node), fold(check.check_id)
+    if new is None:
+        _HISTORIES.delete(tx, *key)
+        _FLAPPING.delete(tx, *key)
+    elif old is None:
+        _HISTORIES.put(tx, CheckHistory(now_ms, now_ms), *key)
+    elif old.status != new.status:
+        before = _HISTORIES.get(tx, *key) or CheckHistory(now_ms, now_ms)
+        history = before.ended(old.status, now_ms)
+        _HISTORIES.put(tx, history, *key)
+        was_flapping = before.is_flapping(before.since_ms)
+        if history.is_flapping(now_ms) and not was_flapping:
+            _FLAPPING.put(tx, Pointer(*key), *key)
+        elif was_flapping and not history.is_flapping(now_ms):
+            _FLAPPING.delete(tx, *key)
