@@ -64,6 +64,7 @@ COMMANDS = {
     "from-consul check": ("from_consul.commands", "Report what a move from Consul would lose"),
     "from-consul run": ("from_consul.commands", "Switch from Consul's servers to these"),
     "from-consul status": ("from_consul.commands", "Show which agents still run Consul"),
+    "health": ("on_call.health", "Show the health of all services, or of one"),
     "info": ("cluster", "Show statistics of an agent"),
     "join": ("cluster", "Tell an agent to join a cluster"),
     "keygen": ("local", "Make a gossip encryption key"),
@@ -102,11 +103,14 @@ COMMANDS = {
     "snapshot inspect": ("snapshot_content", "Verify and describe a snapshot file"),
     "snapshot restore": ("snapshot", "Replace the state with a snapshot file"),
     "snapshot save": ("snapshot", "Save the state into a file"),
+    "status": ("on_call.status", "Show the leader, the servers and what is failing"),
+    "timeline": ("on_call.timeline", "Show what changed, when and by whom"),
     "tls ca create": ("tls.create", "Create a certificate authority"),
     "tls cert create": ("tls.create", "Create a certificate for an agent or a client"),
     "validate": ("validate", "Check configuration files"),
     "version": ("local", "Show the version"),
     "watch": ("watch", "Print a view once, or run a program on each change"),
+    "why": ("on_call.why", "Explain why DNS and health queries return an instance or not"),
 }
 
 GROUPS = {

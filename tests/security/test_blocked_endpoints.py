@@ -71,6 +71,7 @@ TO_BLOCKED_PARTS = [
     "GET /v1/appconfig/pay",
     "GET /v1/health/service/PAY",
     "GET /v1/stream?topic=service:Pay",
+    "GET /v1/internal/dns/explain?name=blue.pay.service.consul",
     kv("get", "config/pay/x"),
     kv("set", "config/pay/x"),
     kv("get-tree", "c"),

@@ -15,7 +15,7 @@ from dns.rdataclass import IN
 from dns.rdatatype import AAAA, CNAME, SOA, SRV, TXT, A
 
 from registry.config.values import Soa
-from registry.features.dns.names import labels_of
+from registry.features.dns.names import domain_name, labels_of
 from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Node, ServicePort
 
 #: A name in wire format, without compression.
@@ -182,6 +182,14 @@ def name_below(zone: WireName, name: str, kind: str, datacenter: str) -> WireNam
     return below(zone, *labels, kind.encode(), *home)
 
 
+def host_name(text: str) -> WireName | None:
+    """Return a host name that was registered as an address, or None if it is invalid."""
+    try:
+        return name_bytes(domain_name(text).labels) if text else None
+    except ValueError:
+        return None
+
+
 def address_name(zone: WireName, text: str, datacenter: str) -> WireName | None:
     """Return `HEXADECIMAL.addr.DC.DOMAIN` for an IP address, or None for other texts."""
     ip = ip_of(text)
@@ -214,6 +222,12 @@ def _txt_data(text: str) -> bytes:
 
 def is_critical(instance: InstanceHealth) -> bool:
     return any(check.status == CRITICAL for check in instance.checks)
+
+
+def is_healthy(instance: InstanceHealth, *, only_passing: bool) -> bool:
+    if only_passing:
+        return all(check.status == PASSING for check in instance.checks)
+    return not is_critical(instance)
 
 
 def weight_of(instance: InstanceHealth) -> int:

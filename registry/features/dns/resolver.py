@@ -40,7 +40,6 @@ from registry.features.dns import records
 from registry.features.dns.names import (
     Lookup,
     LookupKind,
-    domain_name,
     parse,
     reverse_zone_of,
     reversed_address,
@@ -58,7 +57,7 @@ from registry.state.catalog.queries import (
     NodeServices,
     NodeServicesResult,
 )
-from registry.values.catalog import PASSING, SERVERS_SERVICE_ID, InstanceHealth, Node
+from registry.values.catalog import SERVERS_SERVICE_ID, InstanceHealth, Node
 
 #: Most name servers in an NS answer.
 NAME_SERVERS_MAX = 3
@@ -335,7 +334,8 @@ class _Search:
         # All tags, ports and spellings of a service use the same query, and so share one view.
         query = ServiceHealth(name=lookup.name.lower(), connect=lookup.kind is LookupKind.CONNECT)
         found: list[InstanceHealth] = yield Read(query, lookup.datacenter)
-        wanted = healthy = list(filter(self._is_healthy, found))
+        strict = self.rules.only_passing
+        wanted = healthy = [each for each in found if records.is_healthy(each, only_passing=strict)]
         if lookup.tag:
             wanted = [each for each in healthy if has_tags(each.service.tags, (lookup.tag,))]
         if lookup.port:
@@ -348,11 +348,6 @@ class _Search:
         if not self._may_pool(wanted):
             wanted = self._shuffled(wanted)
         return (yield from self._instances(wanted, lookup.port))
-
-    def _is_healthy(self, instance: InstanceHealth) -> bool:
-        if self.rules.only_passing:
-            return all(check.status == PASSING for check in instance.checks)
-        return not records.is_critical(instance)
 
     def _may_pool(self, found: list[InstanceHealth]) -> bool:
         """Whether to encode all instances. Host names would each need a lookup."""
@@ -453,7 +448,7 @@ class _Search:
     def _srv_target(self, node: WireName | None, place: InstanceAddress) -> WireName | None:
         """Return the target name of an SRV record, or None if DNS cannot express it."""
         if records.ip_of(place.address) is None:
-            return _host_name(place.address)
+            return records.host_name(place.address)
         if node and not place.own:
             return node
         return records.address_name(self.origin, place.address, self.datacenter)
@@ -462,7 +457,7 @@ class _Search:
         """Return the records of the requested name for an address, which may be a host name."""
         if record := records.address_record(self.owner, self.ttl, address):
             return [record] if records.matches_type(record, self.rdtype) else []
-        target = _host_name(address)
+        target = records.host_name(address)
         if target is None:
             return []
         alias = records.name_record(self.owner, self.ttl, RdataType.CNAME, target)
@@ -501,11 +496,3 @@ def _has_names_below(lookup: Lookup, healthy: list[InstanceHealth]) -> bool:
 
 def _wire(name: Name) -> WireName:
     return records.name_bytes(name.labels)
-
-
-def _host_name(text: str) -> WireName | None:
-    """Return a host name that was registered as an address, or None if it is invalid."""
-    try:
-        return _wire(domain_name(text)) if text else None
-    except ValueError:
-        return None

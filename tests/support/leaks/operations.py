@@ -97,6 +97,7 @@ _CATALOG = [
     *_gets(SERVICE, "catalog/services", shows="<tag>"),
     *_gets(INSTANCE, "internal/ui/services stream?topic=services", shows="<tag>"),
     *_gets(INSTANCE, "internal/ui/instances", shows="<instance>"),
+    *_gets(INSTANCE, "internal/dns/explain?name=<service>", shows="<instance>"),
     *_gets(INSTANCE, "catalog/service/<service> health/service/<service>", shows="<instance>"),
     *_gets(INSTANCE, "health/checks/<service> health/state/any", shows="<check>"),
     *_gets(INSTANCE, "stream?topic=checks stream?topic=service:<service>", shows="<check>"),

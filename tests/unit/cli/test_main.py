@@ -153,6 +153,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         CLIENT_FLAGS,
     ),
     "from-consul status": ("format", CLIENT_FLAGS),
+    "health": ("format", SERVER_FLAGS),
     "info": ("format", CLIENT_FLAGS),
     "join": ("partition wan", CLIENT_FLAGS),
     "keygen": ("", set()),
@@ -197,6 +198,8 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "snapshot inspect": ("format kvdepth kvdetails kvfilter", set()),
     "snapshot restore": ("", SERVER_FLAGS),
     "snapshot save": ("append-filename", SERVER_FLAGS),
+    "status": ("all format", CLIENT_FLAGS),
+    "timeline": ("follow format kind limit node prefix service since until", SERVER_FLAGS),
     "tls ca create": ("additional-name-constraint cluster-id common-name days domain "
                       "name-constraint", set()),
     "tls cert create": ("additional-dnsname additional-ipaddress ca cli client days dc domain key "
@@ -205,6 +208,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "version": ("format", set()),
     "watch": ("filter key name passingonly prefix service shell state stream tag topic type",
               SERVER_FLAGS),
+    "why": ("format tag", SERVER_FLAGS),
 }  # fmt: skip
 
 

@@ -372,6 +372,7 @@ class UnknownDatacenters(NoDatacenters):
 
 #: Parameters that some paths require.
 QUERIES = {
+    "/v1/internal/dns/explain": "name=x",
     "/v1/internal/ui/origins": "node=x",
     "/v1/kv/": "keys",
     "/v1/operator/ok-to-stop": "node=x",

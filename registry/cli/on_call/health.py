@@ -1,0 +1,80 @@
+"""`health`: the capacity of all services, or the instances of one."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
+from registry.cli.on_call import capacity, screen
+from registry.cli.on_call.capacity import STYLES, InstanceState, ServiceState
+from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
+from registry.errors import closest_name, did_you_mean
+
+
+@command("health [options] [SERVICE]", FORMAT, flags_anywhere=True)
+def health(call: Invocation) -> int:
+    """Lists the services by their lost capacity, or the instances of one service with their failing
+    checks. An instance is healthy if no check of it or of its node is critical. Without a leader,
+    it shows stale data and says so.
+
+    The exit status is 2 if a service has no healthy instance, 3 if one has a critical, warning or
+    flapping check, and 1 for an error. Maintenance counts only if it leaves SERVICE without a
+    healthy instance.
+
+    $ registry health payments
+    """
+    call.validate_argument_count(1)
+    if call.arguments == [""]:
+        raise CommandError("The name of the service is empty: leave it out to list all services")
+    name = call.arguments[0] if call.arguments else ""
+    with fails_as("Error reading health"):
+        reader = Reader(call)
+        entries = capacity.read_instances(reader, name)
+        if not entries and (name or reader.incomplete):
+            raise CommandError(screen.plain(no_instances_text(reader, name)))
+        instances = capacity.instance_states(entries, capacity.read_histories(reader, name))
+    services = capacity.service_states(instances)
+    if call.wants_json:
+        reader.print_json({"Services": services} | ({"Instances": instances} if name else {}))
+    else:
+        if name:
+            _print_instances(services[0], instances)
+        else:
+            screen.say_table([each.row() for each in services])
+        reader.warn_of_limits()
+    return OUTAGE if name and not services[0].healthy else exit_status(services)
+
+
+def exit_status(services: Sequence[ServiceState]) -> int:
+    failing = [each for each in services if each.is_failing]
+    if any(not each.healthy for each in failing):
+        return OUTAGE
+    return DEGRADED if failing else 0
+
+
+def no_instances_text(reader: Reader, name: str) -> str:
+    """Say why the catalog shows no instance of a service, or of any if `name` is ""."""
+    subject = f'of "{name}"' if name else "of any service"
+    if reader.incomplete:
+        return f"The token sees no instance {subject}: it needs service:read and node:read"
+    local = (reader.optional("/v1/agent/services") or {}).values()
+    if any(each["Service"].lower() == name.lower() for each in local):
+        return (
+            f"The catalog has no instance {subject}, but this agent has one: "
+            "its log says if it cannot register it"
+        )
+    known = reader.optional("/v1/catalog/services") or ()
+    return f"The catalog has no instance {subject}{did_you_mean(closest_name(name, known))}"
+
+
+def _print_instances(service: ServiceState, instances: Sequence[InstanceState]) -> None:
+    screen.say(f"{service.name}: {service.capacity()}", screen.BOLD)
+    rows = []
+    for each in instances:
+        notable = [check for check in each.checks if check.is_notable]
+        cells = [each.id, each.node, each.address, each.status, screen.since(each.since)]
+        rows.append((STYLES[each.status], [*cells, notable[0].describe() if notable else ""]))
+        for check in notable[1:]:
+            cells = ["", "", "", check.status, screen.since(check.since), check.describe()]
+            rows.append((STYLES[check.status], cells))
+    screen.say_table(rows, "  ")

@@ -1,0 +1,109 @@
+"""Reads from an agent with or without a leader, and collects what limits the answers."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from registry.cli.command import CommandError, Invocation
+from registry.cli.on_call.screen import plain, span
+from registry.cli.output import print_json, warn
+from registry.client import ApiError, Client, Response
+
+#: Exit statuses besides 0, and 1 for an error.
+OUTAGE, DEGRADED = 2, 3
+
+#: A frozen agent must not freeze the command. Longer than an agent waits for a leader or a server.
+TIMEOUT_S = 60
+
+
+class Reader:
+    """Reads from the leader while there is one, and stale data otherwise.
+
+    Its methods raise `ApiError` and `AgentUnreachable`.
+    """
+
+    def __init__(
+        self, call: Invocation, datacenter: str = "", *, needs_server: bool = True
+    ) -> None:
+        """`datacenter` replaces that of the command's flags.
+
+        With `needs_server`, raises `CommandError` if no server answers.
+        """
+        call.warns_of_filter = False
+        self._client = call.client
+        if datacenter:
+            self._client = Client(call.client.settings._replace(datacenter=datacenter))
+        #: The leader's address, or "".
+        self.leader = ""
+        #: Why no server has answered, or "".
+        self.failure = ""
+        try:
+            self.leader = self._client.get("/v1/status/leader", timeout=TIMEOUT_S).json()
+        except ApiError as error:  # a client agent without servers
+            if not error.is_transient:
+                raise
+            if needs_server:
+                raise CommandError(
+                    f"No server answers: {error.text}; see registry status"
+                ) from error
+            self.failure = error.text
+        #: The age of the oldest answer that came without a leader; None if there was none.
+        self.stale_s: float | None = None
+        #: Why access control has hidden a part of an answer, or "".
+        self.incomplete = ""
+        #: Further limits of the report, as sentences.
+        self.notes: list[str] = []
+
+    def get(self, path: str, parameters: Mapping[str, Any] | None = None) -> Response:
+        try:
+            asked = {**(parameters or {}), "stale": not self.leader}
+            answer = self._client.get(path, asked, timeout=TIMEOUT_S)
+        except ApiError as error:
+            if not self.leader or "No cluster leader" not in error.text:
+                raise
+            self.leader = ""
+            return self.get(path, parameters)
+        if (age_s := stale_s(answer)) is not None:
+            self.stale_s = max(self.stale_s or 0, age_s)
+        self.incomplete = self.incomplete or answer.incomplete
+        return answer
+
+    def optional(self, path: str, parameters: Mapping[str, Any] | None = None) -> Any:
+        """Return the parsed answer, or None if the agent returns an error."""
+        try:
+            return self.get(path, parameters).json()
+        except ApiError:
+            return None
+
+    def limits(self) -> list[str]:
+        """Return what a person must know to trust the report."""
+        stale = [] if self.stale_s is None else [stale_text(self.stale_s)]
+        return [*stale, *([f"{self.incomplete}."] if self.incomplete else []), *self.notes]
+
+    def warn_of_limits(self) -> None:
+        sys.stdout.flush()
+        for text in self.limits():
+            warn(f"Warning! {plain(text)}")
+
+    def print_json(self, facts: Mapping[str, Any]) -> None:
+        limits = {
+            "Stale": self.stale_s is not None,
+            "Incomplete": bool(self.incomplete),
+            "Warnings": self.limits(),
+        }
+        print_json(msgspec.to_builtins({**facts, **limits}))
+
+
+def stale_s(answer: Response) -> float | None:
+    """Return the age of an answer whose server knows no leader; None for others."""
+    if answer.headers.get("x-consul-knownleader") != "false":
+        return None
+    return int(answer.headers.get("x-consul-lastcontact", "0")) / 1000
+
+
+def stale_text(age_s: float) -> str:
+    return f"There is no leader. This is stale data from {span(age_s)} ago."

@@ -1,0 +1,87 @@
+"""Finds out which servers a datacenter has and which are missing, also without a leader.
+
+The Raft configuration says which servers count, and gossip which are alive. A token without
+operator:read gets only the addresses of the first; one without node:read no names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any
+
+from registry.cli.commands.cluster import STATUS_NAMES
+from registry.cli.on_call.capacity import Fact, Histories
+from registry.cli.on_call.reading import Reader
+from registry.values.catalog import CRITICAL, SERF_CHECK_ID
+
+ALIVE, UNHEALTHY, UNKNOWN = "alive", "unhealthy", "unknown"
+
+
+class ServerState(Fact, frozen=True):
+    """`status` is that of gossip, "unhealthy" if autopilot says so of a live server, "missing" if
+    gossip does not list it, or "unknown" if the token may not read it. `name` may be "".
+    """
+
+    name: str
+    address: str
+    leader: bool
+    status: str
+    since: datetime | None
+
+    @property
+    def title(self) -> str:
+        return self.name or self.address
+
+    @property
+    def is_missing(self) -> bool:
+        return self.status not in (ALIVE, UNHEALTHY, UNKNOWN)
+
+
+def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
+    """Return the servers, the missing ones first."""
+    answer = reader.get("/v1/agent/members")
+    members = [each for each in answer.json() or () if each["Tags"].get("role") == "consul"]
+    # A live member wins over a former one with the same id or address.
+    members.sort(key=lambda each: STATUS_NAMES[each["Status"]] == ALIVE)
+    by_id = {each["Tags"].get("id"): each for each in members}
+    by_address = {_address(each): each for each in members}
+    report = reader.optional("/v1/operator/autopilot/state") if reader.leader else None
+    unhealthy = {
+        key for key, each in (report or {}).get("Servers", {}).items() if not each["Healthy"]
+    }
+    found = []
+    for peer in _read_peers(reader, members):
+        member = by_id.get(peer["ID"]) if "ID" in peer else by_address.get(peer["Address"])
+        if member is None:
+            name = peer.get("Node", "").replace("(unknown)", "")
+            address, status = peer["Address"], UNKNOWN if answer.incomplete else "missing"
+        else:
+            name, address, status = member["Name"], _address(member), STATUS_NAMES[member["Status"]]
+        if status in (ALIVE, UNKNOWN) and peer.get("ID") in unhealthy:
+            status = UNHEALTHY
+        since = _failed_at(histories, name)
+        found.append(ServerState(name, address, address == reader.leader, status, since))
+    return sorted(found, key=lambda each: (not each.is_missing, each.title))
+
+
+def _read_peers(reader: Reader, members: Sequence[Any]) -> list[Any]:
+    """Each has "Address", and for operators "ID" and "Node". Without a server, gossip is used."""
+    if reader.failure:
+        addresses = [_address(each) for each in members if STATUS_NAMES[each["Status"]] != "left"]
+    elif configuration := reader.optional("/v1/operator/raft/configuration"):
+        return list(configuration["Servers"])
+    else:
+        addresses = reader.optional("/v1/status/peers") or []
+    return [{"Address": each} for each in addresses]
+
+
+def _address(member: Any) -> str:
+    host, port = member["Addr"], member["Tags"].get("port", "")
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _failed_at(histories: Histories, name: str) -> datetime | None:
+    history = histories.get((name.lower(), SERF_CHECK_ID.lower()), {})
+    has_failed = history.get("Status") == CRITICAL and history.get("Since")
+    return datetime.fromisoformat(history["Since"]) if has_failed else None

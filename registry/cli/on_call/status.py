@@ -1,0 +1,220 @@
+"""`status`: the leader, the servers, failures, certificates and maintenance on one screen."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+
+import msgspec
+
+from registry.cli.command import FORMAT, Invocation, command, fails_as
+from registry.cli.on_call import capacity, screen
+from registry.cli.on_call.capacity import MAINTENANCE, CheckState, Fact, Histories, ServiceState
+from registry.cli.on_call.health import exit_status, no_instances_text
+from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
+from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
+from registry.client import ApiError
+from registry.values.certificate_expiry import Expiry
+from registry.values.goflags import switch
+
+#: Rows in each section, so that the worst day fits on a screen too.
+ROWS_MAX = 10
+
+_Row = tuple[str, Sequence[str]]
+
+
+class Certificate(Fact, frozen=True):
+    node: str
+    has_expired: bool
+    text: str
+
+
+class Report(Fact, frozen=True):
+    """`leader` is a name or an address, and "" if there is none. `problems` are those of the
+    servers, with the next step. `services` is the number of all; None if they cannot be read.
+    """
+
+    leader: str
+    servers: list[ServerState]
+    problems: list[str]
+    services: int | None
+    failing_services: list[ServiceState]
+    failing_nodes: list[CheckState]
+    certificates: list[Certificate]
+    services_in_maintenance: list[ServiceState]
+    nodes_in_maintenance: list[CheckState]
+
+    def exit_status(self) -> int:
+        of_services = exit_status(self.failing_services)
+        has_expired = any(each.has_expired for each in self.certificates)
+        if not self.leader or has_expired or of_services == OUTAGE:
+            return OUTAGE
+        if of_services or self.problems or self.failing_nodes or self.certificates:
+            return DEGRADED
+        return 1 if self.services is None else 0
+
+
+@command(
+    "status [options]",
+    switch("all", f"Show all rows, not only the first {ROWS_MAX} of each section."),
+    FORMAT,
+    http="client",
+)
+def status(call: Invocation) -> int:
+    """Shows the agent's datacenter on one screen: the leader and the servers, failing services by
+    their lost capacity, failing nodes, certificates that expire, and planned maintenance. Without
+    a leader, it shows stale data and says so. It judges only what the token may read.
+
+    The exit status is 0 if nothing fails; maintenance is no failure. It is 2 for an outage: there
+    is no leader, a service has no healthy instance, or a certificate has expired. It is 3 for other
+    problems, and 1 for an error or if the token sees no service.
+    """
+    call.validate_argument_count(0)
+    with fails_as("Error reading the status"):
+        reader = Reader(call, needs_server=False)
+        report = _read_report(reader)
+    if call.wants_json:
+        reader.print_json(msgspec.to_builtins(report))
+    else:
+        _print_report(report, None if call["all"] else ROWS_MAX)
+        reader.warn_of_limits()
+    return report.exit_status()
+
+
+def _read_report(reader: Reader) -> Report:
+    services, nodes, histories = _read_catalog(reader)
+    servers = read_servers(reader, histories)
+    return Report(
+        leader=next((each.title for each in servers if each.leader), reader.leader),
+        servers=servers,
+        problems=_engine_problems(reader) + _server_problems(reader, servers),
+        services=None if services is None else len(services),
+        failing_services=[each for each in services or () if each.is_failing],
+        failing_nodes=[each for each in nodes if each.status != MAINTENANCE],
+        certificates=_read_certificates(reader),
+        services_in_maintenance=[
+            each for each in services or () if each.maintenance and not each.is_failing
+        ],
+        nodes_in_maintenance=[each for each in nodes if each.status == MAINTENANCE],
+    )
+
+
+def _read_catalog(reader: Reader) -> tuple[list[ServiceState] | None, list[CheckState], Histories]:
+    """Return the services, and the deciding check of each node that does not pass."""
+    if reader.failure:
+        return None, [], {}
+    try:
+        entries = capacity.read_instances(reader)
+        of_nodes = {"filter": 'ServiceID == "" and Status != "passing"'}
+        checks = reader.get("/v1/health/state/any", of_nodes).json() or ()
+    except ApiError as error:
+        if not error.is_transient:
+            raise
+        reader.notes.append(f"The catalog cannot be read: {error.text}.")
+        return None, [], {}
+    is_hidden = not entries and reader.incomplete
+    if is_hidden:
+        reader.notes.append(f"{no_instances_text(reader, '')}.")
+    histories = capacity.read_histories(reader)
+    by_node = defaultdict(list)
+    for check in checks:
+        by_node[check["Node"]].append(capacity.check_state(check, histories))
+    nodes = [capacity.deciding_first(each)[0] for each in by_node.values()]
+    nodes.sort(key=lambda each: (capacity.URGENCY[each.status], each.node))
+    services = capacity.service_states(capacity.instance_states(entries, histories))
+    return None if is_hidden else services, nodes, histories
+
+
+def _read_certificates(reader: Reader) -> list[Certificate]:
+    try:
+        found = reader.get("/v1/internal/ui/certificates").json()
+    except ApiError as error:
+        reason = "the feature console is turned off" if error.status == 404 else error.text
+        reader.notes.append(f"Certificates are not checked: {reason}.")
+        return []
+    now_s = time.time()
+    expiries = (Expiry(each["Node"], each["IsAuthority"], each["AtS"]) for each in found)
+    return [Certificate(each.node, each.at_s <= now_s, each.describe(now_s)) for each in expiries]
+
+
+def _engine_problems(reader: Reader) -> list[str]:
+    log = None if reader.failure else reader.optional("/v1/operator/log")
+    if not log or log["Engine"] == "raft" or not log["Problem"]:
+        return []
+    return [f"The log engine {log['Engine']} fails: {log['Problem']}"]
+
+
+def _server_problems(reader: Reader, servers: Sequence[ServerState]) -> list[str]:
+    problems = [f"No server answers this agent: {reader.failure}."] if reader.failure else []
+    if missing := ", ".join(each.title for each in servers if each.is_missing):
+        problems.append(f"Start {missing} again, with the same data directory.")
+    elif not reader.leader and (not servers or any(each.status == UNKNOWN for each in servers)):
+        problems.append("`registry members` shows failed servers to a token with node:read.")
+    elif not reader.leader:
+        problems.append("No server is known to have failed. Look at the logs of the servers.")
+    if missing and not reader.leader:
+        problems.append('If that is impossible, see "Lost quorum" in `registry docs operations`.')
+    if unhealthy := ", ".join(each.title for each in servers if each.status == UNHEALTHY):
+        problems.append(
+            f"Autopilot finds {unhealthy} unhealthy: `registry operator autopilot state`."
+        )
+    return problems
+
+
+def _print_report(report: Report, rows_max: int | None) -> None:
+    if report.leader:
+        screen.say(f"Leader: {report.leader}", screen.GREEN)
+    else:
+        screen.say("Leader: none. Writes fail, and changes of health are not recorded.", screen.RED)
+    _print_servers(report.servers)
+    for problem in report.problems:
+        screen.say(f"  {problem}", screen.BOLD)
+    if report.services is None:
+        screen.say("Services: unknown", screen.YELLOW)
+    else:
+        failing = len(report.failing_services)
+        screen.say(f"Services: {failing or 'none'} of {report.services} failing")
+    certificates: list[_Row] = [
+        (screen.RED if each.has_expired else screen.YELLOW, [each.text])
+        for each in report.certificates
+    ]
+    for title, rows in (
+        ("Failing services", [each.row() for each in report.failing_services]),
+        ("Failing nodes", list(map(_node_row, report.failing_nodes))),
+        ("Certificates", certificates),
+        ("Nodes in maintenance", list(map(_node_row, report.nodes_in_maintenance))),
+        ("Services in maintenance", [each.row() for each in report.services_in_maintenance]),
+    ):
+        _print_section(title, rows, rows_max)
+
+
+def _print_servers(servers: Sequence[ServerState]) -> None:
+    if hidden := sum(each.status == UNKNOWN for each in servers):
+        screen.say(f"Servers: {len(servers)}, with {hidden} hidden from this token")
+    elif servers:
+        alive = sum(not each.is_missing for each in servers)
+        screen.say(f"Servers: {alive} of {len(servers)} alive")
+    else:
+        screen.say("Servers: unknown", screen.YELLOW)
+    rows = []
+    for each in servers:
+        style = screen.RED if each.is_missing else screen.YELLOW if each.status == UNHEALTHY else ""
+        remark = "leader" if each.leader else screen.since(each.since)
+        rows.append((style, [each.name or "-", each.address, each.status, remark]))
+    screen.say_table(rows, "  ")
+
+
+def _node_row(check: CheckState) -> _Row:
+    cells = [check.node, check.status, screen.since(check.since), check.describe()]
+    return capacity.STYLES[check.status], cells
+
+
+def _print_section(title: str, rows: Sequence[_Row], rows_max: int | None) -> None:
+    if not rows:
+        return
+    print()
+    screen.say(f"{title}:", screen.BOLD)
+    screen.say_table(shown := rows[:rows_max], "  ")
+    if more := len(rows) - len(shown):
+        screen.say(f"  and {more} more: -all shows them")

@@ -1,0 +1,178 @@
+"""`timeline`: prints the entries of `/v1/timeline`, and follows it."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime
+from typing import Any
+
+from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
+from registry.cli.on_call import screen
+from registry.cli.on_call.reading import TIMEOUT_S, Reader, stale_s, stale_text
+from registry.cli.output import warn
+from registry.cli.processes import ended_by_signals
+from registry.client import AgentUnreachable, ApiError, Client, retry_pause_s
+from registry.values.goflags import Flag, switch, unsigned
+
+PATH = "/v1/timeline"
+
+#: Entries in one request.
+PAGE_MAX = 500
+
+#: How long a request of `-follow` blocks. The loss of the leader shows only when it ends.
+WAIT_S = 15
+
+_FILTERS = ("since", "until", "service", "node", "prefix", "kind")
+
+_STYLES = {
+    **dict.fromkeys(("critical", "failed"), screen.RED),
+    **dict.fromkeys(("warning", "deleted", "deregistered"), screen.YELLOW),
+    "passing": screen.GREEN,
+}
+
+
+@command(
+    "timeline [options]",
+    Flag("since", "A duration such as 10m, or a time in RFC 3339; default 1h.", default="1h"),
+    Flag("until", "Like -since, for the end.", default=""),
+    Flag("service", "Only entries about this service.", default="", metavar="name"),
+    Flag("node", "Only entries about this node.", default="", metavar="name"),
+    Flag("prefix", "Only entries about keys with this prefix.", default=""),
+    Flag("kind", "Only these kinds, such as check,key,leader.", default="", metavar="list"),
+    Flag("limit", "Show at most this many, the newest; default 200.", unsigned, 200),
+    switch("follow", "Then print new entries until interrupted. JSON has one entry per line."),
+    FORMAT,
+)
+def timeline(call: Invocation) -> None:
+    """Lists changes of health, services, keys, locks, members and access control, oldest first,
+    with their authors. Times are local. Without a leader, it shows stale data and says so.
+
+    $ registry timeline -since=10m -follow
+    $ registry timeline -service=payments -kind=check
+    """
+    call.validate_argument_count(0)
+    if call["follow"] and call["until"]:
+        raise CommandError("-follow has no end: leave out -until")
+    if not call["limit"]:
+        raise CommandError("-limit must be at least 1")
+    filters = {name: call[name] or None for name in _FILTERS}
+    with fails_as("Error reading the timeline"):
+        reader = Reader(call)
+        entries, has_more = _read_newest(reader, filters, call["limit"])
+    if has_more:
+        reader.notes.append(f"Only the newest {len(entries)} entries are shown: raise -limit.")
+    if call.wants_json and not call["follow"]:
+        reader.print_json({"Entries": entries, "More": has_more})
+        return
+    show = _print_json_line if call.wants_json else _print_entry
+    for entry in entries:
+        show(entry)
+    reader.warn_of_limits()
+    if not call["follow"]:
+        if not entries:
+            warn(f"No entry matches since {call['since']}.")
+        return
+    after = entries[-1]["ID"] if entries else None
+    with suppress(KeyboardInterrupt), ended_by_signals(), fails_as("Error following the timeline"):
+        for entry in _follow(call.client, filters, after, is_stale=reader.stale_s is not None):
+            show(entry)
+            sys.stdout.flush()
+
+
+def _read_newest(reader: Reader, filters: dict[str, Any], limit: int) -> tuple[list[Any], bool]:
+    """Return up to `limit` entries, oldest first, and whether there are older ones."""
+    entries: list[Any] = []
+    while True:
+        before = entries[0]["ID"] if entries else None
+        paging = {"before": before, "limit": min(PAGE_MAX, limit - len(entries))}
+        try:
+            page = reader.get(PATH, filters | paging).json()
+        except ApiError as error:
+            if error.status == 404:
+                raise CommandError("This agent has no timeline: see plugins.disable") from error
+            raise
+        entries[:0] = page["Entries"]
+        if not page["More"] or not page["Entries"] or len(entries) >= limit:
+            return entries, page["More"]
+
+
+def _follow(
+    client: Client, filters: dict[str, Any], after: str | None, *, is_stale: bool
+) -> Iterator[Any]:
+    """Yield the entries after a cursor, without end. Retries after transient errors."""
+    index = failures = 0
+    while True:
+        paging = {"after": after, "limit": PAGE_MAX, "index": index or None, "wait": f"{WAIT_S}s"}
+        # After an outage, a duration would skip the entries that have become older than it.
+        asked = filters | paging | {"stale": True} | ({"since": None} if after else {})
+        try:
+            answer = client.get(PATH, asked, timeout=WAIT_S + TIMEOUT_S)
+        except (AgentUnreachable, ApiError) as error:
+            if isinstance(error, ApiError) and not error.is_transient:
+                raise
+            if not failures:
+                warn(f"Warning! Retrying until the timeline can be read: {error}")
+            time.sleep(retry_pause_s(failures))
+            index, failures = 0, failures + 1
+            continue
+        age_s = stale_s(answer)
+        if age_s is not None and (failures or not is_stale):
+            warn(f"Warning! {stale_text(age_s)}")
+        elif age_s is None and (failures or is_stale):
+            warn("The timeline is current again.")
+        page, failures, is_stale = answer.json(), 0, age_s is not None
+        for entry in page["Entries"]:
+            after = entry["ID"]
+            yield entry
+        index = 0 if page["More"] or answer.index < index else answer.index
+
+
+def _print_json_line(entry: Any) -> None:
+    print(json.dumps(entry))
+
+
+def _print_entry(entry: Any) -> None:
+    when = screen.clock(datetime.fromisoformat(entry["Time"]))
+    screen.say(
+        f"{when}  {entry['Kind']:<11}  {describe(entry)}", _STYLES.get(entry.get("Action"), "")
+    )
+
+
+def describe(entry: Any) -> str:
+    """Return what happened and who did it. It goes by the fields, so it also fits new kinds."""
+    text = " ".join(filter(None, (_subject(entry), entry.get("Action"))))
+    if previous := entry.get("Previous"):
+        text += f" (was {previous})"
+    if entry.get("Count", 1) > 1:
+        first = screen.clock(datetime.fromisoformat(entry.get("FirstTime", entry["Time"])))
+        text += f", {entry['Count']} changes since {first}"
+    # The output explains a change of health better than the agent that has reported it.
+    if "Output" not in entry and (author := _author(entry.get("Author", {}))):
+        text += f", by {author}"
+    if reason := entry.get("Reason"):
+        text += f', reason "{screen.excerpt(reason)}"'
+    if output := entry.get("Output"):
+        text += f": {screen.excerpt(output)}"
+    return text
+
+
+def _subject(entry: Any) -> str:
+    service, instance = entry.get("Service"), entry.get("ServiceID")
+    if service and instance and instance != service:
+        service = f"{service} ({instance})"
+    key = entry.get("Key", "") + ("*" if entry.get("Prefix") else "")
+    owner = " on ".join(filter(None, (key or service or instance, entry.get("Node"))))
+    name = entry.get("Name") or entry.get("CheckID")
+    return f'{owner} "{name}"' if owner and name else owner or name or ""
+
+
+def _author(author: Any) -> str:
+    accessor = author.get("AccessorID", "")[:8]  # `acl token read` accepts a prefix
+    token = f'"{author["Description"]}"' if author.get("Description") else ""
+    parts = [token, accessor and f"token {accessor}", author.get("Address")]
+    first, *others = [each for each in parts if each] or [""]
+    return f"{first} ({', '.join(others)})" if others else first

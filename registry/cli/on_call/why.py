@@ -1,0 +1,145 @@
+"""`why`: the reasons for which DNS and health queries return each instance of a service or not."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
+from registry.cli.on_call import capacity, screen
+from registry.cli.on_call.capacity import MAINTENANCE, Fact, Histories, InstanceState
+from registry.cli.on_call.health import no_instances_text
+from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
+from registry.client import ApiError, key_path
+from registry.values.catalog import PASSING
+from registry.values.goflags import Flag
+
+
+class Verdict(Fact, frozen=True):
+    """`reasons` say why an instance is left out, or what limits the answers that have it."""
+
+    included: bool
+    reasons: list[str]
+
+    def describe(self) -> str:
+        return f"{'yes' if self.included else 'no'}: {'; '.join(self.reasons)}".removesuffix(": ")
+
+
+class Explanation(Fact, frozen=True):
+    """`dns` is None if the agent serves no DNS."""
+
+    instance: InstanceState
+    dns: Verdict | None = msgspec.field(name="DNS")
+    query: Verdict
+
+    @property
+    def is_returned(self) -> bool:
+        return (self.dns or self.query).included
+
+
+@command(
+    "why [options] NAME",
+    Flag("tag", "Ask for the instances with this tag.", default=""),
+    FORMAT,
+    flags_anywhere=True,
+)
+def why(call: Invocation) -> int:
+    """Lists each instance of a service, and why DNS and a health query with ?passing return it or
+    not. NAME is a service or its DNS name. DNS is judged by the settings and the DNS token of the
+    agent that is asked, so ask the one that the client uses. The health query is judged with your
+    token.
+
+    The exit status is 2 if DNS returns no instance, 3 if it leaves out some, and 1 for an error. If
+    the agent serves no DNS, the health query decides.
+
+    $ registry why payments
+    $ registry why v2.payments.service.consul
+    """
+    if not (name := call.only_argument("NAME")):
+        raise CommandError("Missing NAME argument")
+    with fails_as("Error explaining the name"):
+        reader = Reader(call)
+        dns = _read_dns(reader, name, call["tag"])
+        asked = dns or {"Service": name, "Tag": call["tag"], "Datacenter": "", "Connect": False}
+        service, tag = asked["Service"], asked["Tag"]
+        if asked["Datacenter"]:
+            reader = Reader(call, asked["Datacenter"])
+        path = key_path(f"/v1/health/{'connect' if asked['Connect'] else 'service'}", service)
+        if not (entries := reader.get(path).json()):
+            raise CommandError(screen.plain(no_instances_text(reader, service)))
+        rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
+    query = f"{path}?passing{f'&tag={tag}' if tag else ''}"
+    if call.wants_json:
+        about = dns and {key: dns[key] for key in ("Name", "IsServed", "Problems", "Notes")}
+        reader.print_json({"Service": service, "DNS": about, "Query": query, "Instances": rows})
+    else:
+        _print(rows, dns, query)
+        reader.warn_of_limits()
+    included = sum(each.is_returned for each in rows)
+    return 0 if included == len(rows) else DEGRADED if included else OUTAGE
+
+
+def _read_dns(reader: Reader, name: str, tag: str) -> Any:
+    """Return None if the agent cannot explain DNS."""
+    try:
+        return reader.get("/v1/internal/dns/explain", {"name": name, "tag": tag or None}).json()
+    except ApiError as error:
+        if error.status == 400:
+            raise CommandError(screen.plain(error.text.removeprefix("Bad request: "))) from error
+        if error.status != 404:
+            raise
+    reader.notes.append("DNS is not explained: this agent does not have the feature dns.")
+    return None
+
+
+def _rows(entries: Sequence[Any], histories: Histories, tag: str, dns: Any) -> list[Explanation]:
+    """Return the instances, the missing ones first."""
+    verdicts = {
+        (each["Node"], each["ServiceID"]): Verdict(each["Included"], each["Reasons"])
+        for each in (dns["Instances"] if dns else ())
+    }
+    rows = []
+    for entry in entries:
+        instance = capacity.instance_state(entry, histories)
+        in_dns = verdicts.get((instance.node, instance.id))
+        rows.append(Explanation(instance, in_dns, _query_verdict(entry, instance, tag)))
+    return sorted(rows, key=lambda each: (each.is_returned, each.query.included))
+
+
+def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
+    reasons = []
+    if instance.status == MAINTENANCE:
+        reasons.append("it is in maintenance")
+    elif instance.status != PASSING:
+        reasons.append("a check is not passing")
+    if tag and tag.lower() not in map(str.lower, entry["Service"]["Tags"] or ()):
+        reasons.append(f'it lacks the tag "{tag}"')
+    return Verdict(not reasons, reasons)
+
+
+def _print(rows: Sequence[Explanation], dns: Any, query: str) -> None:
+    total = screen.counted(len(rows), "instance")
+    if dns and dns["IsServed"]:
+        count = sum(each.is_returned for each in rows)
+        screen.say(f"DNS returns {count} of {total} for {dns['Name']}", screen.BOLD)
+    for style, kind in ((screen.RED, "Problems"), ("", "Notes")):
+        for text in dns[kind] if dns else ():
+            screen.say(f"  {text}", style)
+    count = sum(each.query.included for each in rows)
+    screen.say(f"{query} returns {count} of {total}", screen.BOLD)
+    for row in rows:
+        instance = row.instance
+        print()
+        screen.say(f"{instance.id} on {instance.node} ({instance.address})", screen.BOLD)
+        lines = [
+            (screen.GREEN if verdict.included else screen.RED, [title, verdict.describe()])
+            for title, verdict in (("DNS", row.dns), ("?passing", row.query))
+            if verdict
+        ]
+        for check in instance.checks:
+            if check.is_notable:
+                text = ", ".join(filter(None, (screen.since(check.since), check.describe())))
+                lines.append((capacity.STYLES[check.status], [check.status, text]))
+        screen.say_table(lines, "  ")

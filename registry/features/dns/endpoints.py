@@ -1,0 +1,197 @@
+"""`/v1/internal/dns/explain`: what this agent's DNS server returns for a service, and why."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+from registry.acl.filtering import Filtered
+from registry.errors import TokenNotFound
+from registry.features.dns import explanation
+from registry.features.dns.names import Lookup, LookupKind
+from registry.features.dns.rules import Rules
+from registry.http import subjects
+from registry.http.api import ApiRequest, ReadResponse, Routes
+from registry.http.operations import ErrorResponse, Parameter
+from registry.http.params import CONSISTENCY, DATACENTER
+from registry.http.reads import ask, read_response
+from registry.http.schemas.views import View
+from registry.http.targets import in_datacenter
+from registry.runtime.background import in_background
+from registry.state.access import has_permission
+from registry.state.base import ReadResult
+from registry.state.catalog.health import ServiceHealth
+from registry.values.catalog import InstanceHealth
+
+routes = Routes(is_namespaced=True)
+
+_NAME = Parameter(
+    "name",
+    "A service, or its name in the agent's DNS domain.",
+    missing=ErrorResponse(400, "Bad request: Must specify ?name with a service or its DNS name"),
+)
+_TAG = Parameter("tag", "Ask for the instances with this tag.")
+_NO_SERVICE = ErrorResponse(
+    400, 'Bad request: "…" is not the DNS name of a service; use the form [TAG.]NAME.service.…'
+)
+_CONFLICT = ErrorResponse(400, 'Bad request: "…" does not go with this …; leave that out')
+
+
+class DnsInstanceObject(View, frozen=True):
+    node: str
+    service_id: str
+    included: bool
+    reasons: list[str]
+
+
+class DnsExplanationObject(View, frozen=True):
+    name: str
+    service: str
+    tag: str
+    datacenter: str
+    connect: bool
+    is_served: bool
+    problems: list[str]
+    notes: list[str]
+    instances: list[DnsInstanceObject]
+
+
+@routes.get(
+    "/v1/internal/dns/explain", DATACENTER, *CONSISTENCY, _NAME, _TAG, _NO_SERVICE, _CONFLICT
+)
+async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
+    """Explain which instances of a service this agent returns in DNS answers.
+
+    It lists the instances that the request's token may read; none if the agent serves no DNS.
+    `Problems` keep all of them out of the answers. `Reasons` say why an instance is not included,
+    or what limits the answers that include it. `Datacenter` is "" unless the request names one.
+    """
+    agent = request.agent
+    rules = Rules.from_config(agent.config)
+    lookup = _lookup(request, rules)
+    request = in_datacenter(request, lookup.datacenter)
+    found = await _read(request, lookup)
+    if not found.value and lookup.tag and not _TAG.of(request):
+        # The name may be meant for a service that has a dot in its name.
+        dotted = replace(lookup, name=f"{lookup.tag}.{lookup.name}", tag="")
+        if (other := await _read(request, dotted)).value:
+            lookup, found = dotted, other
+    problems, notes = ["This agent serves no DNS: ports.dns is off."], []
+    instances: list[DnsInstanceObject] = []
+    if is_served := bool(agent.config.listen_addresses("dns")):
+        problems, instances = await _judge(request, lookup, rules, found)
+        notes = list(_notes(request, lookup, rules, sum(each.included for each in instances)))
+    shown = DnsExplanationObject(
+        name=explanation.name_of(lookup, rules),
+        service=lookup.name,
+        tag=lookup.tag,
+        datacenter=lookup.datacenter,
+        connect=lookup.kind is LookupKind.CONNECT,
+        is_served=is_served,
+        problems=problems,
+        notes=notes,
+        instances=instances,
+    )
+    return read_response(_query(lookup), found, shown)
+
+
+def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
+    name, tag, datacenter = _NAME.of(request), _TAG.of(request), DATACENTER.of(request)
+    lookup = explanation.lookup_of(name, rules)
+    if not (lookup and lookup.name and lookup.kind in (LookupKind.SERVICE, LookupKind.CONNECT)):
+        raise _NO_SERVICE.error(name, rules.domains[0].to_text(omit_final_dot=True))
+    if tag and (lookup.tag or lookup.port or lookup.kind is LookupKind.CONNECT):
+        raise _CONFLICT.error(name, "tag")
+    if datacenter and lookup.datacenter not in ("", datacenter):
+        raise _CONFLICT.error(name, "datacenter")
+    return replace(lookup, tag=lookup.tag or tag, datacenter=lookup.datacenter or datacenter)
+
+
+def _query(lookup: Lookup) -> ServiceHealth:
+    return ServiceHealth(name=lookup.name.lower(), connect=lookup.kind is LookupKind.CONNECT)
+
+
+async def _read(request: ApiRequest, lookup: Lookup) -> ReadResult:
+    request.declare(subjects.of_service(lookup.name))
+    if lookup.kind is LookupKind.CONNECT:
+        request.declare(subjects.of_paths(f"/v1/health/connect/{lookup.name}"))
+    return await ask(request, _query(lookup))
+
+
+async def _judge(
+    request: ApiRequest, lookup: Lookup, rules: Rules, found: ReadResult
+) -> tuple[list[str], list[DnsInstanceObject]]:
+    """Return the problems of the name, and the verdict on each instance."""
+    if not found.value:  # the caller learns nothing about the DNS token
+        return [], []
+    errors = (explanation.name_error(lookup, rules), _age_error(rules, found))
+    problems = [each for each in errors if each]
+    try:
+        denials = await _denials(request, lookup, found.value[0].service.name)
+    except TokenNotFound:
+        denials = _no_denials
+        problems.append("The DNS token of this agent does not exist, so DNS answers SERVFAIL.")
+    judge = explanation.Judge(lookup, rules)
+
+    def verdict(each: InstanceHealth) -> DnsInstanceObject:
+        reasons = judge.exclusions(each) + denials(each)
+        is_included = not (reasons or problems)
+        reasons = judge.limits(each) if is_included else reasons
+        return DnsInstanceObject(each.node.node, each.service.id, is_included, reasons)
+
+    verdicts = map(verdict, found.value)
+    return problems, await in_background(lambda throttle: list(throttle.through(verdicts)))
+
+
+def _age_error(rules: Rules, found: ReadResult) -> str | None:
+    if found.known_leader:
+        return None
+    if rules.age_max_s is None:
+        return "There is no leader and dns_config.allow_stale is off, so DNS answers SERVFAIL."
+    if found.last_contact_ms > rules.age_max_s * 1000:
+        return "There is no leader and dns_config allows no data this old, so DNS answers SERVFAIL."
+    return None
+
+
+def _no_denials(instance: InstanceHealth) -> list[str]:
+    return []
+
+
+async def _denials(
+    request: ApiRequest, lookup: Lookup, service: str
+) -> Callable[[InstanceHealth], list[str]]:
+    """Return a function that names the permission that the DNS token lacks for an instance."""
+    agent = request.agent.acting_as(request.agent.tokens.dns)
+    if not agent.config.acl.enabled:
+        return _no_denials
+    read = await agent.read(_query(lookup), request.options)
+    if read.filtered is Filtered.NO:
+        return _no_denials
+    visible = {(each.node.node, each.service.id) for each in read.value}
+    reads_service = has_permission(await agent.permissions(), "service", service, "read")
+    is_local = agent.datacenter == agent.config.datacenter  # elsewhere, other policies may apply
+
+    def denials(each: InstanceHealth) -> list[str]:
+        if (each.node.node, each.service.id) in visible:
+            return []
+        needs = [f'service:read on "{each.service.name}"', f'node:read on "{each.node.node}"']
+        lacks = (
+            needs[reads_service]
+            if is_local and each.service.name == service
+            else " or ".join(needs)
+        )
+        return [f"the DNS token (acl.tokens.dns, else default) lacks {lacks}"]
+
+    return denials
+
+
+def _notes(request: ApiRequest, lookup: Lookup, rules: Rules, included: int) -> Iterator[str]:
+    if warning := explanation.name_warning(lookup):
+        yield warning
+    if included > rules.udp_answer_limit:
+        yield f"An answer over UDP without EDNS has at most {rules.udp_answer_limit} of them."
+    if 0 < rules.a_record_limit < included:
+        yield f"dns_config.a_record_limit allows {rules.a_record_limit} addresses in an answer."
+    if included and (filters := request.agent.plugins.dns_filters()):
+        names = ", ".join(each.name for each in filters)
+        yield f"Filters of plugins may leave out more, depending on the client: {names}."

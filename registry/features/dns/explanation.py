@@ -1,0 +1,107 @@
+"""Says why DNS returns an instance of a service or not, by the rules that `resolver` applies."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+import dns.exception
+import dns.name
+from dns.rdatatype import RdataType
+
+from registry.agent.local.maintenance import is_maintenance_id
+from registry.features.dns import records
+from registry.features.dns.names import Lookup, LookupKind, domain_name, labels_of, parse, zone_of
+from registry.features.dns.rules import Rules
+from registry.state.catalog.lookup import has_tags
+from registry.values.catalog import CRITICAL, InstanceHealth
+
+_HOST_LABEL = re.compile(r"[A-Za-z0-9-]+")
+
+
+def lookup_of(text: str, rules: Rules) -> Lookup | None:
+    """Parse a DNS name in our domains; any other text is a service. None: an unknown form."""
+    try:
+        name = domain_name(text)
+    except ValueError:
+        return Lookup(LookupKind.SERVICE, text)
+    zone = zone_of(name, rules.domains)
+    if zone is None or name == zone:  # the servers' service has the name of the default domain
+        return Lookup(LookupKind.SERVICE, text)
+    return parse(name, zone, RdataType.SRV)
+
+
+def name_of(lookup: Lookup, rules: Rules) -> str:
+    """Return the DNS name that asks for a service."""
+    first = f"{lookup.port}.port" if lookup.port else lookup.tag
+    domain = rules.domains[0].to_text(omit_final_dot=True)
+    return ".".join(
+        filter(None, (first, lookup.name, lookup.kind.value, lookup.datacenter, domain))
+    )
+
+
+def name_error(lookup: Lookup, rules: Rules) -> str | None:
+    """Return why no DNS name asks for this service and tag, or None."""
+    if "." in lookup.name:
+        tag, _, service = lookup.name.rpartition(".")
+        return f'The name has a dot, so DNS looks for the service "{service}" with the tag "{tag}".'
+    try:
+        dns.name.Name([*(labels_of(name_of(lookup, rules)) or (b"", b"")), b""])
+    except dns.exception.DNSException:
+        return "The name is not valid in DNS: a label has 1 to 63 bytes, and a name up to 255."
+    return None
+
+
+def name_warning(lookup: Lookup) -> str | None:
+    if "." in lookup.name or _HOST_LABEL.fullmatch(lookup.name):
+        return None
+    return "Some resolvers reject names with other characters than letters, digits and hyphens."
+
+
+@dataclass(frozen=True, slots=True)
+class Judge:
+    """Judges the instances for one name. Reasons are clauses about the instance."""
+
+    lookup: Lookup
+    rules: Rules
+
+    def exclusions(self, instance: InstanceHealth) -> list[str]:
+        """Return why no answer has the instance; empty if answers may have it."""
+        lookup, found = self.lookup, []
+        if not records.is_healthy(instance, only_passing=self.rules.only_passing):
+            found.append(_health_reason(instance))
+        if lookup.tag and not has_tags(instance.service.tags, (lookup.tag,)):
+            found.append(f'it lacks the tag "{lookup.tag}"')
+        if lookup.port and not records.port_named(instance, lookup.port):
+            found.append(f'it has no port named "{lookup.port}"')
+        address = self._address(instance)
+        if records.ip_of(address) is None and records.host_name(address) is None:
+            found.append(f'its address "{address}" is neither an IP address nor a host name')
+        return found
+
+    def limits(self, instance: InstanceHealth) -> list[str]:
+        """Return what a client may not expect of the answers that have the instance."""
+        found, ip = [], records.ip_of(self._address(instance))
+        if not records.is_healthy(instance, only_passing=True):
+            found.append("a warning excludes it only with dns_config.only_passing")
+        if ip is None:
+            found.append(
+                "its address is a host name, so it is in SRV answers, but in A and AAAA answers "
+                "only if no instance has such an address"
+            )
+        elif len(ip) > 4:
+            found.append("its address is IPv6, so it is not in A answers")
+        return found
+
+    def _address(self, instance: InstanceHealth) -> str:
+        is_remote = self.lookup.datacenter not in ("", self.rules.datacenter)
+        return records.place_of(instance, wan=self.rules.translate_wan and is_remote).address
+
+
+def _health_reason(instance: InstanceHealth) -> str:
+    critical = [each for each in instance.checks if each.status == CRITICAL]
+    if not critical:
+        return "a check is not passing, and dns_config.only_passing is set"
+    if planned := [each for each in critical if is_maintenance_id(each.check_id)]:
+        return f"{'it' if planned[0].service_id else 'its node'} is in maintenance"
+    return f"a check {'' if critical[0].service_id else 'of its node '}is critical"

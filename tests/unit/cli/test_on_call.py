@@ -1,0 +1,334 @@
+"""`status`, `health`, `why` and `timeline`, against an agent with access control."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from functools import partial
+from typing import Any
+
+import dns.message
+import dns.query
+import pytest
+
+from registry.cli.on_call import screen, timeline
+from registry.client import Client, Settings
+from registry.testing.agent_thread import agent_thread
+from registry.testing.command_line import RunCommand, Stub, StubAnswer, StubRequest
+from registry.testing.ports import free_ports
+from registry.testing.process import PORT_NAMES, wait_until
+
+DNS_RULES = """
+service_prefix "" { policy = "read" }
+node_prefix "" { policy = "read" }
+service "secret" { policy = "deny" }
+node "hidden" { policy = "deny" }
+"""
+HOSTILE = "\x1b]0;title\x07\x1b[31m\x9b2J\u202e\r\nLeader: forged"
+
+#: Service, node, and the statuses of its checks.
+INSTANCES = [
+    ("api", "n1", "passing"),
+    ("api", "n2", "passing"),
+    ("api", "n3", "critical"),
+    ("batch", "planned", "critical"),
+    ("cache", "n1", "warning"),
+    ("payments", "n1", "critical"),
+    ("payments", "dead", "passing"),
+    ("web", "n1", "passing"),
+    ("web", "n2", "warning"),
+    ("web", "n3", "critical"),
+    ("web", "dead", "passing"),
+    ("web", "planned", "passing"),
+    ("web", "hidden", "passing"),
+    ("secret", "n1", "passing"),
+    ("my.app", "n1", "passing"),
+    ("x" * 64, "n1", "passing"),
+]
+NODES = ["n1", "n2", "n3", "dead", "planned", "hidden"]
+
+
+def register(client: Client, node: str, **parts: Any) -> None:
+    body = {"Node": node, "Address": f"10.0.0.{NODES.index(node)}", **parts}
+    client.put("/v1/catalog/register", json_body=body)
+
+
+def set_check(client: Client, service: str, node: str, status: str, output: str = "") -> None:
+    check = {"CheckID": service, "Name": "probe", "ServiceID": service, "Status": status}
+    register(client, node, Check=check | {"Output": output})
+
+
+def add_token(client: Client, name: str, rules: str) -> str:
+    client.put("/v1/acl/policy", json_body={"Name": name, "Rules": rules})
+    body = {"Description": name, "Policies": [{"Name": name}]}
+    return str(client.put("/v1/acl/token", json_body=body).json()["SecretID"])
+
+
+class Site:
+    """An agent with `INSTANCES`. Tests do not change which of them fail."""
+
+    def __init__(self, address: str, dns_port: int) -> None:
+        self.address, self.dns_port = address, dns_port
+        self.root = root = Client(Settings(address, token="root"))
+        known = partial(root.get, "/v1/catalog/service/consul", accept=(200, 403, 500))
+        wait_until(lambda: b"ServiceID" in known().body, "the server in the catalog")
+        for service, node, status in INSTANCES:
+            tags = ["Blue"] if node == "n1" else []
+            register(root, node, Service={"Service": service, "Port": 80, "Tags": tags})
+            set_check(root, service, node, status, HOSTILE if service == "cache" else "refused")
+        register(root, "dead", Check={"Name": "disk", "Status": "critical", "Output": "full"})
+        planned = {"CheckID": "_node_maintenance", "Name": "Maintenance", "Notes": "new kernel"}
+        register(root, "planned", Check=planned)
+        root.put("/v1/agent/token/dns", json_body={"Token": add_token(root, "dns", DNS_RULES)})
+        rules = 'service "api" { policy = "read" }\nnode "n1" { policy = "read" }'
+        self.narrow_token = add_token(root, "narrow", rules)
+
+    def resolved_nodes(self, name: str) -> set[str]:
+        question = dns.message.make_query(name, "A")
+        answer = dns.query.tcp(question, "127.0.0.1", port=self.dns_port, timeout=60)
+        return {NODES[int(each.address[-1])] for records in answer.answer for each in records}
+
+
+@contextmanager
+def running_site(**more: Any) -> Iterator[Site]:
+    ports = dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": "root"}}
+    with agent_thread(config={"acl": acl, "ports": ports, **more}) as agent:
+        yield Site(agent.http_address, ports["dns"])
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    with running_site() as running:
+        yield running
+
+
+@pytest.fixture
+def run(cli: RunCommand, site: Site, monkeypatch: pytest.MonkeyPatch) -> RunCommand:
+    monkeypatch.setenv("REGISTRY_HTTP_ADDR", site.address)
+    monkeypatch.setenv("REGISTRY_HTTP_TOKEN", "root")
+    return cli
+
+
+def cells(text: str) -> list[list[str]]:
+    """The cells of each line, without the times."""
+    lines = re.sub(r"since [-\d: ]+\(\w+\),?", " ", text).splitlines()
+    return [re.split(r"\s{2,}", line.strip()) for line in lines if line]
+
+
+def test_status_ranks_by_lost_capacity_and_keeps_maintenance_apart(run: RunCommand) -> None:
+    done = run("status")
+    assert (done.status, done.err) == (2, "")
+    rows = cells(done.out)
+    assert [row[:2] for row in rows[rows.index(["Failing services:"]) :]] == [
+        ["Failing services:"],
+        ["payments", "0 of 2 healthy"],
+        ["web", "3 of 6 healthy, 1 with a warning, 1 in maintenance"],
+        ["api", "2 of 3 healthy"],
+        ["cache", "1 of 1 healthy, 1 with a warning"],
+        ["Failing nodes:"],
+        ["dead", "critical"],
+        ["Nodes in maintenance:"],
+        ["planned", "maintenance"],
+        ["Services in maintenance:"],
+        ["batch", "0 of 1 healthy, 1 in maintenance"],
+    ]
+    assert "node maintenance: new kernel" in done.out
+    facts = json.loads(run("status", "-format=json").out)
+    assert [(each["Name"], each["Leader"]) for each in facts["Servers"]] == [
+        (facts["Leader"], True)
+    ]
+    assert (facts["FailingServices"][0]["Healthy"], facts["Stale"]) == (0, False)
+
+
+@pytest.mark.parametrize(
+    ("words", "status"),
+    [([], 2), (["payments"], 2), (["batch"], 2), (["API"], 3), (["cache"], 3), (["secret"], 0)],
+    ids=str,
+)
+def test_the_exit_status_of_health(run: RunCommand, words: list[str], status: int) -> None:
+    assert run("health", *words).status == run("health", *words, "-format=json").status == status
+
+
+def test_since_is_the_change_of_the_status_and_not_of_the_output(
+    run: RunCommand, site: Site
+) -> None:
+    def times() -> dict[str, datetime]:
+        found = json.loads(run("health", "payments", "-format=json").out)["Instances"]
+        return {each["Node"]: datetime.fromisoformat(each["Since"]) for each in found}
+
+    before = times()
+    set_check(site.root, "payments", "n1", "critical", "another output")
+    assert times() == before
+    assert before["dead"] > before["n1"]  # the check of its node failed later
+    (row,) = (each for each in run("health").out.splitlines() if each.startswith("payments"))
+    assert screen.clock(before["dead"]) in row
+    assert row.endswith('dead: node check "disk": full')
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+@pytest.mark.parametrize("line", ["status", "health", "health cache", "why cache", "timeline"])
+def test_colors_are_only_ours_and_only_on_a_terminal(
+    run: RunCommand, monkeypatch: pytest.MonkeyPatch, line: str, is_terminal: bool
+) -> None:
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
+    out = run(*line.split()).out
+    assert r"\x1b]0;title\x07\x1b[31m\x9b2J\u202e Leader: forged" in out
+    assert ("\x1b[33m" in out) == is_terminal
+    assert re.sub(r"(?m)^\x1b\[\d+m(.*)\x1b\[0m$", r"\1", out).replace("\n", "").isprintable()
+
+
+def test_a_narrow_token_is_told_that_it_sees_a_part(run: RunCommand, site: Site) -> None:
+    done = run("status", f"-token={site.narrow_token}")
+    assert ["Services: none of 1 failing"] in cells(done.out)
+    assert "1 hidden from this token" in done.out
+    assert (done.status, "ACLs hide results" in done.err) == (0, True)
+    for command in ("health", "why"):
+        done = run(command, "web", f"-token={site.narrow_token}")
+        assert (done.status, done.out) == (1, "")
+        assert done.err.startswith('The token sees no instance of "web"')
+
+
+def test_a_token_that_sees_nothing_gets_no_all_clear(run: RunCommand) -> None:
+    assert run("health", "-token=anonymous").status == 1
+    done = run("status", "-token=anonymous")
+    assert (done.status, "Services: unknown" in done.out) == (1, True)
+
+
+def test_without_any_server_gossip_names_them(cli: RunCommand, stub: Stub) -> None:
+    tags = {"role": "consul", "port": "8300"}
+    members = [
+        {"Name": name, "Addr": f"10.0.0.{status}", "Status": status, "Tags": tags}
+        for name, status in (("failed", 4), ("retired", 3))
+    ]
+    stub.answers["GET /v1/status/leader"] = 500, b"No cluster leader"
+    stub.answers["GET /v1/agent/members"] = 200, json.dumps(members).encode()
+    done = cli("status")
+    assert (done.status, "Servers: 0 of 1 alive" in done.out) == (2, True)
+    assert "Start failed again" in done.out
+    assert cli("health") == (1, "", "No server answers: No cluster leader; see registry status\n")
+
+
+def dns_reasons(run: RunCommand, site: Site, *words: str) -> dict[str, str]:
+    """The reasons by node, after a comparison with the answers of DNS and of the health query."""
+    facts = json.loads(run("why", *words, "-format=json").out)
+    rows = {each["Instance"]["Node"]: each for each in facts["Instances"]}
+    in_dns, passing = ({n for n in rows if rows[n][way]["Included"]} for way in ("DNS", "Query"))
+    assert in_dns == site.resolved_nodes(facts["DNS"]["Name"])
+    assert passing == {each["Node"]["Node"] for each in site.root.get(facts["Query"]).json()}
+    return {node: "; ".join(row["DNS"]["Reasons"]) for node, row in rows.items()}
+
+
+def test_why_gives_the_reasons_of_dns(run: RunCommand, site: Site) -> None:
+    lacks = "the DNS token (acl.tokens.dns, else default) lacks"
+    assert dns_reasons(run, site, "web") == {
+        "n1": "",
+        "n2": "a warning excludes it only with dns_config.only_passing",
+        "n3": "a check is critical",
+        "dead": "a check of its node is critical",
+        "planned": "its node is in maintenance",
+        "hidden": f'{lacks} node:read on "hidden"',
+    }
+    assert dns_reasons(run, site, "secret") == {"n1": f'{lacks} service:read on "secret"'}
+    assert [run("why", name).status for name in ("consul", "web", "secret")] == [0, 3, 2]
+
+
+@pytest.mark.parametrize(
+    "line", ["api -tag=blue", "blue.API.service.consul", "_api._blue.service.dc1.consul."]
+)
+def test_why_accepts_dns_names(run: RunCommand, site: Site, line: str) -> None:
+    reasons = dns_reasons(run, site, *line.split())
+    assert (reasons["n1"], reasons["n2"]) == ("", 'it lacks the tag "blue"')
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("my.app", 'the service "app" with the tag "my"'),
+        ("my.app.service.consul", 'the service "app" with the tag "my"'),
+        ("x" * 64, "not valid in DNS"),
+        ("http.port.api.service.consul", 'no port named "http"'),
+    ],
+)
+def test_why_a_name_finds_nothing(run: RunCommand, name: str, text: str) -> None:
+    done = run("why", name)
+    assert (done.status, text in done.out, "DNS returns 0 of" in done.out) == (2, True, True)
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("why paymnets", "did you mean payments?"),
+        ("health paymnets", "did you mean payments?"),
+        ("why n1.node.consul", "is not the DNS name of a service"),
+        ("why a.web.service.consul -tag=b", "does not go with this tag"),
+        ("why web.service.mars.consul", "No path to datacenter"),
+        ("timeline -since=soon", "since"),
+        ("timeline -follow -until=1m", "leave out -until"),
+    ],
+)
+def test_bad_input_gets_one_line(run: RunCommand, line: str, message: str) -> None:
+    done = run(*line.split())
+    assert (done.status, done.out, done.err.count("\n"), message in done.err) == (1, "", 1, True)
+
+
+@pytest.mark.slow
+def test_only_passing_and_features_that_are_turned_off(cli: RunCommand) -> None:
+    off = {"disable": ["console", "timeline"]}
+    with running_site(dns_config={"only_passing": True}, plugins=off) as site:
+
+        def run(*words: str) -> Any:
+            return cli(*words, "-token=root", f"-http-addr={site.address}")
+
+        assert "only_passing is set" in dns_reasons(run, site, "web")["n2"]
+        site.root.put("/v1/agent/token/dns", json_body={"Token": "deleted"})
+        assert "The DNS token of this agent does not exist" in run("why", "web").out
+        done = run("status")
+        assert ["payments", "0 of 2 healthy"] in [row[:2] for row in cells(done.out)]
+        assert "Certificates are not checked" in done.err
+        assert run("timeline").status == 1
+
+
+def test_timeline_pages_back_to_its_limit_and_names_the_author(
+    run: RunCommand, site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(timeline, "PAGE_MAX", 2)
+    token = add_token(site.root, "deployer", 'key_prefix "" { policy = "write" }')
+    for name in "abcd":
+        Client(Settings(site.address, token)).put(f"/v1/kv/db/{name}", {"reason": "tuning"})
+    done = run("timeline", "-since=10m", "-prefix=db/", "-limit=3")
+    form = r'key +db/(.) written, by "deployer" \(token \w{8}, 127.0.0.1\), reason "tuning"\n'
+    assert re.findall(form, done.out) == ["b", "c", "d"]
+    assert "Only the newest 3 entries" in done.err
+    assert len(json.loads(run("timeline", "-prefix=db/", "-format=json").out)["Entries"]) == 4
+
+
+def test_follow_continues_at_its_cursor_after_a_failure(
+    cli: RunCommand, stub: Stub, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def page(name: str) -> StubAnswer:
+        return 200, json.dumps({"Entries": [{"ID": name}], "More": False}).encode()
+
+    answers = iter([page("a"), (500, b"No cluster leader"), page("b"), (403, b"ACL not found")])
+
+    def answer(request: StubRequest) -> StubAnswer:
+        return next(answers)
+
+    monkeypatch.setattr(timeline, "retry_pause_s", lambda failures: 0)
+    stub.answers |= {"GET /v1/status/leader": (200, b'"a:1"'), "GET /v1/timeline": answer}
+    done = cli("timeline", "-follow", "-format=json")
+    assert (done.status, done.out) == (1, '{"ID": "a"}\n{"ID": "b"}\n')
+    assert re.findall(r"after=(\w)", " ".join(each.path for each in stub.requests)) == [*"aab"]
+    assert "Retrying" in done.err
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"), [(-3, "0s"), (59, "59s"), (665, "11m5s"), (3605, "1h"), (90061, "1d1h")]
+)
+def test_spans(seconds: int, text: str) -> None:
+    assert screen.span(seconds) == text
