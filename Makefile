@@ -17,7 +17,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.p
 	config/test_reload_plan.py cli/test_container.py http/endpoints/test_agent_local.py \
 	http/test_connections.py \
 	http/test_filter.py membership/swim/test_crypto.py membership/swim/test_wire.py \
-	plugins/test_collection.py features/jwt/test_jwt.py state/test_regexp.py storage/test_rocks.py)
+	plugins/test_collection.py features/jwt state/test_regexp.py storage/test_rocks.py)
 
 .DEFAULT_GOAL := help
 .PHONY: help run test test-all test-alone test-simulated test-lowest campaign constraints \

@@ -14,6 +14,7 @@ _ACRONYMS = {
     "grpc": "GRPC",
     "h2ping": "H2Ping",
     "os": "OS",
+    "uri": "URI",
 }
 
 

@@ -59,6 +59,14 @@ def npm_packages() -> Path:
 
 
 @pytest.fixture(scope="session")
+def oidc_provider() -> Path:
+    """Installs the locked packages of `oidc/`, and returns the script that starts the provider."""
+    need("node")
+    options = "--ignore-scripts --no-audit --no-fund --fetch-retries=1 --fetch-timeout=20000"
+    return install("oidc", "*", [need("npm"), "ci", *options.split()]) / "provider.mjs"
+
+
+@pytest.fixture(scope="session")
 def go_calls() -> Path:
     """Compiles the program in `go/`."""
     return install("go", "*", [need("go"), *GO_TEST]) / "calls"

@@ -167,6 +167,25 @@
           - {Name: '${p}', Type: jwt, DisplayName: dn, Description: d, MaxTokenTTL: 5m0s,
             TokenLocality: global, CreateIndex: '<index:1>', ModifyIndex: '<index:1>'}
 
+- what: Auth methods may have the type `oidc`
+  why: Consul Enterprise has it
+  cases:
+    al-method-errors:
+      2: &login_types
+        expect: {status: 500, text: 'Invalid Auth Method: Type should be one of: [jwt kubernetes oidc]'}
+      3: *login_types
+      17:
+        expect:
+          status: 500
+          text: 'Invalid Auth Method: ''OIDCDiscoveryURL'' must be set for type "oidc"'
+    cla-auth-method:
+      5:
+        expect:
+          exit: 1
+          stdout: []
+          stderr:
+          - 'Failed to create new auth method: Unexpected response code: 500 (Invalid Auth Method: Type should be one of: [jwt kubernetes oidc])'
+
 - what: An unknown name of a policy is a 404, and its text ends with `ACL not found`
   why: Today's clients read only a 404 as a missing policy
   cases:

@@ -33,4 +33,7 @@ class Issuer:
         now_s = int(time.time())
         claims = {"sub": subject, "iat": now_s, "exp": now_s + 3600}
         claims |= {"iss": issuer} if issuer else {}
+        return self.signed(claims, **header)
+
+    def signed(self, claims: dict[str, Any], **header: Any) -> str:
         return jwt.encode(claims, self._key, self._algorithm, header)

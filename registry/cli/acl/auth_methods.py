@@ -31,7 +31,9 @@ _FLAGS = (
     DESCRIPTION,
     Flag("config", "The configuration in JSON, @FILE, or - for standard input.", default=""),
     Flag("display-name", "A name for user interfaces.", default=""),
-    duration_flag("max-token-ttl", "Lifetime of the tokens from login. Default: unlimited"),
+    duration_flag(
+        "max-token-ttl", "Lifetime of the tokens from login. Default: unlimited; 8h for oidc"
+    ),
     Flag("token-locality", "Kind of these tokens: local or global. Default: local", default=""),
     Flag(
         "token-name-format",
@@ -50,7 +52,7 @@ _NO_CONFIG = "Error loading configuration:"
 
 @command(
     "acl auth-method create [options] -name NAME -type TYPE",
-    Flag("type", "The type: jwt, kubernetes, or a type that a plugin adds.", default=""),
+    Flag("type", "The type: jwt, kubernetes, oidc, or a type that a plugin adds.", default=""),
     *_FLAGS,
 )
 def create(call: Invocation) -> None:

@@ -1,4 +1,4 @@
-"""`login` and `logout`: exchange a bearer token for an ACL token, and destroy that again."""
+"""`login` and `logout`: get an ACL token from an auth method, and destroy it again."""
 
 from __future__ import annotations
 
@@ -21,14 +21,45 @@ from registry.values.goflags import Flag, pairs_flag
     Flag("bearer-token-file", "File that holds the bearer token.", default=""),
     pairs_flag("meta", "Metadata of the token; repeatable."),
     Flag("method", "Name of the auth method.", default=""),
+    Flag(
+        "oidc-callback-listen-addr",
+        "With -type=oidc, the browser returns to http://ADDRESS/oidc/callback.",
+        default="localhost:8550",
+        metavar="address",
+    ),
     Flag("token-sink-file", "File to write the token into.", default=""),
-    Flag("type", "Accepted for compatibility; has no effect.", default=""),
+    Flag("type", "oidc signs in with a browser; other types need a bearer token.", default=""),
 )
 def login(call: Invocation) -> None:
-    """Exchanges a bearer token of an auth method for an ACL token, and writes that to a file."""
-    for flag in ("method", "token-sink-file", "bearer-token-file"):
+    """Gets an ACL token from an auth method, and writes it to a file.
+
+    Programs present a bearer token. With -type=oidc, people sign in with a browser.
+
+    $ registry login -method ci -bearer-token-file job.jwt -token-sink-file token
+    $ registry login -method sso -type oidc -token-sink-file token
+    """
+    for flag in ("method", "token-sink-file"):
         if not call[flag]:
             raise CommandError(f"Missing required '-{flag}' flag")
+    if call["type"] != "oidc":
+        token = _exchanged_token(call)
+    elif call["bearer-token-file"]:
+        raise CommandError("Cannot use '-bearer-token-file' with '-type=oidc'")
+    else:
+        from registry.cli.acl.oidc import oidc_token  # late: it loads an HTTP server
+
+        token = oidc_token(call)
+    sink = call["token-sink-file"]
+    with (
+        file_fails_as("Error writing token to file sink", sink),
+        open(sink, "w", opener=open_private) as file,
+    ):
+        file.write(token["SecretID"])
+
+
+def _exchanged_token(call: Invocation) -> Any:
+    if not call["bearer-token-file"]:
+        raise CommandError("Missing required '-bearer-token-file' flag")
     body: dict[str, Any] = {
         "AuthMethod": call["method"],
         "BearerToken": _bearer_token(call["bearer-token-file"]),
@@ -36,13 +67,7 @@ def login(call: Invocation) -> None:
     if call["meta"]:
         body["Meta"] = dict(call["meta"])
     with fails_as("Error logging in"):
-        token = call.client.request("POST", "/v1/acl/login", json_body=body).json()
-    sink = call["token-sink-file"]
-    with (
-        file_fails_as("Error writing token to file sink", sink),
-        open(sink, "w", opener=open_private) as file,
-    ):
-        file.write(token["SecretID"])
+        return call.client.request("POST", "/v1/acl/login", json_body=body).json()
 
 
 def _bearer_token(path: str) -> str:

@@ -45,3 +45,40 @@ class LoginCall(LeaderCall[Token], frozen=True, array_like=True):
 
     def __repr__(self) -> str:
         return f"LoginCall(auth_method={self.auth_method!r})"  # keeps the bearer token out of logs
+
+
+class OidcAuthUrlCall(LeaderCall[str], frozen=True, array_like=True):
+    """Starts a login with a browser. The answer is the URL to open."""
+
+    rpc_name = "ACL.OIDCAuthURL"
+    method = "oidc-auth-url"
+    takes_s = 20.0  # for the discovery document and the keys
+    authorize = any_token
+    ignores_token = True
+
+    auth_method: str = ""
+    redirect_uri: str = ""
+    client_nonce: str = ""
+    meta: dict[str, str] = msgspec.field(default_factory=dict)
+
+    def __repr__(self) -> str:
+        return f"OidcAuthUrlCall(auth_method={self.auth_method!r})"
+
+
+class OidcCallbackCall(LeaderCall[Token], frozen=True, array_like=True):
+    """Makes the leader redeem a code at the provider. The answer is a new ACL token."""
+
+    rpc_name, is_write = "ACL.OIDCCallback", True
+    method = "oidc-callback"
+    repeatable = False
+    takes_s = 30.0  # also for the code and UserInfo
+    authorize = any_token
+    ignores_token = True
+
+    auth_method: str = ""
+    state: str = ""
+    code: str = ""
+    client_nonce: str = ""
+
+    def __repr__(self) -> str:
+        return f"OidcCallbackCall(auth_method={self.auth_method!r})"

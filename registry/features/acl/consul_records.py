@@ -21,6 +21,7 @@ from registry.features.acl.state import login
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.validation import identities_error, naming_error, size_refusal
 from registry.hooks import LoginType
+from registry.plugins.browser_login import BrowserLoginType
 from registry.runtime.background import Throttle
 from registry.state.acl.setup import (
     BOOTSTRAP_INDEX,
@@ -211,6 +212,8 @@ def _auth_method(importer: Importer, record: Any) -> None:
         refuse_on(login.SetAuthMethod(method=method).apply(importer.tx))
         kind, value_names = _login_type(importer, method)
         refuse_on(name_format_error(method, Scope.of(kind), value_names))
+        if isinstance(kind, BrowserLoginType) and not method.max_token_ttl_ns:
+            raise RecordRefused(f"the type {quote(method.type)} needs a MaxTokenTTL")
 
 
 def _login_type(importer: Importer, method: AclAuthMethod) -> tuple[LoginType, list[str]]:

@@ -3,12 +3,15 @@
 A login exchanges a bearer token of another system for an ACL token. The leader does all of it, and
 believes nothing that an agent says about a bearer token. The type of the auth method verifies the
 bearer token and returns its claims; `bindings` turns the claims into roles and identities.
+
+A login with a browser has two calls instead, `auth_url` and `callback`, and ends in the same way.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -22,7 +25,7 @@ from registry.features.acl.bindings import (
     name_format_error,
     rule_error,
 )
-from registry.features.acl.calls import LoginCall
+from registry.features.acl.calls import LoginCall, OidcAuthUrlCall, OidcCallbackCall
 from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import (
     CompleteLogin,
@@ -34,17 +37,25 @@ from registry.features.acl.state.login import (
     find_method,
 )
 from registry.hooks import LoginClaims, LoginRefused, LoginType
+from registry.plugins.browser_login import BrowserLoginType, LoginCallback, LoginStart
 from registry.runtime.background import in_background
 from registry.server.host import ReplicatedState, ServerPlugins
 from registry.server.proposals import Preparations
 from registry.state.base import Command, ReadOptions, Refused
 from registry.values.acl import Token
+from registry.values.durations import SECOND
+from registry.values.quote import quote
 
 #: The limits for anonymous clients: the length of a bearer token and of the description with its
 #: metadata, and the logins that one auth method verifies at the same time.
 BEARER_LENGTH_MAX: Final = 64 << 10
 DESCRIPTION_LENGTH_MAX: Final = 8 << 10
 VERIFYING_MAX: Final = 256
+#: The redirect URI and the description of a login with a browser. Both become a part of a URL.
+START_LENGTH_MAX: Final = 1 << 10
+
+#: The `MaxTokenTTL` of a method for browsers that is written without one: a working day.
+BROWSER_TOKEN_TTL_NS: Final = 8 * 3600 * SECOND
 
 
 class Secondary(Protocol):
@@ -69,16 +80,45 @@ class Logins:
 
     async def login(self, call: LoginCall) -> Token:
         """Verify a bearer token and create its ACL token. Raises `Rejected` and `NotLeader`."""
-        state, description = self._state, _description(call.meta)
+        description = _description(call.meta)
         if len(call.bearer_token) > BEARER_LENGTH_MAX or len(description) > DESCRIPTION_LENGTH_MAX:
             raise TooLarge("BearerToken or Meta is too large")
-        await state.admit(ReadOptions())
-        method = find_method(state.machine.reader, call.auth_method)
+        method = await self._method(call.auth_method)
+        with self._verifying_for(method):
+            claims = await self._type_of(method).verify(_config(method), call.bearer_token)
+        return await self._new_token(method, claims, description)
+
+    async def auth_url(self, call: OidcAuthUrlCall) -> str:
+        """Start a login with a browser, and return the URL to open. Raises as `login` does."""
+        if len(call.redirect_uri) + len(_description(call.meta)) > START_LENGTH_MAX:
+            raise TooLarge("RedirectURI or Meta is too large")
+        method = await self._method(call.auth_method)
+        start = LoginStart(method.name, call.redirect_uri, call.client_nonce, call.meta)
+        with self._verifying_for(method):
+            return await self._browser_type_of(method).start(_config(method), start)
+
+    async def callback(self, call: OidcCallbackCall) -> Token:
+        """Finish a login with a browser, and create its ACL token. Raises as `login` does."""
+        if len(call.state) + len(call.code) > BEARER_LENGTH_MAX:
+            raise TooLarge("State or Code is too large")
+        method = await self._method(call.auth_method)
+        callback = LoginCallback(method.name, call.state, call.code, call.client_nonce)
+        with self._verifying_for(method):
+            claims, meta = await self._browser_type_of(method).finish(_config(method), callback)
+        return await self._new_token(method, claims, _description(meta, "OIDC login"))
+
+    async def _method(self, name: str) -> AclAuthMethod:
+        await self._state.admit(ReadOptions())
+        method = find_method(self._state.machine.reader, name)
         if method is None:
             raise TokenNotFound
         self._validate_locality(method)
-        scope = self._scope(method)
-        claims = await self._verified(method, call.bearer_token)
+        return method
+
+    async def _new_token(
+        self, method: AclAuthMethod, claims: LoginClaims, description: str
+    ) -> Token:
+        state, scope = self._state, self._scope(method)
         _, stored = ListBindingRules(auth_method=method.name).run(state.machine.reader)
         rules = await in_background(
             lambda throttle: matching_rules(
@@ -96,17 +136,17 @@ class Logins:
             raise PermissionDenied if result.kind == "forbidden" else Rejected(result.reason)
         return result
 
-    async def _verified(self, method: AclAuthMethod, bearer_token: str) -> LoginClaims:
+    @contextmanager
+    def _verifying_for(self, method: AclAuthMethod) -> Iterator[None]:
         if self._verifying[method.name] >= VERIFYING_MAX:
             raise Overloaded("too many logins at the same time; retry later")
         self._verifying[method.name] += 1
         try:
-            claims: LoginClaims = await self._type_of(method).verify(_config(method), bearer_token)
+            yield
         except LoginRefused as refusal:
             raise Rejected(str(refusal)) from None
         finally:
             self._verifying -= Counter([method.name])  # also removes a count of zero
-        return claims
 
     def preparations(self) -> Preparations:
         """These raise `Rejected` for an invalid command."""
@@ -120,6 +160,8 @@ class Logins:
         await self._state.admit(ReadOptions())  # a new leader may lack recent methods
         method = _accepted(command.outcome(self._state.machine.reader))
         self._validate_locality(method)
+        if isinstance(self._type_of(method), BrowserLoginType) and not method.max_token_ttl_ns:
+            method = replace(method, max_token_ttl_ns=BROWSER_TOKEN_TTL_NS)
         if error := name_format_error(method, self._scope(method), await self._value_names(method)):
             raise _invalid(error)
         return replace(command, method=method)
@@ -152,6 +194,12 @@ class Logins:
         except ValueError as error:
             raise _invalid(str(error)) from None
 
+    def _browser_type_of(self, method: AclAuthMethod) -> BrowserLoginType:
+        kind = self._type_of(method)
+        if not isinstance(kind, BrowserLoginType):
+            raise Rejected(f"the auth method {quote(method.name)} does not have the type oidc")
+        return kind
+
     def _scope(self, method: AclAuthMethod) -> Scope:
         return Scope.of(self._type_of(method))
 
@@ -179,6 +227,6 @@ def _config(method: AclAuthMethod) -> dict[str, Any]:
         raise _invalid(f"error decoding config: {error}") from None
 
 
-def _description(meta: dict[str, str]) -> str:
+def _description(meta: dict[str, str], way: str = "login") -> str:
     details = f": {msgspec.json.encode(meta, order='sorted').decode()}" if meta else ""
-    return f"token created via login{details}"
+    return f"token created via {way}{details}"

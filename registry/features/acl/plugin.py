@@ -29,13 +29,14 @@ def registry_endpoints() -> list[Routes]:
         explain,
         legacy,
         login,
+        oidc,
         policies,
         rules,
         templates,
         tokens,
     )
 
-    modules = cluster, explain, legacy, login, policies, rules, templates, tokens
+    modules = cluster, explain, legacy, login, oidc, policies, rules, templates, tokens
     return [module.routes for module in modules]
 
 

@@ -7,7 +7,13 @@ from typing import NoReturn
 
 from registry.errors import NotLeader, Rejected
 from registry.features.acl.bootstrap import AclBootstrap, bootstrap_in_primary
-from registry.features.acl.calls import AclBootstrapCall, AclReplicationCall, LoginCall
+from registry.features.acl.calls import (
+    AclBootstrapCall,
+    AclReplicationCall,
+    LoginCall,
+    OidcAuthUrlCall,
+    OidcCallbackCall,
+)
 from registry.features.acl.expiry import reap_tokens
 from registry.features.acl.logins import Logins
 from registry.features.acl.usage import UsageHandlers
@@ -23,7 +29,8 @@ def extension(server: ServerParts) -> ServerExtension:
         **UsageHandlers(server.consensus, server.members, server.peers, server.observer).handlers(),
     }
     if acl is None:
-        return ServerExtension(calls={**calls, LoginCall: _reject, AclBootstrapCall: _reject})
+        rejected = (LoginCall, OidcAuthUrlCall, OidcCallbackCall, AclBootstrapCall)
+        return ServerExtension(calls={**calls, **dict.fromkeys(rejected, _reject)})
     logins = Logins(state, server.plugins, server.settings.facts.datacenter, secondary)
     bootstrap = (
         partial(bootstrap_in_primary, secondary.primary)
@@ -31,7 +38,13 @@ def extension(server: ServerParts) -> ServerExtension:
         else AclBootstrap(state, acl).bootstrap
     )
     return ServerExtension(
-        calls={**calls, LoginCall: logins.login, AclBootstrapCall: bootstrap},
+        calls={
+            **calls,
+            LoginCall: logins.login,
+            OidcAuthUrlCall: logins.auth_url,
+            OidcCallbackCall: logins.callback,
+            AclBootstrapCall: bootstrap,
+        },
         preparations=logins.preparations(),
         leader_tasks=[partial(reap_tokens, state.machine, state.propose)],
     )

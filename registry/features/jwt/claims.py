@@ -28,8 +28,13 @@ class _Registered(msgspec.Struct, frozen=True):
 
 def accepted_claims(payload: bytes, settings: JwtSettings, now_s: float) -> LoginClaims:
     """The mapped claims of a token. Raises `LoginRefused` if it is not valid here and now."""
+    return mapped_claims(valid_claims(payload, settings, now_s), settings)
+
+
+def valid_claims(payload: bytes, settings: JwtSettings, now_s: float) -> dict[str, Any]:
+    """Like `accepted_claims`, but returns all claims as they are."""
     try:
-        claims = msgspec.json.decode(payload)
+        claims: dict[str, Any] = msgspec.json.decode(payload)
         registered = msgspec.json.decode(payload, type=_Registered)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise LoginRefused(f"error parsing token: {error}") from None
@@ -37,7 +42,7 @@ def accepted_claims(payload: bytes, settings: JwtSettings, now_s: float) -> Logi
         raise LoginRefused("no issue time, notbefore, or expiration time encoded in token")
     if reason := _time_error(registered, settings, now_s) or _party_error(registered, settings):
         raise LoginRefused(f"error validating claims: {reason}")
-    return _mapped(claims, settings)
+    return claims
 
 
 def _time_error(token: _Registered, settings: JwtSettings, now_s: float) -> str | None:
@@ -64,7 +69,12 @@ def _party_error(token: _Registered, settings: JwtSettings) -> str | None:
     return None
 
 
-def _mapped(claims: dict[str, Any], settings: JwtSettings) -> LoginClaims:
+def lacks_mapped_claims(claims: dict[str, Any], settings: JwtSettings) -> bool:
+    sources = (*settings.claim_mappings, *settings.list_claim_mappings)
+    return any(_claim(claims, source) is None for source in sources)
+
+
+def mapped_claims(claims: dict[str, Any], settings: JwtSettings) -> LoginClaims:
     values, lists = {}, {}
     for source, name in settings.claim_mappings.items():
         if (found := _claim(claims, source)) is not None:

@@ -5,22 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import ssl
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import urlsplit
 
 import msgspec
 
+from registry.features.jwt.fetching import decoded, fetch
 from registry.features.jwt.keys import IssuerKey, keys_of_jwks
 from registry.hooks import LoginRefused
-from registry.redaction import INVALID_URL, redact_url
+from registry.redaction import redact_url
 from registry.runtime.tasks import shielded
-
-if TYPE_CHECKING:
-    import httpx
 
 logger = logging.getLogger("registry.server")
 
@@ -28,23 +25,15 @@ logger = logging.getLogger("registry.server")
 TTL_S: Final = 300.0
 #: The least time between two fetches. Anonymous clients must not be able to flood the issuer.
 FETCH_PAUSE_S: Final = 5.0
-FETCH_LIMIT_S: Final = 5.0
-DOCUMENT_BYTES_MAX: Final = 512 << 10
 
 #: Separate threads, so that a slow issuer delays no other work of the server.
 _fetchers = ThreadPoolExecutor(8, thread_name_prefix="jwks")
 
 
-def trust(ca_cert: str, field: str = "JWKSCACert") -> ssl.SSLContext:
-    """Trust only these authorities, or with "" those of the system. Raises `ValueError`."""
-    try:
-        return ssl.create_default_context(cadata=ca_cert or None)
-    except (ssl.SSLError, TypeError, ValueError):
-        raise ValueError(f"'{field}' is not a certificate in PEM format") from None
-
-
 class RemoteKeySet:
     """The keys at one URL. Only a login causes a fetch, and concurrent logins share it."""
+
+    _field = "JWKSURL"
 
     def __init__(self, url: str, ca_cert: str, clock: Callable[[], float] = time.monotonic) -> None:
         self._url, self._ca_cert, self._clock = url, ca_cert, clock
@@ -65,7 +54,7 @@ class RemoteKeySet:
         await shielded(self._fetching)
         if keys := self.known():
             return keys
-        raise LoginRefused("the JWKSURL gave no usable keys; see the log of the leader")
+        raise LoginRefused(f"the {self._field} gave no usable keys; see the log of the leader")
 
     def _renew(self) -> None:
         """Runs in a thread, with an event loop that limits the time of the whole request."""
@@ -73,58 +62,44 @@ class RemoteKeySet:
             self._keys = keys_of_jwks(asyncio.run(self._fetch_keys()))
             self._fetched_s = self._clock()
         except ValueError as error:
-            logger.warning("cannot fetch the JWKSURL url=%s error=%s", redact_url(self._url), error)
+            url = redact_url(self._url)
+            logger.warning("cannot fetch the %s url=%s error=%s", self._field, url, error)
         finally:
             self._tried_s = self._clock()
 
     async def _fetch_keys(self) -> bytes:
-        return await self._fetch(self._url)
-
-    async def _fetch(self, url: str) -> bytes:
-        import httpx
-
-        # Without compression, the limit on the size also limits the memory.
-        headers = {"Accept-Encoding": "identity"}
-        try:
-            async with (
-                httpx.AsyncClient(verify=trust(self._ca_cert), trust_env=False) as client,
-                asyncio.timeout(FETCH_LIMIT_S),
-                client.stream("GET", url, headers=headers) as response,
-            ):
-                return await _document(response)
-        except httpx.InvalidURL:
-            raise ValueError(INVALID_URL) from None
-        except (httpx.HTTPError, OSError) as error:
-            raise ValueError(str(error) or type(error).__name__) from error
+        return await fetch(self._url, self._ca_cert)
 
 
-class _Provider(msgspec.Struct):
+class Provider(msgspec.Struct, frozen=True):
+    """A discovery document. An issuer that only publishes keys has no endpoints."""
+
     issuer: str
     jwks_uri: str
+    authorization_endpoint: str | None = None
+    token_endpoint: str | None = None
+    token_endpoint_auth_methods_supported: list[str] | None = None
+    userinfo_endpoint: str | None = None
 
 
 class DiscoveredKeySet(RemoteKeySet):
     """The keys of the issuer with this URL (OpenID Connect Discovery 1.0, section 4)."""
 
+    _field = "OIDCDiscoveryURL"
+    _provider: Provider  # set before there are keys
+
+    async def provider(self) -> Provider:
+        """The discovery document, which is kept as long as the keys. Raises `LoginRefused`."""
+        if not self.known():
+            await self.refreshed()
+        return self._provider
+
     async def _fetch_keys(self) -> bytes:
-        document = await self._fetch(f"{self._url.rstrip('/')}/.well-known/openid-configuration")
-        try:
-            provider = msgspec.json.decode(document, type=_Provider)
-        except (msgspec.MsgspecError, RecursionError) as error:
-            raise ValueError(f"invalid discovery document: {error}") from None
+        url = f"{self._url.rstrip('/')}/.well-known/openid-configuration"
+        provider = decoded(await fetch(url, self._ca_cert), Provider, "discovery document")
         if provider.issuer != self._url:
             raise ValueError("the discovery document names another issuer than OIDCDiscoveryURL")
         if not provider.jwks_uri.startswith(("https://", f"{urlsplit(self._url).scheme}://")):
             raise ValueError("the jwks_uri of the discovery document must start with https://")
-        return await self._fetch(provider.jwks_uri)
-
-
-async def _document(response: httpx.Response) -> bytes:
-    if response.status_code != 200:
-        raise ValueError(f"the response has status {response.status_code}")
-    document = bytearray()
-    async for chunk in response.aiter_raw():
-        document += chunk
-        if len(document) > DOCUMENT_BYTES_MAX:
-            raise ValueError(f"the response is longer than {DOCUMENT_BYTES_MAX} bytes")
-    return bytes(document)
+        self._provider = provider
+        return await fetch(provider.jwks_uri, self._ca_cert)

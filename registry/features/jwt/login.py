@@ -9,7 +9,8 @@ from functools import lru_cache
 from typing import Any, Final
 
 from registry.features.jwt.claims import accepted_claims
-from registry.features.jwt.key_sets import DiscoveredKeySet, RemoteKeySet, trust
+from registry.features.jwt.fetching import trust
+from registry.features.jwt.key_sets import DiscoveredKeySet, RemoteKeySet
 from registry.features.jwt.keys import IssuerKey, keys_of_pems, signed_payload
 from registry.features.jwt.settings import ALGORITHMS, JwtSettings, read_settings
 from registry.hooks import LoginClaims, LoginRefused
@@ -38,10 +39,18 @@ class JwtLogin:
         if not token:
             raise LoginRefused("missing jwt")
         settings = read_settings(config)
+        return accepted_claims(await self.payload(settings, token), settings, time.time())
+
+    def issuer(self, settings: JwtSettings) -> DiscoveredKeySet:
+        """The issuer at the `OIDCDiscoveryURL`."""
+        return self._discovered_key_set(settings.discovery_url, settings.discovery_ca_cert)
+
+    async def payload(self, settings: JwtSettings, token: str) -> bytes:
+        """The payload of a token with a correct signature. Raises `LoginRefused`."""
         payload = await self._payload(settings, token)
         if payload is None:
             raise LoginRefused("no known key successfully validated the token signature")
-        return accepted_claims(payload, settings, time.time())
+        return payload
 
     async def _payload(self, settings: JwtSettings, token: str) -> bytes | None:
         async def signed_by(keys: list[IssuerKey]) -> bytes | None:
@@ -53,7 +62,7 @@ class JwtLogin:
         remote = (
             self._key_set(settings.jwks_url, settings.jwks_ca_cert)
             if settings.jwks_url
-            else self._discovered_key_set(settings.discovery_url, settings.discovery_ca_cert)
+            else self.issuer(settings)
         )
         # If no known key fits, the issuer may have added one.
         return await signed_by(remote.known()) or await signed_by(await remote.refreshed())

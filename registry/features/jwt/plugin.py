@@ -1,4 +1,4 @@
-"""Adds the login type `jwt`."""
+"""Adds the login types `jwt` and `oidc`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,18 @@ from registry.hooks import LoginType, hookimpl
 @hookimpl
 def registry_login_types() -> list[LoginType]:
     from registry.features.jwt.login import JwtLogin
+    from registry.features.jwt.oidc import OidcLogin
+    from registry.plugins.browser_login import BrowserLoginType
 
-    login = JwtLogin()
-    return [LoginType(name="jwt", value_names=login.value_names, verify=login.verify)]
+    jwt = JwtLogin()
+    oidc = OidcLogin(jwt)
+    return [
+        LoginType(name="jwt", value_names=jwt.value_names, verify=jwt.verify),
+        BrowserLoginType(
+            name="oidc",
+            value_names=oidc.value_names,
+            verify=oidc.verify,
+            start=oidc.start,
+            finish=oidc.finish,
+        ),
+    ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -43,7 +43,7 @@ class JwtSettings(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_f
     clock_skew_leeway: int | str = 0
 
 
-_SPELLINGS: Final = {name.lower(): name for name in JwtSettings.__struct_encode_fields__}
+Settings = TypeVar("Settings", bound=JwtSettings)
 
 
 def leeway_s(given: int | str, default_s: float) -> float:
@@ -54,21 +54,31 @@ def leeway_s(given: int | str, default_s: float) -> float:
 
 def read_settings(config: Mapping[str, Any]) -> JwtSettings:
     """Convert a `Config`, whose keys may have any case. Raises `ValueError` if it is invalid."""
+    settings = decode_settings(config, JwtSettings)
+    validate_settings(settings)
+    return settings
+
+
+def decode_settings(config: Mapping[str, Any], kind: type[Settings]) -> Settings:
+    spellings = {name.lower(): name for name in kind.__struct_encode_fields__}
     # Clients also send the keys of other types, with empty values.
-    given = {_SPELLINGS.get(key.lower(), key): value for key, value in config.items() if value}
+    given = {spellings.get(key.lower(), key): value for key, value in config.items() if value}
     try:
-        settings = msgspec.convert(given, JwtSettings)
+        settings = msgspec.convert(given, kind)
         for name in ("expiration_leeway", "not_before_leeway", "clock_skew_leeway"):
             leeway_s(getattr(settings, name), 0)
     except (msgspec.ValidationError, ValueError, OverflowError) as error:
         raise ValueError(f"error decoding config: {error}") from None
+    return settings
+
+
+def validate_settings(settings: JwtSettings) -> None:
     _validate_key_source(settings)
     for algorithm in settings.algorithms:
         if algorithm not in ALGORITHMS:
             raise ValueError(f"Invalid supported algorithm: {algorithm}")
     _validate_mappings("ClaimMappings", settings.claim_mappings)
     _validate_mappings("ListClaimMappings", settings.list_claim_mappings)
-    return settings
 
 
 def _validate_key_source(settings: JwtSettings) -> None:

@@ -52,6 +52,8 @@ _OPEN = [
     *_gets("", "openapi.json agent/version acl/replication acl/info/<legacy> internal/ui/panels"),
     *_gets("", "connect/ca/roots agent/connect/ca/roots", allowed=404),  # no auto_encrypt
     AccessRow("PUT /v1/acl/bootstrap", "", allowed=403),
+    AccessRow("GET /v1/acl/oidc/methods", ""),
+    *_rows("", "POST /v1/acl/oidc/auth-url", "POST /v1/acl/oidc/callback", body={}, allowed=403),
     AccessRow("POST /v1/acl/explain", "", {"Requests": []}),
     AccessRow("POST /v1/internal/acl/authorize", "", []),
 ]

@@ -668,6 +668,16 @@ def test_login_and_logout(cli: RunCommand, stub: Stub, tmp_path: Path) -> None:
             id="empty",
         ),
         pytest.param(
+            ["-method=m", "-token-sink-file=s", "-type=oidc", "-bearer-token-file=b"],
+            "Cannot use '-bearer-token-file' with '-type=oidc'",
+            id="oidc with bearer",
+        ),
+        pytest.param(
+            ["-method=m", "-token-sink-file=s", "-type=oidc", "-oidc-callback-listen-addr=8550"],
+            '-oidc-callback-listen-addr must be HOST:PORT, not "8550"',
+            id="oidc without host",
+        ),
+        pytest.param(
             ["-method=m", "-token-sink-file=s", "-bearer-token-file=t", "-meta=x"],
             'invalid value "x" for flag -meta: Missing "=" value in argument: x; see registry ',
             id="meta",

@@ -209,7 +209,7 @@ def test_inspect_a_snapshot_of_consul(cli: RunCommand, tmp_path: Path) -> None:
     assert "Skipped:\n        1  intentions: no service mesh\n" in out
     assert '"Key":"app/port"' in cli("snapshot", "decode", str(OF_CONSUL)).out
 
-    write_records(tmp_path / "a", [key("a"), (27, {"Name": "m", "Type": "oidc"})])
+    write_records(tmp_path / "a", [key("a"), (27, {"Name": "m", "Type": "aws-iam"})])
     status, out, err = cli("snapshot", "inspect", "-format=json", "a")
     report = json.loads(out)["Consul"]
     assert (status, report["Taken"]) == (0, {"keys": 1})

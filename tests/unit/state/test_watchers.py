@@ -195,6 +195,7 @@ ACL_QUERIES = (
     policies.ListRoles(),
     legacy.ListLegacyTokens(),
     login.ListAuthMethods(),
+    login.ListOidcMethods(),
     login.ListBindingRules(),
 )
 ACL_HISTORY = acl_history(random.Random(SEED), 400)

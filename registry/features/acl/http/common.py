@@ -26,6 +26,8 @@ from registry.values.acl import Token
 T = TypeVar("T")
 
 NOT_FOUND: Final = ErrorResponse(403, "ACL not found")
+DENIED: Final = ErrorResponse(403, "Permission denied")
+BAD_LOGIN: Final = ErrorResponse(400, "Bad request: Failed to decode request body: …")
 NO_UUID: Final = ErrorResponse(500, "failed acl … lookup: index error: …")
 TOO_LARGE: Final = ErrorResponse(413, "… too large…")
 

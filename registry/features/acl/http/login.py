@@ -9,6 +9,8 @@ from msgspec import UNSET, UnsetType
 
 from registry.features.acl.calls import LoginCall
 from registry.features.acl.http.common import (
+    BAD_LOGIN,
+    DENIED,
     NO_UUID,
     NOT_FOUND,
     AclRoutes,
@@ -106,10 +108,8 @@ _BY_METHOD: Final = Parameter("authmethod", "List only the rules of this auth me
 
 _BAD_METHOD: Final = ErrorResponse(400, "Bad request: AuthMethod decoding failed: …")
 _BAD_RULE: Final = ErrorResponse(400, "Bad request: BindingRule decoding failed: …")
-_BAD_LOGIN: Final = ErrorResponse(400, "Bad request: Failed to decode request body: …")
 _MISMATCH: Final = ErrorResponse(400, "Bad request: … in URL and payload do not match")
 _MISSING: Final = ErrorResponse(404)
-_DENIED: Final = ErrorResponse(403, "Permission denied")
 
 _METHOD_FIELDS: Final = fields_of(AclAuthMethod, config=_config_text)
 _RULE_FIELDS: Final = fields_of(BindingRule)
@@ -197,18 +197,18 @@ async def delete_binding_rule(request: ApiRequest) -> bool:
 @routes.post(
     "/v1/acl/login",
     DATACENTER,
-    object_body(_LOGIN_FIELDS, _BAD_LOGIN),
+    object_body(_LOGIN_FIELDS, BAD_LOGIN),
     NOT_FOUND,
-    _DENIED,
+    DENIED,
     *rejections("missing jwt", "error …", "no …", "the …", "computed …", "Invalid Auth Method: …"),
 )
 async def login(request: ApiRequest) -> TokenObject:
     """Exchange a bearer token for an ACL token. This needs no permission."""
-    given = await read_body(request, _LOGIN_FIELDS, "ACLLoginParams", _BAD_LOGIN)
+    given = await read_body(request, _LOGIN_FIELDS, "ACLLoginParams", BAD_LOGIN)
     return token_view(await request.agent.backend.ask(LoginCall(**given)))
 
 
-@routes.post("/v1/acl/logout", DATACENTER, NOT_FOUND, _DENIED)
+@routes.post("/v1/acl/logout", DATACENTER, NOT_FOUND, DENIED)
 async def logout(request: ApiRequest) -> bool:
     """Delete the token of this request, which must come from a login."""
     query, config = GetOwnToken(secret=request.token), request.agent.config

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.values.acl import TemplateVariables
+from registry.values.acl import HIDDEN, TemplateVariables
 from registry.values.bounds import Unsigned
 
 
@@ -24,6 +24,14 @@ class AclAuthMethod(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
     def __repr__(self) -> str:
         return f"AclAuthMethod(name={self.name!r})"  # the configuration may have secrets
+
+    def without_client_secret(self) -> AclAuthMethod:
+        config = msgspec.json.decode(self.config)
+        hidden = {
+            key: HIDDEN for key in config if key.lower() == "oidcclientsecret" and config[key]
+        }
+        text = msgspec.json.encode(config | hidden).decode() if hidden else self.config
+        return msgspec.structs.replace(self, config=text)
 
 
 class BindingRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

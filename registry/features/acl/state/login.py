@@ -15,7 +15,7 @@ import re
 import uuid
 from collections.abc import Generator, Iterator
 from itertools import islice
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import msgspec
 from msgspec.structs import replace
@@ -30,6 +30,7 @@ from registry.features.acl.state.validation import (
     size_refusal,
     with_merged_identities,
 )
+from registry.state.access import any_token, has_permission
 from registry.state.acl.tables import (
     LOGINS,
     AclCommand,
@@ -294,11 +295,16 @@ class Logout(AclCommand, tag="acl-logout", frozen=True, kw_only=True):
 
 
 class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
-    """The auth method with a name, or None."""
+    """The auth method with a name, or None. Its client secret needs acl write."""
 
     name: str
 
     uses_subject_index = True
+
+    def visible(self, permissions: Permissions, value: Any) -> Any:
+        if value is None or has_permission(permissions.enforced, "acl", "", "write"):
+            return value
+        return value.without_client_secret()
 
     def run(self, reader: Reader) -> tuple[int, AclAuthMethod | None]:
         return max_index(reader, _INDEX), find_method(reader, self.name)
@@ -308,13 +314,27 @@ class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
 
 
 class ListAuthMethods(AclQuery, Listing, tag="acl-methods", frozen=True, kw_only=True):
-    """All auth methods."""
+    """All auth methods, without their configuration."""
 
     uses_subject_index = True
     waits_for = (_topic("method"),)
 
     def rows(self, reader: Reader) -> Generator[AclAuthMethod, None, int]:
-        yield from _METHODS.scan(reader)
+        yield from (replace(method, config="{}") for method in _METHODS.scan(reader))
+        return max_index(reader, _INDEX)
+
+
+class ListOidcMethods(AclQuery, Listing, tag="acl-oidc-methods", frozen=True, kw_only=True):
+    """The auth methods of the type `oidc`, with nothing but their names. They are public."""
+
+    authorize = any_token
+    uses_subject_index = True
+    waits_for = (_topic("method"),)
+
+    def rows(self, reader: Reader) -> Generator[AclAuthMethod, None, int]:
+        for method in _METHODS.scan(reader):
+            if method.type == "oidc":
+                yield AclAuthMethod(name=method.name, display_name=method.display_name)
         return max_index(reader, _INDEX)
 
 

@@ -76,6 +76,14 @@ def policy(rules: str, **more: Any) -> Record:
     return 19, {"ID": ID, "Name": "p", "Rules": rules, **more}
 
 
+OIDC = {
+    "OIDCDiscoveryURL": "https://a",
+    "OIDCClientID": "b",
+    "OIDCClientSecret": "c",
+    "AllowedRedirectURIs": ["https://d/"],
+}
+
+
 def method(**more: Any) -> Record:
     config = {"JWKSURL": "https://a/", "ClaimMappings": {"sub": "name"}, "ClockSkewLeeway": 1e9}
     return 27, {"Name": "m", "Type": "jwt", "Config": config, **more}
@@ -266,6 +274,7 @@ def test_details_of_access_control(convert: Convert) -> None:
         ([policy('namespace "default" {}', Namespace="default")], "rules for namespaces"),
         ([policy(""), policy("", ID=OTHER_ID, Name="P")], "already exists"),
         ([method(Type="aws-iam")], 'auth methods ("m"): the type "aws-iam"'),
+        ([method(Type="oidc", Config=OIDC)], 'the type "oidc" needs a MaxTokenTTL'),
         ([method(Config={"JWKSURL": "ftp://a"})], "must be an http"),
         ([method(NamespaceRules=[{"BindNamespace": "a"}])], "field NamespaceRules"),
         ([rule()], 'the auth method "m" is missing'),

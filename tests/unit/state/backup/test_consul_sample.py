@@ -176,11 +176,12 @@ async def test_restored_records_work(agent: InProcessAgent) -> None:
 
 async def test_a_failed_restore_changes_nothing(agent: InProcessAgent, tmp_path: Path) -> None:
     await agent.http.put("/v1/kv/mine", content=b"kept")
-    refused = write_records(tmp_path / "a", [key("a"), (27, {"Name": "sso", "Type": "oidc"})])
+    refused = write_records(tmp_path / "a", [key("a"), (27, {"Name": "sso", "Type": "aws-iam"})])
     assert await restore(agent, refused) == (
         400,
-        'the snapshot cannot be restored: auth methods ("sso"): the type "oidc" is not supported '
-        "without a plugin. Change or delete these records in Consul, and save a new snapshot",
+        'the snapshot cannot be restored: auth methods ("sso"): the type "aws-iam" is not '
+        "supported without a plugin. Change or delete these records in Consul, and save a new "
+        "snapshot",
     )
     cut = write_state(tmp_path / "b", [b"\x81\xa9LastIndex\x01\x02\x87"])
     assert await restore(agent, cut) == (

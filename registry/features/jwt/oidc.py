@@ -1,0 +1,137 @@
+"""Login by OpenID Connect: the authorization code flow with PKCE, `state` and `nonce`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final, NoReturn, TypeVar
+
+from msgspec.structs import replace
+
+from registry.features.jwt import oidc_client
+from registry.features.jwt.claims import lacks_mapped_claims, mapped_claims, valid_claims
+from registry.features.jwt.fetching import trust
+from registry.features.jwt.login import JwtLogin
+from registry.features.jwt.oidc_settings import OidcSettings, read_oidc_settings
+from registry.features.jwt.oidc_state import PendingLogin, UsedStates, client_digest, seal, unseal
+from registry.hooks import LoginRefused
+from registry.plugins.browser_login import LoginCallback, LoginStart, VerifiedLogin
+from registry.redaction import redact_url
+from registry.values.quote import quote
+
+logger = logging.getLogger("registry.server")
+
+#: Time limit for one step, with its wait for a thread.
+STEP_LIMIT_S: Final = 10.0
+
+#: Separate threads, so that anonymous clients and a slow provider delay no other work.
+_workers = ThreadPoolExecutor(8, thread_name_prefix="oidc")
+
+T = TypeVar("T")
+
+
+class OidcLogin:
+    """The functions of a `BrowserLoginType`."""
+
+    def __init__(self, jwt: JwtLogin, clock: Callable[[], float] = time.time) -> None:
+        self._jwt, self._clock = jwt, clock
+        self._used = UsedStates()
+
+    async def value_names(self, config: Mapping[str, Any]) -> list[str]:
+        settings = read_oidc_settings(config)
+        if settings.discovery_ca_cert:
+            await asyncio.to_thread(trust, settings.discovery_ca_cert, "OIDCDiscoveryCACert")
+        return list(settings.claim_mappings.values())
+
+    async def verify(self, config: Mapping[str, Any], token: str) -> NoReturn:
+        raise LoginRefused("the auth method takes no bearer token; use registry login -type=oidc")
+
+    async def start(self, config: Mapping[str, Any], start: LoginStart) -> str:
+        settings = read_oidc_settings(config)
+        if not settings.allows_redirect(start.redirect_uri):
+            uri = quote(start.redirect_uri)
+            raise LoginRefused(f"the redirect URI {uri} is not in AllowedRedirectURIs")
+        provider = await self._jwt.issuer(settings).provider()
+        login = PendingLogin(
+            redirect_uri=start.redirect_uri,
+            nonce=secrets.token_urlsafe(16),
+            code_verifier=secrets.token_urlsafe(32),
+            client=client_digest(start.auth_method, start.client_nonce),
+            meta=start.meta,
+        )
+
+        def url() -> str:
+            state = seal(login, settings, self._clock())
+            return oidc_client.authorization_url(provider, settings, login, state)
+
+        return await _step("starting the login", settings, url)
+
+    async def finish(self, config: Mapping[str, Any], callback: LoginCallback) -> VerifiedLogin:
+        settings = read_oidc_settings(config)
+        client = client_digest(callback.auth_method, callback.client_nonce)
+        login = await _step(
+            "reading the state",
+            settings,
+            lambda: unseal(callback.state, settings, client, self._clock()),
+        )
+        self._used.validate_unused(login)
+        if not callback.code:
+            raise LoginRefused("no Code is set")
+        claims = await self._claims(settings, login, callback.code)
+        # Only now, or anonymous clients could fill the memory.
+        self._used.add(login, self._clock())
+        if settings.logs_claims:
+            logger.info("OIDC login auth_method=%s claims=%r", callback.auth_method, claims)
+        return VerifiedLogin(mapped_claims(claims, settings), login.meta)
+
+    async def _claims(
+        self, settings: OidcSettings, login: PendingLogin, code: str
+    ) -> dict[str, Any]:
+        """The claims of the ID token, and if mapped ones are missing also those of UserInfo."""
+        provider = await self._jwt.issuer(settings).provider()
+        tokens = await _step(
+            "redeeming the code",
+            settings,
+            lambda: asyncio.run(oidc_client.redeem_code(provider, settings, login, code)),
+        )
+        rules = replace(settings, bound_audiences=settings.bound_audiences or (settings.client_id,))
+        claims = valid_claims(await self._jwt.payload(rules, tokens.id_token), rules, self._clock())
+        if reason := _id_token_error(claims, settings.client_id, login.nonce):
+            raise LoginRefused(f"error validating claims: {reason}")
+        if not (provider.userinfo_endpoint and lacks_mapped_claims(claims, settings)):
+            return claims
+        more = await _step(
+            "fetching UserInfo",
+            settings,
+            lambda: asyncio.run(oidc_client.user_info(provider, settings, tokens)),
+        )
+        if more.get("sub") != claims["sub"]:
+            raise LoginRefused("error validating claims: UserInfo is about another subject")
+        return more | claims
+
+
+def _id_token_error(claims: Mapping[str, Any], client_id: str, nonce: str) -> str | None:
+    """What an ID token needs beyond a valid JWT (OpenID Connect Core 1.0, 3.1.3.7)."""
+    if not claims.get("sub") or claims.get("exp") is None:
+        return "the ID token has no sub or no exp claim"
+    audience = claims["aud"]
+    if client_id not in ([audience] if isinstance(audience, str) else audience):
+        return "aud claim does not match the OIDCClientID"
+    if claims.get("azp", client_id) != client_id:
+        return "azp claim does not match the OIDCClientID"
+    return None if claims.get("nonce") == nonce else "nonce claim does not match this login"
+
+
+async def _step(title: str, settings: OidcSettings, work: Callable[[], T]) -> T:
+    """Run `work` in a thread. The reason of a failure is for the log: the client is anonymous."""
+    try:
+        async with asyncio.timeout(STEP_LIMIT_S):
+            return await asyncio.wrap_future(_workers.submit(work))
+    except (ValueError, TimeoutError) as error:
+        provider, reason = redact_url(settings.discovery_url), str(error) or "timed out"
+        logger.warning("OIDC login failed while %s provider=%s error=%s", title, provider, reason)
+        raise LoginRefused(f"error {title}; see the log of the leader") from None

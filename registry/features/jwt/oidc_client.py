@@ -1,0 +1,90 @@
+"""The messages of the authorization code flow (OpenID Connect Core 1.0, 3.1), with OAuthLib.
+
+Call these functions in a thread: they import the libraries. They raise `ValueError`, whose text is
+for the log and has no secret.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode
+from typing import Any
+from urllib.parse import quote_plus
+
+import msgspec
+
+from registry.features.jwt.fetching import decoded, fetch, request
+from registry.features.jwt.key_sets import Provider
+from registry.features.jwt.oidc_settings import OidcSettings, is_private_transport
+from registry.features.jwt.oidc_state import PendingLogin
+
+
+class Tokens(msgspec.Struct, frozen=True):
+    id_token: str
+    access_token: str
+
+
+def authorization_url(
+    provider: Provider, settings: OidcSettings, login: PendingLogin, state: str
+) -> str:
+    client = _client(settings)
+    # OAuthLib refuses http://, also on localhost.
+    scheme, _, rest = _endpoint(provider, "authorization_endpoint").partition(":")
+    url: str = client.prepare_request_uri(
+        f"https:{rest}",
+        redirect_uri=login.redirect_uri,
+        scope=list(dict.fromkeys(("openid", *settings.scopes))),
+        state=state,
+        nonce=login.nonce,
+        code_challenge=client.create_code_challenge(login.code_verifier, "S256"),
+        code_challenge_method="S256",
+        acr_values=" ".join(settings.acr_values),
+    )
+    return scheme + url.removeprefix("https")
+
+
+async def redeem_code(
+    provider: Provider, settings: OidcSettings, login: PendingLogin, code: str
+) -> Tokens:
+    headers = {"Content-Type": "application/x-www-form-urlencoded", "Accept": "application/json"}
+    in_body = "client_secret_basic" not in (
+        provider.token_endpoint_auth_methods_supported or ["client_secret_basic"]
+    )
+    if not in_body:  # RFC 6749, 2.3.1
+        pair = f"{quote_plus(settings.client_id)}:{quote_plus(settings.client_secret)}"
+        headers["Authorization"] = f"Basic {b64encode(pair.encode()).decode()}"
+    body = _client(settings).prepare_request_body(
+        code,
+        login.redirect_uri,
+        code_verifier=login.code_verifier,
+        include_client_id=in_body,
+        client_secret=settings.client_secret if in_body else None,
+    )
+    url = _endpoint(provider, "token_endpoint")
+    status, document = await request(url, settings.discovery_ca_cert, headers, body)
+    if status != 200:
+        # Only the code of the error: its description may repeat parts of the request.
+        error = re.search(rb'"error"\s*:\s*"([a-z_]{1,40})"', document)
+        raise ValueError(f"status {status}" + (f", {error[1].decode()}" if error else ""))
+    return decoded(document, Tokens, "token response")
+
+
+async def user_info(provider: Provider, settings: OidcSettings, tokens: Tokens) -> dict[str, Any]:
+    if not re.fullmatch(r"[!-~]+", tokens.access_token):  # httpx's error would quote it
+        raise ValueError("the access token is not valid in a header")
+    url = _endpoint(provider, "userinfo_endpoint")
+    headers = {"Authorization": f"Bearer {tokens.access_token}"}
+    return decoded(await fetch(url, settings.discovery_ca_cert, headers), dict, "UserInfo response")
+
+
+def _client(settings: OidcSettings) -> Any:
+    from oauthlib.oauth2 import WebApplicationClient
+
+    return WebApplicationClient(settings.client_id)
+
+
+def _endpoint(provider: Provider, name: str) -> str:
+    url: str = getattr(provider, name) or ""
+    if not is_private_transport(url):
+        raise ValueError(f"the discovery document has no {name} with https://")
+    return url

@@ -1,0 +1,46 @@
+"""A login type for people, who sign in at a provider with their browser.
+
+Only built-in features may return one from `registry_login_types`: its own functions run on the
+leader's event loop, without isolation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, NamedTuple
+
+from registry.hooks import LoginClaims, LoginType
+
+
+class LoginStart(NamedTuple):
+    """What a client chooses before it sends the browser to the provider."""
+
+    auth_method: str
+    redirect_uri: str
+    client_nonce: str  # a secret of the client, which it must repeat in the callback
+    meta: dict[str, str]
+
+
+class LoginCallback(NamedTuple):
+    """What the client has when the browser has returned."""
+
+    auth_method: str
+    state: str
+    code: str
+    client_nonce: str
+
+
+class VerifiedLogin(NamedTuple):
+    claims: LoginClaims
+    meta: dict[str, str]  # that of the start
+
+
+class BrowserLoginType(LoginType, frozen=True, kw_only=True):
+    """Both functions receive the `Config` of the auth method, and may raise `LoginRefused`.
+
+    They may run on different servers, if the leader changes during a login.
+    """
+
+    #: Returns the URL to open in the browser.
+    start: Callable[[Mapping[str, Any], LoginStart], Awaitable[str]]
+    finish: Callable[[Mapping[str, Any], LoginCallback], Awaitable[VerifiedLogin]]
