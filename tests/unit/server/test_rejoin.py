@@ -174,7 +174,8 @@ async def test_without_a_leader_it_waits_for_all_others(
         await cluster.kill(member)
     cluster.restart(follower)
     cluster.restart(others[0])
-    await until(lambda: f"have not answered: {others[1].id}" in caplog.text)
+    name_of = follower.driver.name_of  # its catalog may know the name
+    await until(lambda: f"have not answered: {name_of(others[1].id)}" in caplog.text)
     assert follower.driver.is_quarantined
     assert not others[0].driver.leader_id
     cluster.restart(others[1])
