@@ -45,7 +45,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
     """The first `limit` entries behind `after`, or without it the last ones: a `TimelinePage`.
 
     With `prefix` and also `service` or `node`, an entry has to match only one of the two. The index
-    is that of the last entry. Readers of a folded entry wake at most once a second.
+    is that of the last entry. Readers of a folded entry of keys wake at most once a second.
     """
 
     limit: int = 100

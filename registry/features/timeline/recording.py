@@ -58,17 +58,19 @@ def after_command(tx: Transaction) -> None:
             subject = f"{entry.kind}\0{entry.node}\0{entry.service_id}\0{entry.check_id}"
             is_foldable = entry.kind in ("check", "service", "node", "member")
             sources = [(subject.encode(), SUBJECT_LIMIT, None)] if is_foldable else []
-            writer.add(tx, _completed(tx, entry, origin, sequence), sources, lane)
+            entry.sequence = sequence
+            writer.add(tx, _completed(tx, entry, origin), sources, lane)
             sequence += 1
     for key, old, new in tx.key_changes:
-        for kind, action in _key_actions(old, new):
-            is_tree = old is new
-            _record_key(tx, writer, origin, (kind, action, sequence), key, new, is_tree=is_tree)
+        for what in _key_actions(old, new):
+            if what is not _WRITTEN or not _grow(tx, writer, origin, key, sequence):
+                entry = Entry(*what, sequence=sequence, key=key, is_prefix=old is new)
+                _record_key(tx, writer, origin, entry, new)
             sequence += 1
 
 
-def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin, sequence: int) -> Entry:
-    entry.index, entry.sequence, entry.time_ms = tx.index, sequence, tx.now_ms
+def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
+    entry.index, entry.time_ms = tx.index, tx.now_ms
     entry.reason = (entry.reason or origin.reason)[:_TEXT_MAX]
     entry.name = entry.name[:_TEXT_MAX]
     entry.author = _author(tx, origin)
@@ -106,42 +108,42 @@ def _key_actions(old: KvEntry | None, new: KvEntry | None) -> tuple[tuple[str, s
 
 
 def _record_key(
-    tx: Transaction,
-    writer: Writer,
-    origin: WriteOrigin,
-    what: tuple[str, str, int],
-    key: bytes,
-    new: KvEntry | None,
-    *,
-    is_tree: bool,
+    tx: Transaction, writer: Writer, origin: WriteOrigin, entry: Entry, new: KvEntry | None
 ) -> None:
-    kind, action, sequence = what
-    # Each author has its own sources: a program cannot hide the edit of a person.
-    who = f"{kind}\0{origin.accessor}\0{origin.client}\0{origin.identity}\0".encode()
-    is_prefix, key = is_tree or len(key) > _KEY_MAX, key[:_KEY_MAX]
-    sources = []
-    for source in _key_sources(who + b"*" if is_prefix else who, key):
-        if kind == "key" and writer.grow(
-            tx, source[0], action, sequence, origin.reason[:_TEXT_MAX]
-        ):
-            return
-        sources.append(source)
-    entry = Entry(kind, action, key=key, is_prefix=is_prefix)
-    if action == "acquired" and new and isinstance(held := find_session(tx, new.session), Session):
+    if len(entry.key) > _KEY_MAX:
+        entry.key, entry.is_prefix = entry.key[:_KEY_MAX], True
+    held = find_session(tx, new.session) if new and entry.action == "acquired" else None
+    if isinstance(held, Session):
         entry.node, entry.name = held.node, held.name
-    writer.add(tx, _completed(tx, entry, origin, sequence), sources)
+    who = _who(entry.kind, origin) + (b"*" if entry.is_prefix else b"")
+    writer.add(tx, _completed(tx, entry, origin), _key_sources(who, entry.key))
 
 
-def _key_sources(who: bytes, key: bytes) -> Iterator[Source]:
+def _grow(tx: Transaction, writer: Writer, origin: WriteOrigin, key: bytes, sequence: int) -> bool:
+    """Count a write in the entry of its busy key or folder, if there is one.
+
+    Most writes of a busy cluster end here, without building an entry and looking up its author.
+    """
+    who, folds = _who("key", origin), writer.folds
+    if (name := who + b"k" + key) not in folds:
+        name = who + b"f" + key[: key.rfind(b"/") + 1]
+    return writer.grow(tx, name, "written", sequence, origin.reason[:_TEXT_MAX])
+
+
+def _who(kind: str, origin: WriteOrigin) -> bytes:
+    """Each author has its own sources, so that a program cannot hide the edit of a person."""
+    return f"{kind}\0{origin.accessor}\0{origin.client}\0{origin.identity}\0".encode()
+
+
+def _key_sources(who: bytes, key: bytes) -> list[Source]:
     """The sources of a change of a key, the narrowest first."""
-    yield who + b"k" + key, SUBJECT_LIMIT, None
-    folder = key[: key.rfind(b"/") + 1]
-    yield who + b"f" + folder, FOLDER_LIMIT, folder
-    parts = key.split(b"/", 2)
+    folder, parts = key[: key.rfind(b"/") + 1], key.split(b"/", 2)
+    sources = [(who + b"k" + key, SUBJECT_LIMIT, None), (who + b"f" + folder, FOLDER_LIMIT, folder)]
     for depth, limit in _TREE_LIMITS:
         if depth < len(parts):
             tree = b"/".join((*parts[:depth], b""))
-            yield who + b"t" + tree, limit, tree
+            sources.append((who + b"t" + tree, limit, tree))
+    return sources
 
 
 # The catalog, and events

@@ -217,21 +217,30 @@ class Writer:
 
         The lane is that of its kind by default.
         """
-        tx.touch(TOPIC, kind_topic(entry.kind))
-        busy = next((each for each in sources if each[0] in self.folds), None)
-        busy = busy or next((each for each in sources if _count(tx, each[0]) > each[1]), None)
-        if busy is None:
+        if (busy := self._busy(tx, sources)) is None:
             self._append(tx, lane or entry.kind, entry)
         elif busy[0] in self.folds or len(self.folds) < FOLDS_MAX:
             self._fold(tx, entry, *busy)
         else:
             self._append(tx, BUSY, entry)
 
+    def _busy(self, tx: Transaction, sources: Sequence[Source]) -> Source | None:
+        for source in sources:
+            if source[0] in self.folds:
+                return source
+        for source in sources:
+            if _count(tx, source[0]) > source[1]:
+                return source
+        return None
+
     def _fold(
         self, tx: Transaction, entry: Entry, name: bytes, limit: int, prefix: bytes | None
     ) -> None:
         fold = self.folds.setdefault(name, Fold(tx.now_ms, limit))
         last, fold.entry = fold.entry, entry
+        # Readers of busy keys wake once a second.
+        if last is None or entry.kind != "key" or last.time_ms // 1000 != tx.now_ms // 1000:
+            tx.touch(TOPIC, kind_topic(entry.kind))
         entry.count, entry.first_ms = (last.count + 1, last.first_ms) if last else (1, tx.now_ms)
         if prefix is not None:
             entry.key, entry.is_prefix = prefix, True
@@ -242,6 +251,7 @@ class Writer:
         if (lane := self.lanes.by_name.get(name)) is None:
             lane = self.lanes.by_name[name] = Lane()
         tx.put(_lane_prefix(name) + position, _encode(entry))
+        tx.touch(TOPIC, kind_topic(entry.kind))
         lane.count, lane.start = lane.count + 1, min(lane.start, position)
         if lane.count >= BUDGETS.get(name, _BUDGET) + TRIMMED_AT_ONCE:
             _trim(tx, name, lane, until_ms=None)
