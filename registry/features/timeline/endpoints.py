@@ -285,12 +285,12 @@ async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
 
     `Availability` is the share of the last day in which the check was not critical. `Changes`
     counts those of the last hour, up to 50. `Flapping` means four changes or more in ten minutes.
-    The checks of a service include those of its nodes.
+    The checks of a service include those of its nodes. It never blocks.
     """
     service, node, state = _SERVICE.of(request), _NODE.of(request), _STATE.of(request) or ""
     request.declare(_catalog_subjects(service, node) or subjects.of_paths("/v1/health/state/any"))
     query = CheckRecords(now_ms=_now_ms(), service=service, node=node, state=state)
-    meta = await ask(request, query, takes_pages=True)
+    meta = await ask(request, query, at_once=True, takes_pages=True)
     response = read_response(query, meta, list[CheckHistoryObject]())
     await set_list(response, meta.value, _history_view, None)
     return response

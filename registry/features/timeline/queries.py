@@ -26,7 +26,7 @@ from registry.state.catalog.records import (
     instances_of,
     node_level_checks,
 )
-from registry.state.topics import Topic, table_topic
+from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.catalog import Check
 
@@ -161,7 +161,8 @@ class CheckRecord(msgspec.Struct, frozen=True, kw_only=True):
 class CheckRecords(Listing, tag="timeline-checks", frozen=True, kw_only=True):
     """The checks that match all given fields, as of `now_ms`.
 
-    The checks of a service include those of its nodes.
+    The checks of a service include those of its nodes. The answer depends on the time, so it does
+    not block.
     """
 
     now_ms: int
@@ -169,7 +170,6 @@ class CheckRecords(Listing, tag="timeline-checks", frozen=True, kw_only=True):
     node: str = ""
     state: str = ""
 
-    waits_for = (table_topic("checks"), table_topic("services"))
     filtered_by = ("node", "service")
     visible = rows_where(may_read_check)
     authorize = any_token

@@ -123,7 +123,6 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     KvCount: asked(KvCount),
     # Without keys: the readers of a busy one wake only once a second.
     ReadTimeline: asked(ReadTimeline, kinds=(("check", "lock"), ("service", "leader"))),
-    CheckRecords: asked(CheckRecords, now_ms=(START_MS,), service=("", "web"), node=("", "n1")),
     HeldLocks: asked(HeldLocks, session=("", *(session_id(number) for number in range(1, 5)))),
     SessionInfo: asked(SessionInfo, id=[session_id(number) for number in range(1, 5)]),
     SessionList: asked(SessionList),
@@ -209,6 +208,7 @@ NEVER_BLOCKING = {
     ChangedAfter,
     LastChanges,
     ChangeTimes,
+    CheckRecords,
     FlappingChecks,
     LockWaits,
 }

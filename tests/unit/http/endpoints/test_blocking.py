@@ -86,6 +86,7 @@ URLS: dict[str, tuple[str, ...]] = {
     "/v1/session/info/{session}": (f"/v1/session/info/{session_id(1)}",),
     "/v1/session/list": ("/v1/session/list",),
     "/v1/session/node/{node}": ("/v1/session/node/n1",),
+    "/v1/timeline": ("/v1/timeline?kind=check,service,leader",),
 }
 
 #: Endpoints that validate `?index=` but never block.
@@ -100,6 +101,7 @@ NEVER_WAIT = {
     "/v1/query/{name}/explain",
     "/v1/status/leader",
     "/v1/status/peers",
+    "/v1/timeline/checks",
 }
 #: Endpoints that watch the agent's own state, not the replicated state. Tested with the agent.
 OF_THE_AGENT = {"/v1/agent/service/{service}", "/v1/event/list"}
