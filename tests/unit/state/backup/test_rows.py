@@ -44,7 +44,7 @@ from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import RELEASED_MAX, KvDelete, KvDeleteTree, KvReap, KvRelease, KvSet
-from registry.state.level import RaiseLevel
+from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.machine import SCHEMA, encode_command
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
@@ -81,10 +81,12 @@ def full() -> Replica:
         assert replica.apply(KvLock(key=b"lock/" + session.id.encode(), session=session.id))
     many = replica.apply(SessionCreate(node="n")).id
     replica.apply_all([KvLock(key=b"many/%d" % at, session=many) for at in range(RELEASED_MAX + 1)])
+    flaps = [Check(check_id="flaps", status=status) for status in ("passing", "critical")]
     commands: list[Command] = [
         AdvanceSink(name="sink", cursor=Cursor(1, 1)),
         StoreWrite(plugin="p", key="a", value=b"1"),
-        RaiseLevel(to=1),
+        RaiseLevel(to=FEATURE_LEVEL),
+        *(Register(node="n", skip_node_update=True, checks=(each,)) for each in flaps * 6),
         CreateIdentity(),
         SessionDestroy(id=many),
         SessionDestroy(id=sessions[1].id),
