@@ -29,10 +29,17 @@ def has(server: AgentProcess, key: str) -> bool:
 
 
 def assert_repaired(cluster: AgentCluster, asked: AgentProcess) -> None:
+    """A write before the repair could meet the leader that resigns for it, and fail."""
+    wait_until(
+        lambda: any(
+            "appended entries again" in each.log_path.read_text() for each in cluster.servers
+        ),
+        "the repair",
+        seconds=60,
+    )
     assert asked.client.get("/v1/kv/lost/?keys&consistent", timeout=60).json() == KEYS
     asked.client.put("/v1/kv/after", body=b"1", timeout=60)
     wait_for_equal_state(cluster.running)
-    assert any("appended entries again" in each.log_path.read_text() for each in cluster.servers)
 
 
 def test_a_promoted_standby_gets_the_writes_that_it_lacks(tmp_path: Path) -> None:
