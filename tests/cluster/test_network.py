@@ -268,7 +268,7 @@ def test_an_isolated_leader_steps_down_and_rejoins(
             "the separated agents are marked as failed",
         )
         declared_s = time.monotonic() - cut_at
-        assert statuses(stays, minority) <= {FAILED, LEFT}
+        wait_until(lambda: statuses(stays, minority) <= {FAILED, LEFT}, "gossip tells the client")
         if IS_LONG:
             wait_until(
                 lambda: statuses(leader, majority) == statuses(goes, majority) == {FAILED},

@@ -65,11 +65,13 @@ def dev(*arguments: str) -> list[str]:
     ("arguments", "line"),
     [
         pytest.param(
-            ["-dev", "-bogus"], "flag provided but not defined: -bogus", id="unknown flag"
+            ["-dev", "-bogus"],
+            "flag provided but not defined: -bogus; see registry agent -h",
+            id="unknown flag",
         ),
         pytest.param(
             ["-dev", "-http-port=x"],
-            'invalid value "x" for flag -http-port: parse error',
+            'invalid value "x" for flag -http-port: parse error; see registry agent -h',
             id="type of a flag",
         ),
         pytest.param(
@@ -77,10 +79,13 @@ def dev(*arguments: str) -> list[str]:
             "command line: ports.http: invalid port 70000",
             id="port out of range",
         ),
-        pytest.param(["-dev", "extra"], "unexpected arguments: extra", id="argument"),
+        pytest.param(
+            ["-dev", "extra"], "unexpected arguments: extra; see registry agent -h", id="argument"
+        ),
         pytest.param(
             ["-dev", "-retry-interval=5"],
-            'invalid value "5" for flag -retry-interval: time: missing unit in duration "5"',
+            'invalid value "5" for flag -retry-interval: time: missing unit in duration "5"; '
+            "see registry agent -h",
             id="duration of a flag",
         ),
         pytest.param(
