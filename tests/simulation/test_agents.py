@@ -14,7 +14,7 @@ import pytest
 EVENTS = [
     *("leader on raft", "leader on postgres", "leader on etcd", "fault at a seal"),
     *("power lost", "paused", "packet lost", "unsynced batches lost", "snapshot installed"),
-    *("engine read refused", "engine append reply lost", "engine trimmed"),
+    *("engine read refused", "engine trimmed"),
     *("states compared", "reads checked", "inserts checked", "services resolved"),
     *("address changed", "disk hangs", "ended by its disk", "raft message duplicated", "upgraded"),
     *("restore under load 200", "commits checked", "dns compared", "stale watches answered"),
@@ -37,6 +37,12 @@ def test_agents_survive_80_short_runs() -> None:
     output = simulate("--seeds 0-79 --seconds 2 --counts --jobs 2")
     assert "80 seeds, 0 failed" in output
     assert [event for event in EVENTS if f" {event}\n" not in output] == []
+
+
+@pytest.mark.slow
+def test_agents_survive_a_lost_reply_to_an_append() -> None:
+    options = "--seeds 0-40 --seconds 10 --servers 3 --engine etcd --faults bad_appends"
+    simulate(options, "--until", "engine append reply lost")
 
 
 @pytest.mark.slow
