@@ -73,6 +73,10 @@ class Segment(msgspec.Struct, frozen=True, array_like=True):
     def has_term(self, term: int) -> bool:
         return term // TERMS_PER_SEGMENT == self.number
 
+    def position_of(self, index: int) -> int:
+        """An entry's place in the engine, which counts from 1. The first record is the seal's."""
+        return index - self.seal.index + 1
+
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
     """The servers, sorted by id, and the index of their log entry (0: not in the log).

@@ -173,7 +173,7 @@ class EngineCalls:
 
     async def _wait(self) -> None:
         """Wait for the next entry. The leader's heartbeats make up for a lost notification."""
-        core, after = self._core, self._position(self._core.last_index)
+        core, after = self._core, self._segment.position_of(self._core.last_index)
 
         def is_due() -> bool:
             return core.is_overdue or core.role is RaftRole.CANDIDATE
@@ -193,7 +193,7 @@ class EngineCalls:
         try:
             if self._last[0] != index or self.history.is_in_doubt:
                 self._last = index, await self.history.compare(index)
-            found = await self._engine.read(self._position(index) + 1)
+            found = await self._engine.read(self._segment.position_of(index) + 1)
             for start in range(0, len(found), BATCH_ENTRIES):
                 batch = found[start : start + BATCH_ENTRIES]
                 await self._commit(records.decode_records(batch, self._last[1]), batch[-1])
@@ -226,10 +226,6 @@ class EngineCalls:
             self._last = 0, 0  # the next read compares the logs
         else:
             self._core.extend(entries)
-
-    def _position(self, index: int) -> int:
-        """The engine counts from 1, where the first record stands for the seal."""
-        return index - self._segment.seal.index + 1
 
     # -- leading -----------------------------------------------------------------------------
 
@@ -301,7 +297,7 @@ class EngineCalls:
             raise
 
     async def _append(self, batch: Sequence[Entry], epoch: int) -> bool:
-        first = self._position(batch[0].index)
+        first = self._segment.position_of(batch[0].index)
         raw = records.encode_records(batch, self._last[1])
         try:
             await self._engine.append(epoch, first, raw)

@@ -147,6 +147,6 @@ async def take_over_with_data(
 
 async def _lacks_entries(engine: LogConnection, core: ExternalLogCore) -> bool:
     try:
-        return not await engine.read(core.last_index - core.config.segment.seal.index + 1)
+        return not await engine.read(core.config.segment.position_of(core.last_index))
     except LogTrimmed:
         return False
