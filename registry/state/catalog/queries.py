@@ -58,8 +58,8 @@ from registry.values.catalog import Node, Service
 #: The servers' own service. It does not count as billable.
 _OWN_SERVICE = "consul"
 
-#: A text for which `find_node` may find an id. It ignores an odd last character.
-_ID_PREFIX = re.compile(r"(?:[0-9a-f-]{2})+.?", re.DOTALL)
+#: A text for which `find_node` may find an id.
+_ID_PREFIX = re.compile(r"[0-9a-f-]{2,}")
 
 _TOPICS = (table_topic("services"), table_topic("nodes"))
 
@@ -287,14 +287,14 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
 def find_node(reader: Reader, name_or_id: str) -> Node | None:
     """The node with this name, or the only node whose id starts with this text.
 
-    An id prefix needs at least two digits.
+    An id prefix needs at least two digits. Consul ignores an odd last character, and so answers
+    for a missing node `db1` with any node whose id starts with `db`. Here all characters count.
     """
     node = get_node(reader, name_or_id)
-    if node is not None or len(name_or_id) < 2:
-        return node
     prefix = fold(name_or_id)
-    prefix = prefix[: len(prefix) // 2 * 2]  # the API compares whole bytes of the UUID
-    start = NODE_IDS.prefix + prefix.encode("utf-8", "surrogateescape")
+    if node is not None or not _ID_PREFIX.fullmatch(prefix):
+        return node
+    start = NODE_IDS.prefix + prefix.encode()
     found = [NODE_IDS.decode(raw) for _, raw in reader.scan(start, start + b"\xff", limit=2)]
     return get_node(reader, found[0].node) if len(found) == 1 else None
 
