@@ -130,6 +130,10 @@ class ClientBackend:
         self._pool.revive(address)
         self._wake_requests()
 
+    def is_connected(self) -> bool:
+        """Whether a connection to any server is open."""
+        return any(map(self._pool.is_connected, self.servers.servers))
+
     async def wait_for_server(self) -> str:
         """Return the address of the current server, as soon as gossip has reported one."""
         while (server := self.servers.current) is None:

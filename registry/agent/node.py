@@ -161,7 +161,7 @@ class AgentNode:
                 parts.watches.replace(loaded.watches)
                 lan, wan = await self._join_at_start(pools)
                 joins = (
-                    group.create_task(stay_joined(pools, lan, pools.missing_servers.noticed)),
+                    group.create_task(stay_joined(pools, lan, pools.missing_servers)),
                     group.create_task(keep_joining(pools, wan)),
                 )
                 # Plugins use the HTTP API, so they start after it and stop before it.

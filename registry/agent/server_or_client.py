@@ -182,7 +182,11 @@ class ClientRole(AgentRole):
         )
         metrics.collectors.append(views.set_gauges)
         self.pools = Pools(
-            lan, None, datacenter=config.datacenter, ask_server_for_keys=self.backend.ask
+            lan,
+            None,
+            datacenter=config.datacenter,
+            ask_server_for_keys=self.backend.ask,
+            is_served=self.backend.is_connected,
         )
         self.pools.member_changes.subscribe(self._member_changed)
 

@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 import msgspec
 
 from registry.agent.gossip.discovery import discover
+from registry.agent.gossip.missing_servers import MissingServers
 from registry.agent.protocols import Membership
 from registry.config.address_templates import HostInterfaces, expand, is_template
 from registry.config.values import AgentConfig
@@ -129,17 +130,17 @@ async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
         await _pause(pause_s)
 
 
-async def stay_joined(membership: Membership, plan: JoinPlan, is_needed: asyncio.Event) -> None:
-    """Like `keep_joining`. Afterwards, join again at intervals while `is_needed` is set.
+async def stay_joined(membership: Membership, plan: JoinPlan, missing: MissingServers) -> None:
+    """Like `keep_joining`. Afterwards, join again at intervals while servers are `missing`.
 
     `retry_max` does not limit those later attempts: the agent's checks must go on.
     """
     await keep_joining(membership, plan)
     pause_s = max(REJOIN_PAUSE_S, plan.interval_ns / SECOND)
     while plan.retry:
-        await is_needed.wait()
+        await missing.noticed.wait()
         await _pause(pause_s)
-        if is_needed.is_set():
+        if missing.must_search():
             count, reasons = await _join_all(membership, plan.retry, plan.wan, plan.providers)
             logger.debug("servers are missing, joined again: agents=%d errors=%s", count, reasons)
 

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 from registry.membership.agent_tags import read_server
 from registry.values.members import Member, MemberStatus
 
 
 class MissingServers:
-    """A server searches while another server has failed, a client only while none is alive.
+    """An agent searches while a server has failed, or while none is alive.
 
-    Clients may be thousands, so they leave the search for a single server to the other servers.
+    Clients may be thousands, so one that `is_served()` by a live server leaves the search to the
+    servers. Otherwise the first failure is enough: a lone client needs minutes to see all fail.
     """
 
-    def __init__(self, *, is_server: bool) -> None:
-        self._is_server = is_server
+    def __init__(self, is_served: Callable[[], bool]) -> None:
+        self._is_served = is_served
         self._alive: set[str] = set()
         self._failed: set[str] = set()
-        #: Set while this agent has to search.
+        #: Set while a server has failed or none is alive.
         self.noticed = asyncio.Event()
 
     def member_changed(self, member: Member) -> None:
@@ -29,7 +31,10 @@ class MissingServers:
             self._alive.add(member.name)
         elif status is MemberStatus.FAILED:
             self._failed.add(member.name)
-        if self._failed if self._is_server else not self._alive:
+        if self._failed or not self._alive:
             self.noticed.set()
         else:
             self.noticed.clear()
+
+    def must_search(self) -> bool:
+        return self.noticed.is_set() and not (self._alive and self._is_served())

@@ -39,7 +39,7 @@ class Pools:
     """Implements `registry.agent.protocols.Membership`. Call `start`, then `run` in a task.
 
     Client agents pass `ask_server_for_keys`: they change keys through a server, which is also in
-    the WAN pool.
+    the WAN pool. They also pass `is_served`, which tells whether they are connected to a server.
     """
 
     def __init__(
@@ -49,6 +49,7 @@ class Pools:
         *,
         datacenter: str,
         ask_server_for_keys: Callable[[KeysCall, str], Awaitable[list[PoolKeys]]] | None,
+        is_served: Callable[[], bool] = lambda: False,
     ) -> None:
         self._datacenter = datacenter
         self._ask_server_for_keys = ask_server_for_keys
@@ -58,7 +59,7 @@ class Pools:
         self.has_started = False
         self.lan = lan
         self.wan = wan
-        self.missing_servers = MissingServers(is_server=read_server(lan.settings.tags) is not None)
+        self.missing_servers = MissingServers(is_served)
 
     async def start(self) -> None:
         """Bind the ports. Raises `ConfigError` with one line if a port is in use."""

@@ -186,18 +186,26 @@ async def test_a_failing_provider_is_reported_beside_an_address_that_works(
     assert "provider cloud found no address: pay" in caplog.text
 
 
+def member(change: str) -> Member:
+    """A member from "NAME:STATUS". The names of servers start with s."""
+    name, status = change.split(":")
+    server_tags = {"role": "consul", "port": "8300", "vsn": "2", "build": "1.8.4", "ft_level": "1"}
+    tags = server_tags if name.startswith("s") else {}
+    return Member(name, "::1", 8301, tags, MemberStatus[status.upper()])
+
+
 async def test_an_agent_joins_again_while_it_misses_servers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("registry.agent.gossip.joining.REJOIN_PAUSE_S", 0)
-    pool, is_needed = Pool("a"), asyncio.Event()
+    pool, missing = Pool("a"), MissingServers(is_served=lambda: False)
     async with asyncio.TaskGroup() as group:
-        joining = group.create_task(stay_joined(pool, plan("a", most=1), is_needed))
+        joining = group.create_task(stay_joined(pool, plan("a", most=1), missing))
         await until(lambda: len(pool.asked) == 1)
         pool.alive = ()
-        is_needed.set()
+        missing.member_changed(member("s1:failed"))
         await until(lambda: len(pool.asked) > 5, "retry_max does not end these attempts")
-        is_needed.clear()
+        missing.member_changed(member("s1:alive"))
         attempts = len(pool.asked)
         for _ in range(10):  # without a pause, each attempt takes one turn
             await asyncio.sleep(0)
@@ -206,24 +214,24 @@ async def test_an_agent_joins_again_while_it_misses_servers(
 
 
 @pytest.mark.parametrize(
-    ("changes", "by_server", "by_client"),
+    ("changes", "without_connection", "with_connection"),
     [
         pytest.param("s1:alive s2:alive", False, False, id="all servers are alive"),
         pytest.param("s1:alive s2:failed", True, False, id="one server has failed"),
         pytest.param("s1:alive s1:failed c1:alive", True, True, id="the last server has failed"),
         pytest.param("s1:failed s1:alive", False, False, id="a server has returned"),
-        pytest.param("s1:failed s1:left", False, True, id="the last server was removed"),
+        pytest.param("s1:failed s1:left", True, True, id="the last server was removed"),
         pytest.param("s1:alive c1:failed", False, False, id="a client has failed"),
     ],
 )
-def test_who_searches_for_servers(changes: str, by_server: bool, by_client: bool) -> None:
-    server_tags = {"role": "consul", "port": "8300", "vsn": "2", "build": "1.8.4", "ft_level": "1"}
-    for is_server, searches in (True, by_server), (False, by_client):
-        missing = MissingServers(is_server=is_server)
-        for name, status in (each.split(":") for each in changes.split()):
-            tags = server_tags if name.startswith("s") else {}
-            missing.member_changed(Member(name, "::1", 8301, tags, MemberStatus[status.upper()]))
-        assert missing.noticed.is_set() == searches
+def test_who_searches_for_servers(
+    changes: str, without_connection: bool, with_connection: bool
+) -> None:
+    alone, served = MissingServers(is_served=lambda: False), MissingServers(is_served=lambda: True)
+    for change in map(member, changes.split()):
+        alone.member_changed(change)
+        served.member_changed(change)
+    assert (alone.must_search(), served.must_search()) == (without_connection, with_connection)
 
 
 async def test_templates_are_expanded_for_each_attempt(
