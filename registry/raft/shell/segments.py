@@ -64,9 +64,11 @@ class SegmentWork:
 
     def enter(self, core: RaftCore) -> None:
         """End the calls of the segment before, and start those of this core's segment."""
-        self.health.segment_ended()
+        if self.calls is not None and self._task is not None:
+            # Its child tasks learn of the cancellation later, and may report once more.
+            self._task.add_done_callback(lambda _: self._forget_engine())
         self.calls = None
-        self._parts.may_judge.set()
+        self._forget_engine()
         if core.config.segment.name:
             self._parts.may_judge.clear()
             assert isinstance(core, ExternalLogCore)
@@ -75,6 +77,12 @@ class SegmentWork:
         else:
             left = self._parts.log.engine_notes.left_log
             self._replace_task(abandon(self._parts, core, left) if left else None)
+
+    def _forget_engine(self) -> None:
+        """Drop what the calls of an ended segment have reported, unless others have taken over."""
+        if self.calls is None:
+            self.health.segment_ended()
+            self._parts.may_judge.set()
 
     def stepped(self) -> None:
         if self.calls is not None:

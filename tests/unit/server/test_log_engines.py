@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from registry.errors import EngineUnavailable, NoLeader, OutcomeUnknown
+from registry.raft.external_log.calls import EngineCalls
 from registry.raft.messages import AnyMessage
 from registry.raft.shell.settings import RaftSettings
 from registry.server.peers.raft_transport import RpcTransport
@@ -147,6 +148,29 @@ async def test_migrations_fail_no_write(count: int) -> None:
             assert {await read(each) for each in cluster.alive} == {b"%d" % number}
             segment = (await cluster.leader()).driver.configuration.segment
             assert (segment.number, segment.engine) == (number, engine)
+
+
+async def test_late_reports_of_an_engine_do_not_outlast_it() -> None:
+    """Else a leader on Raft would never again end a session or mark an agent as failed."""
+    run, ended = EngineCalls.run, asyncio.Event()
+
+    async def run_with_a_last_report(calls: EngineCalls) -> None:
+        try:
+            await run(calls)
+        finally:
+            calls._parts.may_judge.clear()
+            calls._health.failed(EngineUnavailable("one", "too late"))
+            ended.set()
+
+    with patch.object(EngineCalls, "run", run_with_a_last_report):
+        async with cluster_of(1, engine="one") as cluster:
+            await write(cluster, b"1")
+            ended.clear()
+            await migrate(cluster, "")
+            await ended.wait()
+            driver = (await cluster.leader()).driver
+            await until(driver.may_judge.is_set)
+            assert not driver.engine_health.error
 
 
 @pytest.mark.parametrize("engines", [("one",), ("one", ""), ("one", "two")])
