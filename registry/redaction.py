@@ -30,8 +30,9 @@ _JUDGED_MAX = 1024
 
 _PARAMETER = re.compile(r"[?&;#]([\w.%\[\]-]{1,64}+)=")
 _VALUE_IN_URL = re.compile(r"[^&#]*")
-#: In a text, a colon or a comma before a space does not belong to the URL.
-_VALUE_IN_TEXT = re.compile(r"""(?:[^&#\s"<>:,]++|[:,](?=\S))*+""")
+#: In a text, a colon or a comma before a space does not belong to the URL. Nor does the backslash
+#: of an escaped quote.
+_VALUE_IN_TEXT = re.compile(r"""(?:[^&#\s"<>:,\\]++|[:,](?=\S)|\\\\|\\(?!"))*+""")
 _ESCAPED_URL_WITH_USER = re.compile(
     r"https?%3A%2F%2F(?:(?!%2F)[^&?;#\s]){1,256}?%40", re.IGNORECASE
 )

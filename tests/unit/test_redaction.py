@@ -1,5 +1,7 @@
 """URLs are shown without their credentials."""
 
+import json
+
 import pytest
 
 from registry.redaction import redact_url, redact_urls
@@ -58,3 +60,9 @@ def test_the_text_after_a_thousand_urls_is_hidden_unread_if_it_may_have_users() 
     most = "http://h " * 1024
     assert redact_urls(most * 2) == most * 2
     assert redact_urls(most + "http://me:pw@h a") == most + "http://hidden"
+
+
+@pytest.mark.parametrize("secret", ["s3", "s\\3", "s3\\"])
+def test_a_quoted_output_keeps_its_escapes(secret: str) -> None:
+    for text in ('Get "http://a/?token={}": refused', "http://a/?token={}"):
+        assert json.loads(redact_urls(json.dumps(text.format(secret)))) == text.format("hidden")
