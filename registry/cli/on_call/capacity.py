@@ -51,7 +51,8 @@ class CheckState(Fact, frozen=True):
         return self.status != PASSING or self.flapping
 
     def describe(self) -> str:
-        title = f'{"node " if self.is_of_node else ""}check "{self.name}"'
+        name = screen.check_title(self.name, self.check_id)
+        title = f'{"node " if self.is_of_node else ""}check "{name}"'
         if self.status == MAINTENANCE:
             title = f"{'node' if self.is_of_node else 'service'} maintenance"
         flapping = " (flapping)" if self.flapping else ""

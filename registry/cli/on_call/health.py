@@ -57,8 +57,8 @@ def no_instances_text(reader: Reader, name: str) -> str:
     subject = f'of "{name}"' if name else "of any service"
     if reader.incomplete:
         return f"The token sees no instance {subject}: it needs service:read and node:read"
-    local = (reader.optional("/v1/agent/services") or {}).values()
-    if any(each["Service"].lower() == name.lower() for each in local):
+    local = {} if reader.datacenter else reader.optional("/v1/agent/services") or {}
+    if any(each["Service"].lower() == name.lower() for each in local.values()):
         return (
             f"The catalog has no instance {subject}, but this agent has one: "
             "its log says if it cannot register it"

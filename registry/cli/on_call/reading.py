@@ -37,26 +37,30 @@ class Reader:
         self._client = call.client
         if datacenter:
             self._client = Client(call.client.settings._replace(datacenter=datacenter))
+        #: The datacenter that was named, or "" for the agent's own.
+        self.datacenter = self._client.settings.datacenter
         #: The leader's address, or "".
         self.leader = ""
         #: Why no server has answered, or "".
         self.failure = ""
-        try:
-            self.leader = self._client.get("/v1/status/leader", timeout=TIMEOUT_S).json()
-        except ApiError as error:  # a client agent without servers
-            if not error.is_transient:
-                raise
-            if needs_server:
-                raise CommandError(
-                    f"No server answers: {error.text}; see registry status"
-                ) from error
-            self.failure = error.text
+        self.find_leader()
+        if self.failure and needs_server:
+            raise CommandError(f"No server answers: {self.failure}; see registry status")
         #: The age of the oldest answer that came without a leader; None if there was none.
         self.stale_s: float | None = None
         #: Why access control has hidden a part of an answer, or "".
         self.incomplete = ""
         #: Further limits of the report, as sentences.
         self.notes: list[str] = []
+
+    def find_leader(self) -> None:
+        """Set `leader`, or `failure`."""
+        try:
+            self.leader = self._client.get("/v1/status/leader", timeout=TIMEOUT_S).json()
+        except ApiError as error:  # a client agent without servers
+            if not error.is_transient:
+                raise
+            self.leader, self.failure = "", error.text
 
     def get(self, path: str, parameters: Mapping[str, Any] | None = None) -> Response:
         try:

@@ -6,18 +6,23 @@ its way into a pipe, which often ends in a terminal too. Colors are added afterw
 
 from __future__ import annotations
 
-import os
+import re
+import shutil
 import sys
+import textwrap
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-from registry.cli.output import table
+from registry.cli.output import say_styled, table
 
 #: Parameters of ANSI escape sequences.
 BOLD, RED, GREEN, YELLOW, CYAN = "1", "31", "32", "33", "36"
 
 #: Longest check output in a line. `-format=json` has all of it.
 OUTPUT_CHARACTERS_MAX = 120
+
+#: A wrapped line continues below its last column if that is this wide, else at `_HANG`.
+_COLUMN_WIDTH_MIN, _HANG = 40, 6
 
 _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
@@ -35,17 +40,31 @@ def excerpt(output: str) -> str:
     return text if len(text) <= OUTPUT_CHARACTERS_MAX else f"{text[: half - 1]}…{text[-half:]}"
 
 
-def say(line: str, style: str = "") -> None:
-    """Print a line as `plain` text; on a terminal in this style, unless NO_COLOR is set."""
-    has_colors = sys.stdout.isatty() and "NO_COLOR" not in os.environ
-    print(f"\033[{style}m{plain(line)}\033[0m" if style and has_colors else plain(line))
+def check_title(name: str, check_id: str) -> str:
+    """Return the name of a check, or its id if it has only the name that all of a service share."""
+    return check_id if not name or re.fullmatch(r"Service '.*' check", name) else name
+
+
+def say(line: str, style: str = "", last_column: int = _HANG) -> None:
+    """Print a line as `plain` text. On a terminal it has this style, and is wrapped at spaces."""
+    parts = [plain(line)]
+    if sys.stdout.isatty() and len(parts[0]) > (width := shutil.get_terminal_size().columns):
+        hang = " " * (last_column if width - last_column >= _COLUMN_WIDTH_MIN else _HANG)
+        parts = textwrap.wrap(
+            parts[0], width, subsequent_indent=hang, break_long_words=False, break_on_hyphens=False
+        )
+    for part in parts:
+        if style:
+            say_styled(part, style)
+        else:
+            print(part)
 
 
 def say_table(rows: Sequence[tuple[str, Sequence[str]]], indent: str = "") -> None:
     """Print aligned columns. A row is a style and its cells."""
-    lines = table([list(map(plain, cells)) for _, cells in rows]).split("\n")
-    for (style, _), line in zip(rows, lines, strict=False):
-        say(indent + line, style)
+    texts = [list(map(plain, cells)) for _, cells in rows]
+    for (style, _), cells, line in zip(rows, texts, table(texts).split("\n"), strict=False):
+        say(indent + line, style, len(indent + line) - len(cells[-1]))
 
 
 def span(seconds: float) -> str:

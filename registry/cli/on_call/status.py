@@ -84,6 +84,8 @@ def status(call: Invocation) -> int:
 
 def _read_report(reader: Reader) -> Report:
     services, nodes, histories = _read_catalog(reader)
+    if reader.leader:  # those reads may have waited for the election of another one
+        reader.find_leader()
     servers = read_servers(reader, histories)
     return Report(
         leader=next((each.title for each in servers if each.leader), reader.leader),

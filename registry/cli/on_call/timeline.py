@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
@@ -26,7 +27,7 @@ PAGE_MAX = 500
 #: How long a request of `-follow` blocks. The loss of the leader shows only when it ends.
 WAIT_S = 15
 
-_FILTERS = ("since", "until", "service", "node", "prefix", "kind")
+_FILTERS = ("service", "node", "prefix", "kind")
 
 _STYLES = {
     **dict.fromkeys(("critical", "failed"), screen.RED),
@@ -37,7 +38,11 @@ _STYLES = {
 
 @command(
     "timeline [options]",
-    Flag("since", "A duration such as 10m, or a time in RFC 3339; default 1h.", default="1h"),
+    Flag(
+        "since",
+        'A duration such as 10m or 2d, or a time such as 17:20 or "2025-01-31 17:20"; default 1h.',
+        default="1h",
+    ),
     Flag("until", "Like -since, for the end.", default=""),
     Flag("service", "Only entries about this service.", default="", metavar="name"),
     Flag("node", "Only entries about this node.", default="", metavar="name"),
@@ -60,9 +65,12 @@ def timeline(call: Invocation) -> None:
     if not call["limit"]:
         raise CommandError("-limit must be at least 1")
     filters = {name: call[name] or None for name in _FILTERS}
+    period = {name: for_api(call[name], datetime.now(UTC)) or None for name in ("since", "until")}
     with fails_as("Error reading the timeline"):
         reader = Reader(call)
-        entries, has_more = _read_newest(reader, filters, call["limit"])
+        # `-follow` needs a cursor even if the period has no entry: a duration moves with the clock.
+        newest = _read_newest(reader, filters, 1)[0] if call["follow"] else []
+        entries, has_more = _read_newest(reader, filters | period, call["limit"])
     if has_more:
         reader.notes.append(f"Only the newest {len(entries)} entries are shown: raise -limit.")
     if call.wants_json and not call["follow"]:
@@ -74,13 +82,30 @@ def timeline(call: Invocation) -> None:
     reader.warn_of_limits()
     if not call["follow"]:
         if not entries:
-            warn(f"No entry matches since {call['since']}.")
+            until = call["until"] and f" and until {call['until']}"
+            warn(f"No entry matches since {call['since']}{until}.")
         return
-    after = entries[-1]["ID"] if entries else None
+    after = next((each["ID"] for each in reversed(entries or newest)), None)
     with suppress(KeyboardInterrupt), ended_by_signals(), fails_as("Error following the timeline"):
         for entry in _follow(call.client, filters, after, is_stale=reader.stale_s is not None):
             show(entry)
             sys.stdout.flush()
+
+
+def for_api(text: str, now: datetime) -> str:
+    """Convert days and local times, as the commands print them. The agent judges other texts."""
+    if days := re.fullmatch(r"([0-9]{1,4})d(.*)", text):
+        return f"{int(days[1]) * 24}h{days[2]}"
+    with suppress(ValueError, OverflowError, OSError):
+        if re.fullmatch(r"[0-9]{1,2}(:[0-9]{2}){1,2}", text):
+            today, of_day = now.astimezone().date(), re.sub(r"^(?=.:)", "0", text)
+            found = datetime.fromisoformat(f"{today} {of_day}")
+            if found.astimezone() > now:  # shortly after midnight, 23:50 was yesterday
+                found -= timedelta(days=1)
+        else:
+            found = datetime.fromisoformat(text)
+        return found.astimezone(UTC).isoformat()
+    return text
 
 
 def _read_newest(reader: Reader, filters: dict[str, Any], limit: int) -> tuple[list[Any], bool]:
@@ -94,6 +119,8 @@ def _read_newest(reader: Reader, filters: dict[str, Any], limit: int) -> tuple[l
         except ApiError as error:
             if error.status == 404:
                 raise CommandError("This agent has no timeline: see plugins.disable") from error
+            if error.status == 400:
+                raise CommandError(screen.plain(error.text)) from error
             raise
         entries[:0] = page["Entries"]
         if not page["More"] or not page["Entries"] or len(entries) >= limit:
@@ -107,10 +134,10 @@ def _follow(
     index = failures = 0
     while True:
         paging = {"after": after, "limit": PAGE_MAX, "index": index or None, "wait": f"{WAIT_S}s"}
-        # After an outage, a duration would skip the entries that have become older than it.
-        asked = filters | paging | {"stale": True} | ({"since": None} if after else {})
         try:
-            answer = client.get(PATH, asked, timeout=WAIT_S + TIMEOUT_S)
+            answer = client.get(
+                PATH, filters | paging | {"stale": True}, timeout=WAIT_S + TIMEOUT_S
+            )
         except (AgentUnreachable, ApiError) as error:
             if isinstance(error, ApiError) and not error.is_transient:
                 raise
@@ -137,9 +164,8 @@ def _print_json_line(entry: Any) -> None:
 
 def _print_entry(entry: Any) -> None:
     when = screen.clock(datetime.fromisoformat(entry["Time"]))
-    screen.say(
-        f"{when}  {entry['Kind']:<11}  {describe(entry)}", _STYLES.get(entry.get("Action"), "")
-    )
+    start = f"{when}  {entry['Kind']:<11}  "
+    screen.say(start + describe(entry), _STYLES.get(entry.get("Action"), ""), len(start))
 
 
 def describe(entry: Any) -> str:
@@ -166,8 +192,10 @@ def _subject(entry: Any) -> str:
         service = f"{service} ({instance})"
     key = entry.get("Key", "") + ("*" if entry.get("Prefix") else "")
     owner = " on ".join(filter(None, (key or service or instance, entry.get("Node"))))
-    name = entry.get("Name") or entry.get("CheckID")
-    return f'{owner} "{name}"' if owner and name else owner or name or ""
+    name = entry.get("Name", "")
+    if check_id := entry.get("CheckID"):
+        name = screen.check_title(name, check_id)
+    return f'{owner} "{name}"' if owner and name else owner or name
 
 
 def _author(author: Any) -> str:

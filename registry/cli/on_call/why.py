@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 
@@ -68,9 +69,18 @@ def why(call: Invocation) -> int:
             reader = Reader(call, asked["Datacenter"])
         path = key_path(f"/v1/health/{'connect' if asked['Connect'] else 'service'}", service)
         if not (entries := reader.get(path).json()):
-            raise CommandError(screen.plain(no_instances_text(reader, service)))
+            if asked["Connect"] and not reader.incomplete:
+                text = f'The catalog has no Connect proxy and no native instance of "{service}"'
+            else:
+                text = no_instances_text(reader, service)
+            raise CommandError(screen.plain(text))
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
-    query = f"{path}?passing{f'&tag={tag}' if tag else ''}"
+    narrowed = {"tag": tag, "dc": reader.datacenter}
+    query = f"{path}?passing" + "".join(
+        f"&{key}={quote(value, errors='surrogateescape')}"
+        for key, value in narrowed.items()
+        if value
+    )
     if call.wants_json:
         about = dns and {key: dns[key] for key in ("Name", "IsServed", "Problems", "Notes")}
         reader.print_json({"Service": service, "DNS": about, "Query": query, "Instances": rows})

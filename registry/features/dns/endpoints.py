@@ -34,6 +34,9 @@ _TAG = Parameter("tag", "Ask for the instances with this tag.")
 _NO_SERVICE = ErrorResponse(
     400, 'Bad request: "…" is not the DNS name of a service; use the form [TAG.]NAME.service.…'
 )
+_PREPARED = ErrorResponse(
+    400, 'Bad request: "…" is a prepared query; ask for the service that /v1/query/…/explain names'
+)
 _CONFLICT = ErrorResponse(400, 'Bad request: "…" does not go with this …; leave that out')
 
 
@@ -57,7 +60,14 @@ class DnsExplanationObject(View, frozen=True):
 
 
 @routes.get(
-    "/v1/internal/dns/explain", DATACENTER, *CONSISTENCY, _NAME, _TAG, _NO_SERVICE, _CONFLICT
+    "/v1/internal/dns/explain",
+    DATACENTER,
+    *CONSISTENCY,
+    _NAME,
+    _TAG,
+    _NO_SERVICE,
+    _PREPARED,
+    _CONFLICT,
 )
 async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
     """Explain which instances of a service this agent returns in DNS answers.
@@ -98,6 +108,8 @@ async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
 def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
     name, tag, datacenter = _NAME.of(request), _TAG.of(request), DATACENTER.of(request)
     lookup = explanation.lookup_of(name, rules)
+    if lookup and lookup.kind is LookupKind.QUERY:
+        raise _PREPARED.error(name, lookup.name)
     if not (lookup and lookup.name and lookup.kind in (LookupKind.SERVICE, LookupKind.CONNECT)):
         raise _NO_SERVICE.error(name, rules.domains[0].to_text(omit_final_dot=True))
     if tag and (lookup.tag or lookup.port or lookup.kind is LookupKind.CONNECT):

@@ -84,10 +84,12 @@ class Judge:
         found, ip = [], records.ip_of(self._address(instance))
         if not records.is_healthy(instance, only_passing=True):
             found.append("a warning excludes it only with dns_config.only_passing")
+        if records.weight_of(instance) <= 0:
+            found.append("its weight in SRV answers is 0, so clients rarely choose it")
         if ip is None:
             found.append(
-                "its address is a host name, so it is in SRV answers, but in A and AAAA answers "
-                "only if no instance has such an address"
+                "its address is a host name, so it is in SRV answers; A and AAAA answers have "
+                "one host name at most, and only if they have no IP address"
             )
         elif len(ip) > 4:
             found.append("its address is IPv6, so it is not in A answers")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -77,8 +78,10 @@ class Site:
         known = partial(root.get, "/v1/catalog/service/consul", accept=(200, 403, 500))
         wait_until(lambda: b"ServiceID" in known().body, "the server in the catalog")
         for service, node, status in INSTANCES:
-            tags = ["Blue"] if node == "n1" else []
-            register(root, node, Service={"Service": service, "Port": 80, "Tags": tags})
+            tags = ["Blue", "a+b"] if node == "n1" else []
+            weights = {"Passing": 1, "Warning": int(service != "cache")}
+            instance = {"Service": service, "Port": 80, "Tags": tags, "Weights": weights}
+            register(root, node, Service=instance)
             set_check(root, service, node, status, HOSTILE if service == "cache" else "refused")
         register(root, "dead", Check={"Name": "disk", "Status": "critical", "Output": "full"})
         planned = {"CheckID": "_node_maintenance", "Name": "Maintenance", "Notes": "new kernel"}
@@ -176,11 +179,60 @@ def test_colors_are_only_ours_and_only_on_a_terminal(
     run: RunCommand, monkeypatch: pytest.MonkeyPatch, line: str, is_terminal: bool
 ) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
+    monkeypatch.setenv("COLUMNS", "500")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
     out = run(*line.split()).out
     assert r"\x1b]0;title\x07\x1b[31m\x9b2J\u202e Leader: forged" in out
     assert ("\x1b[33m" in out) == is_terminal
     assert re.sub(r"(?m)^\x1b\[\d+m(.*)\x1b\[0m$", r"\1", out).replace("\n", "").isprintable()
+
+
+@pytest.mark.parametrize(("columns", "hang"), [(60, 6), (70, 23)])
+def test_a_narrow_terminal_gets_indented_lines(
+    run: RunCommand, monkeypatch: pytest.MonkeyPatch, columns: int, hang: int
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(columns))
+    monkeypatch.setenv("NO_COLOR", "1")
+    monkeypatch.setattr(screen, "clock", lambda time: "17:20:03")
+    words = "timeline", "-service=api"
+    piped = run(*words).out
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    wrapped = run(*words).out
+    assert max(map(len, wrapped.splitlines())) <= columns < max(map(len, piped.splitlines()))
+    assert wrapped.replace("\n" + " " * hang, " ") == piped
+
+
+def test_checks_without_a_name_of_their_own_are_shown_by_id(run: RunCommand, site: Site) -> None:
+    body = {"Name": "twice", "Checks": [{"TTL": "1h"}, {"TTL": "1h", "Name": "named"}]}
+    site.root.put("/v1/agent/service/register", json_body=body)
+    try:
+        wait_until(lambda: len(site.root.get("/v1/health/checks/twice").json()) == 2, "the sync")
+        for words in ("health", "twice"), ("timeline", "-service=twice"):
+            out = run(*words).out
+            assert ('"service:twice:1"' in out, '"named"' in out) == (True, True)
+        # That this agent has an instance does not explain what other names lack.
+        assert "no Connect proxy" in run("why", "twice.connect.consul").err
+    finally:
+        site.root.put("/v1/agent/service/deregister/twice")
+        wait_until(lambda: not site.root.get("/v1/health/service/twice").json(), "the sync")
+
+
+def test_a_local_instance_is_no_hint_for_another_datacenter(cli: RunCommand, stub: Stub) -> None:
+    stub.answer("GET /v1/status/leader", "a:1")
+    stub.answer("GET /v1/health/service/web", [])
+    stub.answer("GET /v1/agent/services", {"web": {"Service": "web"}})
+    assert "this agent has one" in cli("health", "web").err
+    assert cli("health", "web", "-datacenter=dc2").err == 'The catalog has no instance of "web"\n'
+
+
+def test_status_names_the_leader_that_was_elected_while_it_waited(
+    cli: RunCommand, stub: Stub
+) -> None:
+    leaders = iter([b'"failed:1"', b'"elected:1"'])
+    stub.answers["GET /v1/status/leader"] = lambda request: (200, next(leaders))
+    for path in ("internal/ui/instances", "health/state/any", "agent/members"):
+        stub.answer(f"GET /v1/{path}", [])
+    assert cli("status").out.startswith("Leader: elected:1")
 
 
 def test_a_narrow_token_is_told_that_it_sees_a_part(run: RunCommand, site: Site) -> None:
@@ -235,6 +287,8 @@ def test_why_gives_the_reasons_of_dns(run: RunCommand, site: Site) -> None:
         "hidden": f'{lacks} node:read on "hidden"',
     }
     assert dns_reasons(run, site, "secret") == {"n1": f'{lacks} service:read on "secret"'}
+    assert "its weight in SRV answers is 0" in dns_reasons(run, site, "cache")["n1"]
+    assert dns_reasons(run, site, "api", "-tag=a+b")["n1"] == ""
     assert [run("why", name).status for name in ("consul", "web", "secret")] == [0, 3, 2]
 
 
@@ -268,7 +322,9 @@ def test_why_a_name_finds_nothing(run: RunCommand, name: str, text: str) -> None
         ("why n1.node.consul", "is not the DNS name of a service"),
         ("why a.web.service.consul -tag=b", "does not go with this tag"),
         ("why web.service.mars.consul", "No path to datacenter"),
+        ("why near.query.consul", "is a prepared query"),
         ("timeline -since=soon", "since"),
+        ("timeline -since=25:00", "since"),
         ("timeline -follow -until=1m", "leave out -until"),
     ],
 )
@@ -308,13 +364,43 @@ def test_timeline_pages_back_to_its_limit_and_names_the_author(
     assert len(json.loads(run("timeline", "-prefix=db/", "-format=json").out)["Entries"]) == 4
 
 
-def test_follow_continues_at_its_cursor_after_a_failure(
-    cli: RunCommand, stub: Stub, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def page(name: str) -> StubAnswer:
-        return 200, json.dumps({"Entries": [{"ID": name}], "More": False}).encode()
+@pytest.fixture
+def two_hours_east() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "EET-2")
+        time.tzset()
+        yield
+    time.tzset()
 
-    answers = iter([page("a"), (500, b"No cluster leader"), page("b"), (403, b"ACL not found")])
+
+@pytest.mark.usefixtures("two_hours_east")
+@pytest.mark.parametrize(
+    ("text", "sent"),
+    [
+        ("10m", "10m"),
+        ("1d12h", "24h12h"),
+        ("0:05", "2025-01-30T22:05:00+00:00"),
+        ("23:50:03", "2025-01-30T21:50:03+00:00"),
+        ("2025-01-02 17:20:03", "2025-01-02T15:20:03+00:00"),
+        ("2025-01-02T17:20:03Z", "2025-01-02T17:20:03+00:00"),
+    ],
+)
+def test_since_accepts_what_the_commands_print(run: RunCommand, text: str, sent: str) -> None:
+    assert timeline.for_api(text, datetime.fromisoformat("2025-01-31T00:10+02:00")) == sent
+    assert run("timeline", f"-since={text}", "-limit=1").status == 0
+
+
+@pytest.mark.parametrize("in_period", ["a", ""])
+def test_follow_continues_at_its_cursor_after_a_failure(
+    cli: RunCommand, stub: Stub, monkeypatch: pytest.MonkeyPatch, in_period: str
+) -> None:
+    def page(names: str) -> StubAnswer:
+        return 200, json.dumps(
+            {"Entries": [{"ID": each} for each in names], "More": False}
+        ).encode()
+
+    start = [page("a"), page(in_period)]  # the newest entry of all, and those since -since
+    answers = iter([*start, (500, b"No cluster leader"), page("b"), (403, b"ACL not found")])
 
     def answer(request: StubRequest) -> StubAnswer:
         return next(answers)
@@ -322,7 +408,9 @@ def test_follow_continues_at_its_cursor_after_a_failure(
     monkeypatch.setattr(timeline, "retry_pause_s", lambda failures: 0)
     stub.answers |= {"GET /v1/status/leader": (200, b'"a:1"'), "GET /v1/timeline": answer}
     done = cli("timeline", "-follow", "-format=json")
-    assert (done.status, done.out) == (1, '{"ID": "a"}\n{"ID": "b"}\n')
+    printed = [json.loads(line)["ID"] for line in done.out.splitlines()]
+    assert (done.status, printed) == (1, [*in_period, "b"])
+    assert not any("since" in each.path for each in stub.requests if "after" in each.path)
     assert re.findall(r"after=(\w)", " ".join(each.path for each in stub.requests)) == [*"aab"]
     assert "Retrying" in done.err
 
