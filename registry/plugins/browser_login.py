@@ -28,6 +28,7 @@ class LoginCallback(NamedTuple):
     state: str
     code: str
     client_nonce: str
+    issuer: str = ""  # the parameter `iss`, if the provider has sent it
 
 
 class VerifiedLogin(NamedTuple):

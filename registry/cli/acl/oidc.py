@@ -17,6 +17,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, urlsplit
 
 from registry.cli.command import CommandError, Invocation, fails_as
+from registry.client import ApiError
 from registry.values.quote import quote
 
 FAILED: Final = "Error logging in"
@@ -33,8 +34,7 @@ def oidc_token(call: Invocation) -> Any:
     with _listening(address) as listener, fails_as(FAILED):
         host, port = address.rpartition(":")[0], listener.server_address[1]
         body = {"RedirectURI": f"http://{host}:{port}{CALLBACK_PATH}", "Meta": dict(call["meta"])}
-        started = call.client.request("POST", "/v1/acl/oidc/auth-url", json_body=common | body)
-        url = started.json()["AuthURL"]
+        url = _auth_url(call, common | body)
         state = _query(url).get("state", "")
         if not (state and url.startswith(("https://", "http://")) and url.isprintable()):
             raise CommandError(f"{FAILED}: the agent returned an invalid URL: {quote(url)}")
@@ -43,8 +43,20 @@ def oidc_token(call: Invocation) -> Any:
         if "code" not in answer:
             reason = answer.get("error_description") or answer.get("error", "")
             raise CommandError(f"{FAILED}: the provider has refused the login: {quote(reason)}")
-        body = {"State": state, "Code": answer["code"]}
+        body = {"State": state, "Code": answer["code"], "Issuer": answer.get("iss", "")}
         return call.client.request("POST", "/v1/acl/oidc/callback", json_body=common | body).json()
+
+
+def _auth_url(call: Invocation, body: dict[str, Any]) -> str:
+    try:
+        started = call.client.request("POST", "/v1/acl/oidc/auth-url", json_body=body)
+    except ApiError as error:
+        if error.status == 403 and "ACL not found" in error.text:  # it is not about a token
+            raise CommandError(
+                f"{FAILED}: there is no auth method {quote(call['method'])}"
+            ) from None
+        raise
+    return str(started.json()["AuthURL"])
 
 
 def _query(url: str) -> dict[str, str]:

@@ -79,6 +79,7 @@ class OidcCallbackCall(LeaderCall[Token], frozen=True, array_like=True):
     state: str = ""
     code: str = ""
     client_nonce: str = ""
+    issuer: str = ""
 
     def __repr__(self) -> str:
         return f"OidcCallbackCall(auth_method={self.auth_method!r})"

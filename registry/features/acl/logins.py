@@ -51,7 +51,8 @@ from registry.values.quote import quote
 BEARER_LENGTH_MAX: Final = 64 << 10
 DESCRIPTION_LENGTH_MAX: Final = 8 << 10
 VERIFYING_MAX: Final = 256
-#: The redirect URI and the description of a login with a browser. Both become a part of a URL.
+#: The redirect URI and the description of a login with a browser, which become a part of a URL,
+#: and its client nonce.
 START_LENGTH_MAX: Final = 1 << 10
 
 #: The `MaxTokenTTL` of a method for browsers that is written without one: a working day.
@@ -90,8 +91,8 @@ class Logins:
 
     async def auth_url(self, call: OidcAuthUrlCall) -> str:
         """Start a login with a browser, and return the URL to open. Raises as `login` does."""
-        if len(call.redirect_uri) + len(_description(call.meta)) > START_LENGTH_MAX:
-            raise TooLarge("RedirectURI or Meta is too large")
+        if len(call.redirect_uri + call.client_nonce + _description(call.meta)) > START_LENGTH_MAX:
+            raise TooLarge("RedirectURI, ClientNonce or Meta is too large")
         method = await self._method(call.auth_method)
         start = LoginStart(method.name, call.redirect_uri, call.client_nonce, call.meta)
         with self._verifying_for(method):
@@ -99,10 +100,11 @@ class Logins:
 
     async def callback(self, call: OidcCallbackCall) -> Token:
         """Finish a login with a browser, and create its ACL token. Raises as `login` does."""
-        if len(call.state) + len(call.code) > BEARER_LENGTH_MAX:
-            raise TooLarge("State or Code is too large")
+        given = call.state, call.code, call.client_nonce, call.issuer
+        if sum(map(len, given)) > BEARER_LENGTH_MAX:
+            raise TooLarge("State, Code, ClientNonce or Issuer is too large")
         method = await self._method(call.auth_method)
-        callback = LoginCallback(method.name, call.state, call.code, call.client_nonce)
+        callback = LoginCallback(method.name, *given)
         with self._verifying_for(method):
             claims, meta = await self._browser_type_of(method).finish(_config(method), callback)
         return await self._new_token(method, claims, _description(meta, "OIDC login"))

@@ -52,9 +52,7 @@ class OidcLogin:
 
     async def start(self, config: Mapping[str, Any], start: LoginStart) -> str:
         settings = read_oidc_settings(config)
-        if not settings.allows_redirect(start.redirect_uri):
-            uri = quote(start.redirect_uri)
-            raise LoginRefused(f"the redirect URI {uri} is not in AllowedRedirectURIs")
+        _validate_redirect(settings, start.redirect_uri)
         provider = await self._jwt.issuer(settings).provider()
         login = PendingLogin(
             redirect_uri=start.redirect_uri,
@@ -79,6 +77,10 @@ class OidcLogin:
             lambda: unseal(callback.state, settings, client, self._clock()),
         )
         self._used.validate_unused(login)
+        _validate_redirect(settings, login.redirect_uri)  # it may have been removed meanwhile
+        # The code of another provider must not be sent to this one, which could use it (RFC 9207).
+        if callback.issuer not in ("", settings.discovery_url):
+            raise LoginRefused("the Issuer of the code is not the OIDCDiscoveryURL")
         if not callback.code:
             raise LoginRefused("no Code is set")
         claims = await self._claims(settings, login, callback.code)
@@ -112,6 +114,11 @@ class OidcLogin:
         if more.get("sub") != claims["sub"]:
             raise LoginRefused("error validating claims: UserInfo is about another subject")
         return more | claims
+
+
+def _validate_redirect(settings: OidcSettings, uri: str) -> None:
+    if not settings.allows_redirect(uri):
+        raise LoginRefused(f"the redirect URI {quote(uri)} is not in AllowedRedirectURIs")
 
 
 def _id_token_error(claims: Mapping[str, Any], client_id: str, nonce: str) -> str | None:

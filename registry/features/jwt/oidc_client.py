@@ -85,6 +85,8 @@ def _client(settings: OidcSettings) -> Any:
 
 def _endpoint(provider: Provider, name: str) -> str:
     url: str = getattr(provider, name) or ""
-    if not is_private_transport(url):
+    # A provider elsewhere must not make the leader send requests to its own loopback ports.
+    is_local = not provider.issuer.startswith("https://")
+    if not (is_private_transport(url) if is_local else url.startswith("https://")):
         raise ValueError(f"the discovery document has no {name} with https://")
     return url

@@ -71,6 +71,9 @@ async def oidc_auth_url(request: ApiRequest) -> AuthUrlObject:
     *rejections("error …", "no …", "the …", "computed …", "Invalid Auth Method: …"),
 )
 async def oidc_callback(request: ApiRequest) -> TokenObject:
-    """Exchange the `state` and `code` with which the browser has returned for an ACL token."""
+    """Exchange the `state` and `code` with which the browser has returned for an ACL token.
+
+    `Issuer` is the parameter `iss` of that redirect; send it if there is one.
+    """
     given = await read_body(request, _CALLBACK_FIELDS, "ACLOIDCCallbackParams", BAD_LOGIN)
     return token_view(await request.agent.backend.ask(OidcCallbackCall(**given)))

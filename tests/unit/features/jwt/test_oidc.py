@@ -16,7 +16,7 @@ import pytest
 import pytest_asyncio
 
 from registry.features.acl.state.login import ListAuthMethods
-from registry.features.jwt import oidc_state
+from registry.features.jwt import key_sets, oidc_client, oidc_state
 from registry.features.jwt.login import JwtLogin
 from registry.features.jwt.oidc import OidcLogin
 from registry.features.jwt.oidc_settings import read_oidc_settings
@@ -157,6 +157,30 @@ async def test_foreign_redirect_uris_are_refused(provider: Provider, login: Oidc
     assert httpx.URL(url).params["redirect_uri"] == uri
 
 
+async def test_a_removed_redirect_uri_ends_its_logins(provider: Provider, login: OidcLogin) -> None:
+    callback = provider.signs_in(await login.start(provider.config, START))
+    with pytest.raises(LoginRefused, match="not in AllowedRedirectURIs"):
+        await login.finish(provider.config | {"AllowedRedirectURIs": ["https://a/"]}, callback)
+
+
+async def test_the_code_of_another_provider_is_not_sent(
+    provider: Provider, login: OidcLogin
+) -> None:
+    callback = provider.signs_in(await login.start(provider.config, START))
+    provider.stub.requests.clear()
+    with pytest.raises(LoginRefused, match="the Issuer"):
+        await login.finish(provider.config, callback._replace(issuer="https://other.example"))
+    assert not provider.stub.requests
+    await login.finish(provider.config, callback._replace(issuer=provider.url))
+
+
+async def test_a_remote_provider_cannot_name_a_local_endpoint(provider: Provider) -> None:
+    remote = key_sets.Provider("https://a", "", token_endpoint=f"{provider.url}/token")
+    pending = oidc_state.PendingLogin(REDIRECT, "nonce", "verifier", b"", {})
+    with pytest.raises(ValueError, match="no token_endpoint with https://"):
+        await oidc_client.redeem_code(remote, read_oidc_settings(CONFIG), pending, "code")
+
+
 async def test_user_info_must_be_about_the_same_person(
     provider: Provider, login: OidcLogin
 ) -> None:
@@ -237,15 +261,20 @@ async def agent(provider: Provider) -> AsyncIterator[InProcessAgent]:
 
 async def test_an_anonymous_client_logs_in(agent: InProcessAgent, provider: Provider) -> None:
     async def post(path: str, **body: Any) -> httpx.Response:
-        return await agent.http.post(f"/v1/acl/{path}", json={"AuthMethod": "SSO", **body})
+        body, expired = {"AuthMethod": "SSO", **body}, {"X-Consul-Token": "of the last login"}
+        return await agent.http.post(f"/v1/acl/{path}", json=body, headers=expired)
 
     methods = await agent.http.get("/v1/acl/oidc/methods")
     assert methods.json() == [{"Name": "sso", "DisplayName": "Staff"}]
     assert "not have the type oidc" in (await post("oidc/auth-url", AuthMethod="ci")).text
     assert "takes no bearer token" in (await post("login", BearerToken=ISSUER.token())).text
     assert (await post("oidc/auth-url", Meta={"a": "x" * 1024})).status_code == 413
+    for path in "oidc/auth-url", "oidc/callback":
+        assert (await post(path, ClientNonce="x" * 65537)).status_code == 413
     url = (await post("oidc/auth-url", RedirectURI=REDIRECT)).json()["AuthURL"]
-    token = (await post("oidc/callback", State=provider.signs_in(url).state, Code="c")).json()
+    back = {"State": provider.signs_in(url).state, "Code": "c"}
+    assert "the Issuer" in (await post("oidc/callback", **back, Issuer="https://a")).text
+    token = (await post("oidc/callback", **back)).json()
     assert token["ExpirationTime"] > token["CreateTime"]
 
 
