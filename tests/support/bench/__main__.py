@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
-from support.bench import picture, programs, scale, tables
+from support.bench import picture, programs, scale, tables, timeline
 from support.bench.agents import Bench, Fleet
 from support.bench.generator import generate
 from support.bench.goals import REQUIRED
@@ -29,7 +29,7 @@ from support.bench.runs import run_scene
 
 BUILD = Path(__file__).resolve().parents[3] / "build"
 
-_ALL = [*NAMES, scale.NAME]
+_ALL = [*NAMES, *timeline.SCENE.rows, scale.NAME]
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -131,6 +131,14 @@ def _measure(options: argparse.Namespace) -> Results:
                     results.rows[name] = row
                     print(tables.terminal_line(name, row), flush=True)
                     _write(results, options.out)
+        more = {name: max(count, timeline.ROUNDS_MIN) for name, count in rounds.items()}
+        with (
+            closing(Fleet(ours, bench)) as our_fleet,
+            closing(Fleet(timeline.without_timeline(ours), bench)) as other_fleet,
+        ):
+            results.timeline |= run_scene(timeline.SCENE, more, our_fleet, other_fleet, profiles)
+        if results.timeline:
+            print("", tables.timeline_text(results.timeline), sep="\n")
         if scale.NAME in rounds:
             with closing(Fleet(ours, bench)) as fleet:
                 results.scale = scale.run_scale(fleet, options.agents, options.instances, profiles)

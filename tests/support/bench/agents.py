@@ -86,7 +86,8 @@ class Agent:
         self._headers = {"X-Consul-Token": MASTER} if "acl" in config else {}
         own = {"node_name": name, "data_dir": str(self.directory / "data")}
         own |= {"bind_addr": self.ip, "client_addr": self.ip}
-        (self.directory / "config.json").write_text(json.dumps(own | _COMMON | config))
+        settings = own | _COMMON | config | program.config
+        (self.directory / "config.json").write_text(json.dumps(settings))
         self._process = self._start()
 
     def _start(self) -> subprocess.Popen[bytes]:

@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib.metadata import entry_points
 from pathlib import Path
 
@@ -31,6 +31,7 @@ class Program:
 
     command: list[str]
     environment: Mapping[str, str]
+    config: dict[str, object] = field(default_factory=dict)  # further settings of its agents
 
     def version(self) -> str:
         """Return a text such as "Consul v1.7.3" or "registry 0.3.0". Raises MissingProgram."""

@@ -101,6 +101,8 @@ class Results(Struct):
     seconds: list[float]  # their lengths of a round
     rows: dict[str, RowResult] = {}
     scale: ScaleResult | None = None
+    #: The rows whose `peer` is the registry without its timeline.
+    timeline: dict[str, RowResult] = {}
 
     @property
     def ratios(self) -> dict[str, float]:
@@ -108,9 +110,8 @@ class Results(Struct):
 
     @property
     def has_failed(self) -> bool:
-        return any(row.errors for row in self.rows.values()) or bool(
-            self.scale and self.scale.error
-        )
+        rows = (self.rows | self.timeline).values()
+        return any(row.errors for row in rows) or bool(self.scale and self.scale.error)
 
 
 def merge(parts: Sequence[Results]) -> Results:
@@ -125,5 +126,6 @@ def merge(parts: Sequence[Results]) -> Results:
         if part.setting != merged.setting:
             raise ValueError(f"the runs are not comparable: {merged.setting} and {part.setting}")
         merged.rows |= part.rows
+        merged.timeline |= part.timeline
         merged.scale = part.scale or merged.scale
     return merged

@@ -6,7 +6,8 @@ import statistics
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 
-from support.bench.goals import GOALS, MEAN_RATIO, REQUIRED, SPREAD_AIM_MS
+from support.bench import timeline
+from support.bench.goals import GOALS, MEAN_RATIO, REQUIRED, SPREAD_AIM_MS, TIMELINE_COST_AIM
 from support.bench.results import Figures, Results, RowResult, ScaleResult
 from support.bench.rows import NAMES, SCENES
 
@@ -14,6 +15,13 @@ PICTURE = "benchmarks.svg"
 
 _COLUMNS = ("row", "ratio", "goal", "CPU, µs", "a second", "p99, ms", "MiB", "rounds")
 _WIDTHS = (20, 7, 22, 23, 17, 15, 13, 6)
+_TIMELINE_COLUMNS = (
+    "row",
+    "CPU, µs: with / without",
+    "cost",
+    "by round",
+    f"aim: under {TIMELINE_COST_AIM:.0%}",
+)
 _SCALE_COLUMNS = (
     "a change of",
     "watchers",
@@ -110,9 +118,32 @@ def markdown(results: Results) -> str:
     for title, rows in by_scene(results):
         cells = (_marked(_cells(name, row), row) for name, row in rows.items())
         parts += [f"### {title}", _table(_COLUMNS, cells)]
+    if results.timeline:
+        parts += [f"### {timeline.SCENE.title}", timeline_text(results.timeline)]
     if results.scale:
         parts += ["### Many agents, without a peer", scale_text(results.scale)]
     return "\n\n".join(parts) + "\n"
+
+
+def timeline_text(rows: dict[str, RowResult]) -> str:
+    """Return the table of costs. Rounds are compared in pairs: the machine's speed drifts."""
+
+    def cells(name: str, row: RowResult) -> list[str]:
+        if row.errors:
+            return [f"`{name}`", "", "FAILED", "; ".join(row.errors.values()), ""]
+        pairs = zip(row.ours, row.peer, strict=True)
+        costs = [
+            one.cpu_us / other.cpu_us - 1 for one, other in pairs if one.cpu_us and other.cpu_us
+        ]
+        return [
+            f"`{name}`",
+            f"{number(row.our_median.cpu_us)} / {number(row.peer_median.cpu_us)}",
+            f"{(cost := statistics.median(costs)):+.1%}",
+            f"{min(costs):+.1%} to {max(costs):+.1%}",
+            "met" if cost < TIMELINE_COST_AIM else "MISSED",
+        ]
+
+    return _table(_TIMELINE_COLUMNS, (cells(name, row) for name, row in rows.items()))
 
 
 def scale_text(scale: ScaleResult) -> str:
