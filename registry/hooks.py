@@ -457,8 +457,7 @@ class ChangeSink(msgspec.Struct, frozen=True, kw_only=True):
     With `where="leader"` only the leader delivers, and the next leader continues at the same
     position. With "server" every server delivers on its own.
 
-    `name` identifies the sink's saved position and must be unique in the cluster. `wants_origin` is
-    no longer needed: every write of an HTTP client records its origin.
+    `name` identifies the sink's saved position and must be unique in the cluster.
     """
 
     name: str
@@ -466,7 +465,6 @@ class ChangeSink(msgspec.Struct, frozen=True, kw_only=True):
     kinds: frozenset[ChangeKind] = frozenset({"kv", "node", "service", "check", "member"})
     where: Literal["leader", "server"] = "leader"
     batch_max: Annotated[int, msgspec.Meta(ge=1)] = 500
-    wants_origin: bool = False
 
 
 class WriteRefused(Exception):

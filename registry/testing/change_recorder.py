@@ -24,7 +24,6 @@ class ChangeRecorder:
         kinds: frozenset[ChangeKind] = DEFAULT_KINDS,
         where: Literal["leader", "server"] = "leader",
         batch_max: int = 500,
-        wants_origin: bool = False,
     ) -> None:
         self.changes: list[Change] = []
         self.deliveries: list[list[Change]] = []
@@ -36,7 +35,6 @@ class ChangeRecorder:
             kinds=kinds,
             where=where,
             batch_max=batch_max,
-            wants_origin=wants_origin,
         )
 
     @hookimpl
