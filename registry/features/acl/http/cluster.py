@@ -6,7 +6,7 @@ from typing import Final
 
 from registry.features.acl.calls import AclBootstrapCall, AclReplicationCall
 from registry.features.acl.http.common import AclRoutes
-from registry.features.acl.http.views import TokenObject, time_text, token_view
+from registry.features.acl.http.views import TokenObject, token_view
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import ErrorResponse, rejections
@@ -19,6 +19,7 @@ from registry.http.schemas.body_readers import (
 )
 from registry.http.schemas.views import View, derived_from
 from registry.values.acl import AclReplicationStatus
+from registry.values.times import time_text
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from functools import wraps
 from typing import Any, Final, TypeVar
@@ -20,6 +19,7 @@ from registry.http.errors import to_error
 from registry.http.operations import ACL_DISABLED, Body, ErrorResponse
 from registry.http.reads import ask, read_response
 from registry.http.schemas.body_readers import Fields, object_schema
+from registry.runtime.wall_clock import now_ms
 from registry.state.base import Query, ReadResult, Refused
 from registry.values.acl import Token
 
@@ -58,10 +58,6 @@ class AclRoutes(Routes):
 
 def object_body(table: Fields, invalid: ErrorResponse) -> Body:
     return Body(object_schema(table), errors=(invalid, TOO_LARGE))
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 async def find_one(

@@ -13,8 +13,7 @@ import msgspec
 from registry.acl.permissions import ACCESSES, Permission, Permissions
 from registry.acl.rules import UNNAMED, parse_rules
 from registry.errors import InvalidRules
-from registry.features.acl.http.common import NOT_FOUND, AclRoutes, now_ms, object_body
-from registry.features.acl.http.views import time_text
+from registry.features.acl.http.common import NOT_FOUND, AclRoutes, object_body
 from registry.features.acl.state.explaining import CallerPermissions, GetCallerPermissions, GetGrant
 from registry.features.acl.suggestion import suggest_rules
 from registry.features.acl.usage import GatherUsageCall, ServerUsage
@@ -24,7 +23,9 @@ from registry.http.operations import ErrorResponse, argument
 from registry.http.params import CONSISTENCY, DATACENTER
 from registry.http.schemas.body_readers import fields, many, read_body, struct, text
 from registry.runtime.background import Throttle, in_background
+from registry.runtime.wall_clock import now_ms
 from registry.state.acl.grants import Grant, permissions_of
+from registry.values.times import time_text
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 

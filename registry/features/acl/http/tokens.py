@@ -12,13 +12,11 @@ from registry.features.acl.http.common import (
     NOT_FOUND,
     AclRoutes,
     find_one,
-    now_ms,
     object_body,
     respond_with_one,
 )
 from registry.features.acl.http.policies import BY_POLICY, INVALID_LINKS
 from registry.features.acl.http.views import (
-    NO_TIME,
     TokenObject,
     expanded_token_view,
     listed_token_view,
@@ -48,8 +46,10 @@ from registry.http.schemas.body_readers import (
 )
 from registry.http.targets import in_datacenter, write
 from registry.runtime.background import in_background
+from registry.runtime.wall_clock import now_ms
 from registry.state.base import ReadOptions
 from registry.values.acl import DISPLAY_FIELDS, Token
+from registry.values.times import NO_TIME
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from datetime import datetime, timedelta, timezone
-from typing import Any, Final
+from typing import Any
 
 from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
@@ -25,9 +24,7 @@ from registry.values.acl import (
     TimeDetails,
     Token,
 )
-
-#: How the API shows a time that is not set.
-NO_TIME: Final = "0001-01-01T00:00:00Z"
+from registry.values.times import time_text
 
 
 @derived_from(AclLink)
@@ -178,15 +175,6 @@ def expanded_token_view(found: ExpandedToken, down_policy: str, node: str) -> Ex
 
 def variables_view(variables: TemplateVariables | None) -> TemplateVariablesObject | UnsetType:
     return UNSET if variables is None else TemplateVariablesObject.of(variables)
-
-
-def time_text(time_ms: int, zone_s: int = 0, rest_ns: int = 0) -> str:
-    """The time in RFC 3339. 0 means that it is not set."""
-    if not time_ms:
-        return NO_TIME
-    fraction = f".{time_ms % 1000:03}{rest_ns:06}".rstrip(".0")
-    text = datetime.fromtimestamp(time_ms // 1000, timezone(timedelta(seconds=zone_s))).isoformat()
-    return f"{text[:19]}{fraction}{text[19:] if zone_s else 'Z'}"
 
 
 def _holder_fields(holder: Token | AclRole) -> dict[str, Any]:

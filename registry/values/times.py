@@ -1,0 +1,26 @@
+"""Writes points in time in RFC 3339. Elsewhere in the program they are milliseconds since 1970."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta, timezone
+from typing import Final
+
+#: Go's text for a time that is not set.
+NO_TIME: Final = "0001-01-01T00:00:00Z"
+
+#: The last millisecond of the year 9999.
+_LAST_MS: Final = 253_402_300_799_999
+
+
+def time_text(time_ms: int, zone_s: int = 0, rest_ns: int = 0, *, digits_min: int = 0) -> str:
+    """Return the time as Go writes it. 0 means that it is not set, and a year has four digits.
+
+    `rest_ns` is the part below a millisecond. Trailing zeros are removed down to `digits_min`.
+    """
+    if time_ms <= 0:
+        return NO_TIME
+    seconds, ms = divmod(min(time_ms, _LAST_MS - zone_s * 1000), 1000)
+    local = datetime(1970, 1, 1, tzinfo=timezone(timedelta(seconds=zone_s)))
+    text = (local + timedelta(seconds=seconds + zone_s)).isoformat()
+    digits = f"{ms:03}{rest_ns:06}".rstrip("0").ljust(digits_min, "0")
+    return f"{text[:19]}{digits and '.'}{digits}{text[19:] if zone_s else 'Z'}"
