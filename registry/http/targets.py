@@ -254,6 +254,7 @@ def with_origin(request: ApiRequest, command: Command) -> Command:
 
 def origin_of(request: ApiRequest, reason: str) -> WriteOrigin:
     """Return the origin of the request's writes."""
+    client, via = request.client[0], request.agent.node_name
     if (identity := request.identity) is None:
-        return WriteOrigin(request.client[0], reason)
-    return WriteOrigin(request.client[0], reason, identity.name, identity.roles)
+        return WriteOrigin(client, reason, via=via)
+    return WriteOrigin(client, reason, identity.name, identity.roles, via=via)

@@ -164,6 +164,7 @@ class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     accessor: str = ""  # of the token; the leader sets it, whatever the sender has put here
     is_dry_run: bool = False  # the leader checks the command and returns `WOULD_SUCCEED`
     agent: str = ""  # the name of the node, if its agent syncs its own services and checks
+    via: str = ""  # the name of the node whose agent has received the request of `client`
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):

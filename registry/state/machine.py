@@ -43,7 +43,7 @@ from registry.state.backup.restore import (
     last_indexes,
     parse_switch,
 )
-from registry.state.base import Command, Query, Refused, Transaction
+from registry.state.base import Command, Query, Refused, Transaction, WriteOrigin
 from registry.state.bounds import bounds_decoder
 from registry.state.catalog import commands as catalog_commands
 from registry.state.catalog import coordinates, health, history, summaries
@@ -215,6 +215,8 @@ class StateMachine:
         #: The number of times that the whole state was replaced.
         self.generation = 0
         self.restores = Restores(store)
+        #: The sender of the last restore that this object has applied.
+        self.restored_by: WriteOrigin | None = None
         self._switch_index = 0  # of the last restore that had to be prepared
         self._applied_index = _applied_index(store)
         self._indexes = last_indexes(store)
@@ -383,6 +385,7 @@ class StateMachine:
         if refused is not None:
             self._write(Transaction(self._store), entry.index)
         else:
+            self.restored_by = command.origin
             self._replaced()
         return refused
 

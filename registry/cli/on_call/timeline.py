@@ -201,6 +201,7 @@ def _subject(entry: Any) -> str:
 def _author(author: Any) -> str:
     accessor = author.get("AccessorID", "")[:8]  # `acl token read` accepts a prefix
     token = f'"{author["Description"]}"' if author.get("Description") else ""
-    parts = [token, accessor and f"token {accessor}", author.get("Address")]
+    address = " on ".join(filter(None, (author.get("Address"), author.get("Node"))))
+    parts = [token, accessor and f"token {accessor}", address]
     first, *others = [each for each in parts if each] or [""]
     return f"{first} ({', '.join(others)})" if others else first

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -27,7 +27,9 @@ from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
 from registry.http.params import READ, parse_uint
 from registry.http.reads import ask, read_response
 from registry.http.schemas.views import View
+from registry.runtime.wall_clock import now_ms
 from registry.values.durations import parse_duration
+from registry.values.times import time_text
 
 routes = Routes(is_namespaced=True)
 
@@ -41,16 +43,19 @@ LIMIT_MAX: Final = 1000
 _PATH: Final = "/v1/timeline"
 _STATES: Final = ("passing", "warning", "critical", "any")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_YEAR_9999_MS: Final = 253_370_764_800_000
 _ID: Final = r"([0-9]{1,18})-([0-9]{1,9})"
 
 
 class AuthorObject(View, frozen=True, omit_defaults=True):
-    """`Description` is that of the token, and names the agent or plugin that has used it."""
+    """`Description` is that of the token, and names the agent or plugin that has used it.
+
+    `Address` is that of the client, as the agent of `Node` sees it.
+    """
 
     description: str = ""
     accessor_id: str = ""
     address: str = ""
+    node: str = ""
 
 
 class TimelineEntryObject(View, frozen=True, omit_defaults=True):
@@ -98,13 +103,7 @@ class CheckHistoryObject(View, frozen=True, omit_defaults=True):
     availability: float | None = None
 
 
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
-def _time_text(time_ms: int) -> str:
-    at = _EPOCH + timedelta(milliseconds=min(max(time_ms, 0), _YEAR_9999_MS))
-    return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+_time_text = partial(time_text, digits_min=3)
 
 
 def _parse_time(text: str) -> int:
@@ -112,7 +111,7 @@ def _parse_time(text: str) -> int:
     if ":" not in text:
         if (duration_ns := parse_duration(text)) < 0:
             raise ValueError("negative")
-        return _now_ms() - duration_ns // 1_000_000
+        return now_ms() - duration_ns // 1_000_000
     at = datetime.fromisoformat(text.replace(" ", "+"))  # an unescaped "+" arrives as a space
     if at.tzinfo is None:
         raise ValueError("no time zone")
@@ -233,7 +232,8 @@ async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
     """List what has changed, when, and who changed it.
 
     The oldest entry comes first. Without `after`, these are the newest entries, and `More` means
-    that there are older ones; with it, that there are newer ones. The token sees the entries of
+    that there are older ones; with it, that there are newer ones: ask for those without `index`.
+    The token sees the entries of
     what it may read. `Author` needs acl read, except for the token's own changes. The topic
     `timeline` of `/v1/stream` sends the same entries.
     """
@@ -289,7 +289,7 @@ async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
     """
     service, node, state = _SERVICE.of(request), _NODE.of(request), _STATE.of(request) or ""
     request.declare(_catalog_subjects(service, node) or subjects.of_paths("/v1/health/state/any"))
-    query = CheckRecords(now_ms=_now_ms(), service=service, node=node, state=state)
+    query = CheckRecords(now_ms=now_ms(), service=service, node=node, state=state)
     meta = await ask(request, query, at_once=True, takes_pages=True)
     response = read_response(query, meta, list[CheckHistoryObject]())
     await set_list(response, meta.value, _history_view, None)

@@ -7,6 +7,7 @@ from contextlib import suppress
 from registry.errors import ServerTooOld
 from registry.features.timeline.recording import RecordEvent
 from registry.server.host import ReplicatedState
+from registry.state.level import HISTORY_LEVEL, RaiseLevel, state_level
 from registry.state.topics import ALL
 
 
@@ -18,6 +19,8 @@ async def record_events(state: ReplicatedState, node_name: str) -> None:
         # Only a restore replaces the state of a leader.
         with machine.topics.waiting((ALL,)) as restored:
             with suppress(ServerTooOld):
+                if state_level(machine.reader) < HISTORY_LEVEL:  # the snapshot may be older
+                    await state.propose(RaiseLevel(to=HISTORY_LEVEL))
                 await state.propose(event)
             await restored.event.wait()
-        event = RecordEvent(kind="restore", action="restored")
+        event = RecordEvent(kind="restore", action="restored", origin=machine.restored_by)

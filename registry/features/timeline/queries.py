@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.features.timeline.storage import TOPIC, Entry, Position, kind_topic, runs
+from registry.features.timeline.storage import TOPIC, Author, Entry, Position, kind_topic, runs
 from registry.state.access import any_token, has_permission, rows_where, unfiltered
 from registry.state.access.catalog import may_read_check
 from registry.state.base import Listing, Query, max_index
@@ -28,6 +28,7 @@ from registry.state.catalog.records import (
 )
 from registry.state.topics import Topic
 from registry.storage.store import Reader
+from registry.values.acl import ANONYMOUS_ACCESSOR
 from registry.values.catalog import Check
 
 FIRST: Final[Position] = (0, 0)
@@ -63,9 +64,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
     visible = unfiltered
 
     def listed_prefixes(self) -> list[bytes]:
-        is_of_catalog = self.prefix is None and (self.service or self.node)
-        has_keys = not self.kinds or not set(self.kinds).isdisjoint(_KEY_KINDS)
-        return [self.prefix or b""] if has_keys and not is_of_catalog else []
+        return [self.prefix or b""] if any(map(self._has_kind, _KEY_KINDS)) else []
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         # Otherwise the header would tell whether a guessed name has entries.
@@ -84,38 +83,38 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         index = entries[-1].index if entries else 0
         return index, TimelinePage(entries, len(found) > self.limit)
 
-    def _kinds(self) -> tuple[str, ...]:
-        only_keys = self.prefix is not None and not (self.service or self.node)
-        return self.kinds or (_KEY_KINDS if only_keys else ())
+    def _has_kind(self, kind: str) -> bool:
+        if self.kinds and kind not in self.kinds:
+            return False
+        if self.service or self.node:
+            return self.prefix is not None or kind not in _KEY_KINDS
+        return self.prefix is None or kind in _KEY_KINDS
 
     def _in_order(self, reader: Reader) -> Iterator[Entry]:
         """The entries that fit, from the end at which the page begins."""
-        reverse, kinds = self.after is None, self._kinds()
-        found = runs(reader, kinds, self.after or FIRST, self.before, reverse=reverse)
+        reverse = self.after is None
+        found = runs(reader, self._has_kind, self.after or FIRST, self.before, reverse=reverse)
         if reverse:
             found = (takewhile(lambda entry: entry.time_ms >= self.since_ms, run) for run in found)
         merged = heapq.merge(*found, key=lambda entry: entry.position, reverse=reverse)
         return filter(self._fits, merged)
 
     def _fits(self, entry: Entry) -> bool:
-        if self.kinds and entry.kind not in self.kinds:
+        if not self._has_kind(entry.kind):
             return False
         if entry.time_ms < self.since_ms or (entry.first_ms or entry.time_ms) > self.until_ms:
             return False
-        prefix = self.prefix
         if entry.kind in _KEY_KINDS:
-            if prefix is None:
-                return not (self.service or self.node)
+            prefix = self.prefix or b""
             return entry.key.startswith(prefix) or (
                 entry.is_prefix and prefix.startswith(entry.key)
             )
-        if not (self.service or self.node):
-            return prefix is None
         wanted = (self.service, entry.service), (self.node, entry.node)
         return all(fold(name) == fold(found) for name, found in wanted if name)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return tuple(map(kind_topic, self._kinds())) or (TOPIC,)
+        only_keys = self.prefix is not None and not (self.service or self.node)
+        return tuple(map(kind_topic, self.kinds or (_KEY_KINDS if only_keys else ()))) or (TOPIC,)
 
 
 def _shown(permissions: Permissions, entry: Entry) -> Entry | None:
@@ -126,11 +125,19 @@ def _shown(permissions: Permissions, entry: Entry) -> Entry | None:
         return None
     if entry.kind == "lock" and not has_permission(permissions, "session", entry.node, "read"):
         entry = replace(entry, node="", name="")
-    author = entry.author
-    is_own = author and author.accessor_id and author.accessor_id == permissions.accessor
-    if author and not is_own and not has_permission(permissions, "acl", "", "read"):
-        entry = replace(entry, author=None)
-    return entry
+    return (
+        replace(entry, author=_shown_author(permissions, entry.author)) if entry.author else entry
+    )
+
+
+def _shown_author(permissions: Permissions, author: Author) -> Author | None:
+    # All callers without a token have the same accessor.
+    own = permissions.accessor
+    is_own = own not in ("", ANONYMOUS_ACCESSOR) and own == author.accessor_id
+    if not is_own and not has_permission(permissions, "acl", "", "read"):
+        return None
+    may_read_node = has_permission(permissions, "node", author.node, "read")
+    return author if may_read_node else replace(author, node="")
 
 
 def _may_read(permissions: Permissions, entry: Entry) -> bool:

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from registry.agent.local.maintenance import is_maintenance_id
-from registry.features.timeline.storage import BUSY, Author, Entry, Source, Writer
+from registry.features.timeline.storage import Author, Entry, Source, Writer
 from registry.state.access import servers_only
 from registry.state.acl.tables import find_token
 from registry.state.base import Command, Event, Transaction, WriteOrigin
-from registry.state.catalog.records import get_node
+from registry.state.catalog.records import fold, get_node
 from registry.state.kv import KvEntry
 from registry.state.level import HISTORY_LEVEL, has_level
 from registry.state.sessions import find_session
@@ -24,6 +24,8 @@ from registry.values.session import Session
 OUTPUT_MAX: Final = 512
 _KEY_MAX: Final = 512
 _TEXT_MAX: Final = 256
+#: Of the name and the address of an author.
+_NAME_MAX: Final = 128
 
 #: Entries per window from which on a source is busy. Wider sources have higher limits, so that the
 #: narrowest one that covers the noise is busy first.
@@ -53,24 +55,27 @@ def after_command(tx: Transaction) -> None:
     if not (tx.key_changes or tx.catalog_changes or tx.events) or not has_level(tx, HISTORY_LEVEL):
         return
     writer, origin, sequence = Writer.of(tx), tx.origin or _NO_ORIGIN, 0
-    if tx.catalog_changes or tx.events:
-        for entry, lane in _other_entries(tx):
-            subject = f"{entry.kind}\0{entry.node}\0{entry.service_id}\0{entry.check_id}"
-            is_foldable = entry.kind in ("check", "service", "node", "member")
-            sources = [(subject.encode(), SUBJECT_LIMIT, None)] if is_foldable else []
-            entry.sequence = sequence
-            writer.add(tx, _completed(tx, entry, origin), sources, lane)
+    if tx.catalog_changes:
+        for entry in _catalog_entries(tx):
+            group = f"{entry.kind}\0{entry.service or entry.node}".encode()
+            subject = f"{entry.kind}\0{entry.node}\0{entry.service_id}\0{entry.check_id}".encode()
+            # Each maintenance has its own reason.
+            sources = [] if entry.kind == "maintenance" else [(subject, SUBJECT_LIMIT, None)]
+            writer.add(tx, _completed(tx, entry, origin, sequence), group, sources)
             sequence += 1
+    for event in tx.events:
+        _record_event(tx, writer, origin, event, sequence)
+        sequence += 1
     for key, old, new in tx.key_changes:
         for what in _key_actions(old, new):
             if what is not _WRITTEN or not _grow(tx, writer, origin, key, sequence):
-                entry = Entry(*what, sequence=sequence, key=key, is_prefix=old is new)
-                _record_key(tx, writer, origin, entry, new)
+                entry = Entry(*what, key=key, is_prefix=old is new)
+                _record_key(tx, writer, origin, _completed(tx, entry, origin, sequence), new)
             sequence += 1
 
 
-def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
-    entry.index, entry.time_ms = tx.index, tx.now_ms
+def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin, sequence: int) -> Entry:
+    entry.index, entry.sequence, entry.time_ms = tx.index, sequence, tx.now_ms
     entry.reason = (entry.reason or origin.reason)[:_TEXT_MAX]
     entry.name = entry.name[:_TEXT_MAX]
     entry.author = _author(tx, origin)
@@ -78,7 +83,11 @@ def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
 
 
 def _author(tx: Transaction, origin: WriteOrigin) -> Author | None:
-    """The sender of the command; None for the leader itself."""
+    """The sender of the command; None for the leader itself.
+
+    The leader has checked only the accessor. The other fields are what an agent claims, so a name
+    never replaces the token's description.
+    """
     if origin is _NO_ORIGIN:
         return None
     token = find_token(tx, origin.accessor) if origin.accessor else None
@@ -86,9 +95,28 @@ def _author(tx: Transaction, origin: WriteOrigin) -> Author | None:
     if origin.agent:
         node = get_node(tx, origin.agent)
         name, address = f"agent {origin.agent}", node.address if node else ""
-    description = token.description if token else ""
-    text = f"{name} ({description})" if name and description else name or description
-    return Author(text[:_TEXT_MAX], origin.accessor, address[:_TEXT_MAX])
+    text, name = token.description[:_TEXT_MAX] if token else "", name[:_NAME_MAX]
+    if name:
+        text = f"{name} ({text or 'no description'})" if token else name
+    return Author(text, origin.accessor[:_NAME_MAX], address[:_NAME_MAX], origin.via[:_TEXT_MAX])
+
+
+def _who(kind: str, origin: WriteOrigin) -> bytes:
+    """Each author has its own groups, so that a program cannot hide the edit of a person."""
+    who = f"{kind}\0{origin.accessor}\0{origin.client}\0{origin.via}\0{origin.identity}"
+    return who.encode()[:_KEY_MAX] + b"\0"
+
+
+def _record_event(
+    tx: Transaction, writer: Writer, origin: WriteOrigin, event: Event, sequence: int
+) -> None:
+    entry = Entry(event.kind, event.action, name=event.name, reason=event.reason)
+    entry.node, entry.service, entry.service_id = event.node, event.service, event.service_id
+    _completed(tx, entry, origin, sequence)
+    if event.is_routine:
+        writer.add_frequent(tx, entry)
+    else:
+        writer.add(tx, entry, _who(event.kind, origin), ())
 
 
 # Keys and locks
@@ -114,9 +142,9 @@ def _record_key(
         entry.key, entry.is_prefix = entry.key[:_KEY_MAX], True
     held = find_session(tx, new.session) if new and entry.action == "acquired" else None
     if isinstance(held, Session):
-        entry.node, entry.name = held.node, held.name
+        entry.node, entry.name = held.node, held.name[:_TEXT_MAX]
     who = _who(entry.kind, origin) + (b"*" if entry.is_prefix else b"")
-    writer.add(tx, _completed(tx, entry, origin), _key_sources(who, entry.key))
+    writer.add(tx, entry, who, _key_sources(who, entry.key))
 
 
 def _grow(tx: Transaction, writer: Writer, origin: WriteOrigin, key: bytes, sequence: int) -> bool:
@@ -130,11 +158,6 @@ def _grow(tx: Transaction, writer: Writer, origin: WriteOrigin, key: bytes, sequ
     return writer.grow(tx, name, "written", sequence, origin.reason[:_TEXT_MAX])
 
 
-def _who(kind: str, origin: WriteOrigin) -> bytes:
-    """Each author has its own sources, so that a program cannot hide the edit of a person."""
-    return f"{kind}\0{origin.accessor}\0{origin.client}\0{origin.identity}\0".encode()
-
-
 def _key_sources(who: bytes, key: bytes) -> list[Source]:
     """The sources of a change of a key, the narrowest first."""
     folder, parts = key[: key.rfind(b"/") + 1], key.split(b"/", 2)
@@ -146,33 +169,34 @@ def _key_sources(who: bytes, key: bytes) -> list[Source]:
     return sources
 
 
-# The catalog, and events
+# The catalog
 
 
-def _other_entries(tx: Transaction) -> Iterator[tuple[Entry, str]]:
-    """Each entry with its lane, which is "" for that of its kind."""
+def _catalog_entries(tx: Transaction) -> Iterator[Entry]:
     removed = {_owner(old) for old, new in tx.catalog_changes if not new and type(old) is not Check}
     for old, new in tx.catalog_changes:
         record = new or old
         if type(record) is Service:
-            entry = Entry("service", _registration(old, new), node=record.node)
-            entry.service, entry.service_id = record.name, record.id
-            yield entry, ""
+            if old and new and fold(old.name) != fold(new.name):  # it moves to another service
+                yield _service_entry(old, "deregistered")
+                yield _service_entry(new, "registered")
+            else:
+                yield _service_entry(record, _registration(old, new))
         elif type(record) is Node:
-            yield Entry("node", _registration(old, new), node=record.node), ""
+            yield Entry("node", _registration(old, new), node=record.node)
         elif old and new and old.status == new.status:
             continue
         elif record.check_id == SERF_CHECK_ID:
             action = "left" if new is None else "joined" if new.status == PASSING else "failed"
-            yield Entry("member", action, node=record.node), ""
+            yield Entry("member", action, node=record.node)
         elif new is None and _owner(old) in removed:
             continue  # the entry of its service or node says it
         elif found := _check_entry(record, old, new):
-            yield found, ""
-    for event in tx.events:
-        entry = Entry(event.kind, event.action, name=event.name, reason=event.reason)
-        entry.node, entry.service, entry.service_id = event.node, event.service, event.service_id
-        yield entry, BUSY if event.is_routine else ""
+            yield found
+
+
+def _service_entry(service: Service, action: str) -> Entry:
+    return Entry("service", action, node=service.node, service=service.name, service_id=service.id)
 
 
 def _owner(record: Any) -> tuple[str, str]:

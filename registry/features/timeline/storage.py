@@ -1,14 +1,19 @@
 """Stores the entries of the timeline, so that noise cannot push out the rare ones.
 
     timeline        lane, position -> Entry
-    timeline-lanes  "all"          -> Lanes     the size of each lane
-    timeline-rates  slot           -> _Rate     the number of recent entries of a source
-    timeline-folds  source         -> Fold      the entry that grows while its source is busy
+    timeline-lanes  "all"          -> Lanes      the size of each lane
+    timeline-rates  slot           -> _Activity  the numbers of recent entries of a group
+    timeline-folds  source         -> Fold       the entry that grows while its source is busy
 
-Each kind of entry has a *lane* with its own budget. An entry has *sources*, such as its key and the
-folders above it, each with a limit of entries per `WINDOW_MS`. A source above its limit is *busy*:
-its changes are folded into one entry per window, which ends in the lane `BUSY`. A folded change
-counts for no other source, so a busy key does not make its folder busy. It costs one row write.
+An entry belongs to one *group*, such as the keys that one author changes. Within it, the entry has
+*sources*, such as its key and the folders above it. Two rules keep noise away:
+
+- Each kind of entry has a *lane* with its own budget, and a second one for *frequent* entries. An
+  entry is frequent if its group or its narrowest source has had many entries without a pause. So
+  programs that never stop push out only each other's entries, however many they are.
+- Each source has a limit of entries per `WINDOW_MS`. Above it, the source is *busy*: its changes
+  are folded into one entry per window, which ends in the lane `BUSY`. A folded change counts for no
+  other source, so a busy key does not make its folder busy. It costs one row write.
 
 The constants here are a part of `apply`. A change of one needs a feature level.
 """
@@ -17,7 +22,7 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -33,16 +38,27 @@ AGE_MS_MAX: Final = 7 * 24 * 3_600_000
 WINDOW_MS: Final = 10 * 60_000
 
 BUSY: Final = "busy"
+#: Follows a kind in the name of its second lane.
+FREQUENT: Final = ".frequent"
 #: The number of entries in a lane. Other lanes have `_BUDGET`.
-BUDGETS: Final = {"check": 10_000, "service": 10_000, "key": 10_000, "member": 5_000, BUSY: 5_000}
+BUDGETS: Final = {
+    **dict.fromkeys(("check", "service", "key"), 10_000),
+    **dict.fromkeys(("check" + FREQUENT, "service" + FREQUENT, "key" + FREQUENT), 5_000),
+    **dict.fromkeys(("member", BUSY), 5_000),
+}
 _BUDGET: Final = 2_000
 #: Entries that are removed together. A lane exceeds its budget by less than this.
 TRIMMED_AT_ONCE: Final = 64
 
-#: Every read sorts the folds. The entries of further busy sources go into `BUSY` one by one.
+#: Every read sorts the folds. The entries of further busy sources are stored one by one.
 FOLDS_MAX: Final = 128
-#: Sources are hashed to this many rows, which need no removal. A collision restarts a count.
+#: After so many entries without a pause, those of a group or of a narrowest source are frequent.
+GROUP_RARE_MAX: Final = 200
+SOURCE_RARE_MAX: Final = 5
+#: Groups are hashed to this many rows, which need no removal. A collision restarts the counts.
 _RATE_SLOTS: Final = 16_384
+#: A group counts only the sources that it has used last.
+_SOURCES_MAX: Final = 32
 _TIDY_EVERY_MS: Final = 60_000
 
 #: Touched by each new entry.
@@ -59,6 +75,7 @@ class Author(msgspec.Struct, frozen=True, gc=False, array_like=True):
     description: str = ""
     accessor_id: str = ""
     address: str = ""
+    node: str = ""  # whose agent has received the request
 
 
 class Entry(msgspec.Struct, gc=False, array_like=True, omit_defaults=True):
@@ -107,10 +124,12 @@ class Lanes(msgspec.Struct, array_like=True):
     tidied_ms: int = 0
 
 
-class _Rate(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    checksum: int  # of the source's name
-    began_ms: int
-    count: int
+class _Activity(msgspec.Struct, array_like=True):
+    checksum: int  # of the group's name
+    began_ms: int  # of the current window
+    count: int  # entries since the last pause
+    #: Entries in this window by the checksum of a source's name. The last one used comes last.
+    by_source: dict[int, int] = {}
 
 
 _ENTRIES: Final = STATE + encode_parts("timeline")
@@ -123,7 +142,7 @@ _pack_position = struct.Struct(">QI").pack
 _encode = msgspec.msgpack.Encoder().encode
 _decode_entry = msgspec.msgpack.Decoder(Entry).decode
 _decode_fold = msgspec.msgpack.Decoder(Fold).decode
-_decode_rate = msgspec.msgpack.Decoder(_Rate).decode
+_decode_activity = msgspec.msgpack.Decoder(_Activity).decode
 
 
 def _read_entry(entry: Entry | None) -> int:
@@ -132,15 +151,15 @@ def _read_entry(entry: Entry | None) -> int:
     return entry.index if entry else 0
 
 
-def _read_rate(key: bytes, value: bytes) -> int:
-    _decode_rate(value)
+def _read_activity(key: bytes, value: bytes) -> int:
+    _decode_activity(value)
     return 0
 
 
 PLAIN_ROWS: Final = {
     _ENTRIES: lambda key, value: _read_entry(_decode_entry(value)),
     _FOLDS: lambda key, value: _read_entry(_decode_fold(value).entry),
-    _RATES: _read_rate,
+    _RATES: _read_activity,
 }
 
 
@@ -161,19 +180,21 @@ def _folds(reader: Reader) -> dict[bytes, Fold]:
 
 
 def runs(
-    reader: Reader, kinds: Sequence[str], after: Position, before: Position, *, reverse: bool
+    reader: Reader,
+    has_kind: Callable[[str], bool],
+    after: Position,
+    before: Position,
+    *,
+    reverse: bool,
 ) -> Iterator[Iterator[Entry]]:
-    """Sorted runs with all entries of these kinds between two positions, and some of other kinds.
-
-    No kinds means all kinds.
-    """
+    """Sorted runs with all entries of the wanted kinds between two positions, and some others."""
     folded = (fold.entry for fold in _folds(reader).values() if fold.entry)
     between = (entry for entry in folded if after < entry.position < before)
     yield iter(sorted(between, key=lambda entry: entry.position, reverse=reverse))
     for name, lane in _lanes(reader).by_name.items():
         prefix = _lane_prefix(name)
         start, stop = max(lane.start, _pack_position(*after) + b"\0"), _pack_position(*before)
-        if start < stop and (not kinds or name in kinds or name == BUSY):
+        if start < stop and (name == BUSY or has_kind(name.removesuffix(FREQUENT))):
             rows = reader.scan(prefix + start, prefix + stop, reverse=reverse)
             yield (_decode_entry(raw) for _, raw in rows)
 
@@ -204,7 +225,7 @@ class Writer:
         fold = self.folds.get(name)
         if fold is None or (entry := fold.entry) is None:
             return False
-        if entry.time_ms // 1000 != tx.now_ms // 1000:  # readers wake once a second
+        if _is_news(entry, action, tx.now_ms):
             tx.touch(TOPIC, kind_topic(entry.kind))
         entry.index, entry.sequence, entry.time_ms = tx.index, sequence, tx.now_ms
         entry.action, entry.reason = action, reason
@@ -212,34 +233,29 @@ class Writer:
         tx.put(_FOLDS + name, _encode(fold))
         return True
 
-    def add(self, tx: Transaction, entry: Entry, sources: Sequence[Source], lane: str = "") -> None:
+    def add(self, tx: Transaction, entry: Entry, group: bytes, sources: Sequence[Source]) -> None:
         """Store an entry, or fold it for the first of its sources that is busy.
 
-        The lane is that of its kind by default.
+        The narrowest source comes first. An entry without sources is never folded.
         """
-        if (busy := self._busy(tx, sources)) is None:
-            self._append(tx, lane or entry.kind, entry)
-        elif busy[0] in self.folds or len(self.folds) < FOLDS_MAX:
-            self._fold(tx, entry, *busy)
-        else:
-            self._append(tx, BUSY, entry)
-
-    def _busy(self, tx: Transaction, sources: Sequence[Source]) -> Source | None:
         for source in sources:
             if source[0] in self.folds:
-                return source
-        for source in sources:
-            if _count(tx, source[0]) > source[1]:
-                return source
-        return None
+                return self._fold(tx, entry, *source)
+        busy, is_frequent = _count(tx, group, sources)
+        if busy and len(self.folds) < FOLDS_MAX:
+            return self._fold(tx, entry, *busy)
+        return self._append(tx, entry.kind + FREQUENT if is_frequent else entry.kind, entry)
+
+    def add_frequent(self, tx: Transaction, entry: Entry) -> None:
+        """Store an entry that is known to be one of many."""
+        self._append(tx, entry.kind + FREQUENT, entry)
 
     def _fold(
         self, tx: Transaction, entry: Entry, name: bytes, limit: int, prefix: bytes | None
     ) -> None:
         fold = self.folds.setdefault(name, Fold(tx.now_ms, limit))
         last, fold.entry = fold.entry, entry
-        # Readers of busy keys wake once a second.
-        if last is None or entry.kind != "key" or last.time_ms // 1000 != tx.now_ms // 1000:
+        if last is None or _is_news(last, entry.action, tx.now_ms):
             tx.touch(TOPIC, kind_topic(entry.kind))
         entry.count, entry.first_ms = (last.count + 1, last.first_ms) if last else (1, tx.now_ms)
         if prefix is not None:
@@ -279,17 +295,41 @@ class Writer:
             tx.delete(_FOLDS + name)
 
 
-def _count(tx: Transaction, source: bytes) -> int:
-    """Count one entry of a source, and return the number in its current window."""
-    checksum = zlib.crc32(source)
+def _is_news(last: Entry, action: str, now_ms: int) -> bool:
+    """Whether a folded change wakes readers. For repeated writes, they wake once a second."""
+    return last.kind != "key" or last.action != action or last.time_ms // 1000 != now_ms // 1000
+
+
+def _count(tx: Transaction, group: bytes, sources: Sequence[Source]) -> tuple[Source | None, bool]:
+    """Count one entry. Returns its first source that is busy, and whether the entry is frequent."""
+    checksum = zlib.crc32(group)
     key = b"%b%x" % (_RATES, checksum % _RATE_SLOTS)
-    began_ms, count = tx.now_ms, 1
-    if (raw := tx.get(key)) is not None:
-        rate = _decode_rate(raw)
-        if rate.checksum == checksum and abs(tx.now_ms - rate.began_ms) < WINDOW_MS:
-            began_ms, count = rate.began_ms, rate.count + 1
-    tx.put(key, _encode((checksum, began_ms, count)))
-    return count
+    activity = _current_activity(tx.get(key), checksum, tx.now_ms)
+    activity.count += 1
+    counts, busy, is_frequent = activity.by_source, None, activity.count > GROUP_RARE_MAX
+    for source in sources:
+        name = zlib.crc32(source[0])
+        count = counts[name] = counts.pop(name, 0) + 1
+        if count > source[1]:
+            busy, is_frequent = source, True
+            break
+        is_frequent |= count > SOURCE_RARE_MAX and source is sources[0]
+    while len(counts) > _SOURCES_MAX:
+        del counts[next(iter(counts))]
+    tx.put(key, _encode(activity))
+    return busy, is_frequent
+
+
+def _current_activity(raw: bytes | None, checksum: int, now_ms: int) -> _Activity:
+    """The activity of a group as of now. A window without entries resets it."""
+    known = None if raw is None else _decode_activity(raw)
+    if known is None or known.checksum != checksum or abs(now_ms - known.began_ms) >= 2 * WINDOW_MS:
+        return _Activity(checksum, now_ms, 0)
+    if abs(now_ms - known.began_ms) < WINDOW_MS:
+        return known
+    # A frequent source stays frequent in the next window, but is not busy yet.
+    carried = {name: min(count, SOURCE_RARE_MAX) for name, count in known.by_source.items()}
+    return _Activity(checksum, now_ms, known.count, carried)
 
 
 def _trim(tx: Transaction, name: str, lane: Lane, until_ms: int | None) -> int:

@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import IO, Any
 
+from msgspec.structs import replace
+
 from registry.agent.consul_snapshot import SnapshotRefused, converter_of
 from registry.agent.snapshot_file import STATE_BYTES_MAX, read_archive, spool, write_archive
 from registry.errors import Corrupt
@@ -15,7 +17,7 @@ from registry.http.bodies import BODY_TOO_LARGE
 from registry.http.errors import accepted
 from registry.http.operations import BYTES, Body, ErrorResponse, Parameter, QueryFlag, indexed
 from registry.http.params import DATACENTER, STALE, uint_parameter
-from registry.http.targets import validate_datacenter
+from registry.http.targets import origin_of, validate_datacenter
 from registry.runtime.background import in_background
 from registry.server.peers.calls import DumpCall, FactsCall
 from registry.server.restores import replace_state
@@ -102,7 +104,7 @@ async def _write_step(request: ApiRequest, command: Command) -> Any:
         entry = (await request.agent.read(query, ReadOptions(mode="consistent"))).value
         if (entry.modify_index if entry else 0) != _CAS.of(request):
             raise _CHANGED.error()
-    return await request.agent.write(command)
+    return await request.agent.write(replace(command, origin=origin_of(request, "")))
 
 
 async def _receive(request: ApiRequest, file: IO[bytes]) -> None:

@@ -358,7 +358,7 @@ def test_timeline_pages_back_to_its_limit_and_names_the_author(
     for name in "abcd":
         Client(Settings(site.address, token)).put(f"/v1/kv/db/{name}", {"reason": "tuning"})
     done = run("timeline", "-since=10m", "-prefix=db/", "-limit=3")
-    form = r'key +db/(.) written, by "deployer" \(token \w{8}, 127.0.0.1\), reason "tuning"\n'
+    form = r'key +db/(.) written, by "deployer" \(token \w{8}, [\d.]+ on \S+\), reason "tuning"\n'
     assert re.findall(form, done.out) == ["b", "c", "d"]
     assert "Only the newest 3 entries" in done.err
     assert len(json.loads(run("timeline", "-prefix=db/", "-format=json").out)["Entries"]) == 4

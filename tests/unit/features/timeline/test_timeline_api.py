@@ -55,7 +55,8 @@ async def test_an_incident_has_its_authors_and_survives_a_restore(http: httpx.As
     found = await entries(http, "since=10m&service=pay&prefix=db/")
     _, written, failed, maintenance = found
     author = {"Description": "ann", "AccessorID": ann["AccessorID"], "Address": "127.0.0.1"}
-    assert (written["Key"], written["Author"], written["Reason"]) == ("db/pool", author, "smaller")
+    assert (written["Key"], written["Reason"]) == ("db/pool", "smaller")
+    assert written["Author"] == author | {"Node": "test-node"}
     assert (failed["Previous"], failed["Output"]) == ("passing", "no pool")
     assert (maintenance["Action"], maintenance["Reason"]) == ("enabled", "repair")
     assert maintenance["Author"]["Description"].startswith("agent test-node (")
@@ -65,13 +66,25 @@ async def test_an_incident_has_its_authors_and_survives_a_restore(http: httpx.As
     assert created["Name"] == f"token {bob['AccessorID']} bob"
     assert created["Author"]["Address"] == "127.0.0.1"
 
-    assert await entries(http, f"token={ann['SecretID']}") == [written]
+    assert await entries(http, f"token={ann['SecretID']}") == [written | {"Author": author}]
     (for_bob,) = await entries(http, f"token={bob['SecretID']}")
-    assert for_bob | {"Author": author} == written != for_bob
+    assert for_bob | {"Author": written["Author"]} == written != for_bob
 
     await http.put("/v1/snapshot", content=(await http.get("/v1/snapshot")).content)
     await until(lambda: entries(http, "kind=restore"))
     assert await entries(http, f"service=pay&prefix=db/&until={maintenance['Time']}") == found
+
+
+async def test_the_restore_of_a_snapshot_without_a_timeline_is_recorded() -> None:
+    async with agent_in_process(config={"feature_level_max": 1}) as old:
+        await old.http.put("/v1/kv/a")
+        snapshot = (await old.http.get("/v1/snapshot")).content
+    async with agent_in_process() as agent:
+        await until(lambda: entries(agent.http, "kind=leader"))
+        await agent.http.put("/v1/snapshot", content=snapshot)
+        await until(lambda: entries(agent.http, "kind=restore"))
+        (restore,) = await entries(agent.http, "kind=restore")
+        assert restore["Author"] == {"Address": "127.0.0.1", "Node": "test-node"}
 
 
 async def test_pages_blocking_and_bad_parameters(http: httpx.AsyncClient) -> None:

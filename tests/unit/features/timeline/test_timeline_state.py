@@ -3,23 +3,33 @@
 from __future__ import annotations
 
 import random
-from typing import Any
+from collections.abc import Callable
+from typing import Any, cast
 
 import pytest
+from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import parse_rules
 from registry.features.timeline import storage
 from registry.features.timeline.queries import FIRST, CheckRecords, ReadTimeline
-from registry.features.timeline.recording import FOLDER_LIMIT, OUTPUT_MAX, SUBJECT_LIMIT
-from registry.features.timeline.storage import AGE_MS_MAX, BUSY, WINDOW_MS, Entry
-from registry.state.base import Command, WriteOrigin
+from registry.features.timeline.recording import (
+    FOLDER_LIMIT,
+    OUTPUT_MAX,
+    SUBJECT_LIMIT,
+    RecordEvent,
+)
+from registry.features.timeline.storage import AGE_MS_MAX, FREQUENT, WINDOW_MS, Author, Entry
+from registry.state.acl.tables import save_token
+from registry.state.base import Command, Transaction, WriteOrigin
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.history import HOUR_MS
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
 from registry.state.level import HISTORY_LEVEL, RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
+from registry.storage.store import Store
+from registry.values.acl import ANONYMOUS_ACCESSOR, Token
 from registry.values.catalog import SERF_CHECK_ID, Check, Service
 from support.state import Replica, newest_replica
 
@@ -119,7 +129,7 @@ def test_a_source_has_one_entry_in_each_window_until_it_calms_down() -> None:
 def test_a_storm_stays_within_its_budgets_and_pushes_out_no_key(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(storage, "BUDGETS", {"check": 20, BUSY: 20})
+    monkeypatch.setattr(storage, "BUDGETS", {"check": 20, "check" + FREQUENT: 20})
     monkeypatch.setattr(storage, "TRIMMED_AT_ONCE", 4)
     monkeypatch.setattr(storage, "FOLDS_MAX", 3)
     replica = newest_replica()
@@ -130,6 +140,136 @@ def test_a_storm_stays_within_its_budgets_and_pushes_out_no_key(
     assert found[0].key == b"db/pool"
     assert 20 + 20 <= sum(each.kind == "check" for each in found) < 24 + 24 + 3
     assert found[-1].index == replica.index
+
+
+def instance(number: int) -> Register:
+    return Register(node="n", address="10.0.0.1", service=Service(name="job", id=f"job{number}"))
+
+
+def acl_change(number: int) -> Command:
+    origin = WriteOrigin("10.0.0.8")
+    return RecordEvent(kind="acl", action="created", node=str(number), origin=origin)
+
+
+@pytest.mark.parametrize(
+    ("rare", "noise"),
+    [
+        (write("db/pool"), lambda n: write(f"hosts/{n % 4}", n, client=f"10.1.0.{n % 4}")),
+        (write("db/pool"), lambda n: write(f"{n}/state", client="10.1.0.1")),
+        (status("critical"), lambda n: status(("critical", "passing")[n % 2], f"c{n % 3}")),
+        (Register(node="n", address="10.0.0.1", service=Service(name="db")), instance),
+        (RecordEvent(kind="acl", action="changed"), acl_change),
+    ],
+    ids=["heartbeats of many hosts", "many prefixes", "slow flapping", "new instances", "tokens"],
+)
+def test_steady_noise_below_the_limits_pushes_out_no_rare_entry(
+    rare: Command, noise: Callable[[int], Command], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(storage, "BUDGETS", {})
+    monkeypatch.setattr(storage, "_BUDGET", 40)
+    monkeypatch.setattr(storage, "GROUP_RARE_MAX", 30)
+    monkeypatch.setattr(storage, "TRIMMED_AT_ONCE", 4)
+    replica = newest_replica()
+    replica.apply(rare)
+    first = entries(replica)
+    for number in range(150):
+        replica.now_ms += 60_000
+        replica.apply(noise(number))
+    found = entries(replica)
+    assert found[: len(first)] == first
+    assert found[-1].index == replica.index
+    assert len(found) < 100
+
+
+def test_a_source_is_rare_again_after_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(storage, "BUDGETS", {"key" + FREQUENT: 0})
+    monkeypatch.setattr(storage, "TRIMMED_AT_ONCE", 1)
+    replica = newest_replica()
+    for pause_ms, kept in ((0, 5), (WINDOW_MS, 5), (2 * WINDOW_MS, 10)):
+        replica.now_ms += pause_ms
+        replica.apply_all([write("a", number) for number in range(5)])
+        assert len(entries(replica)) == kept
+
+
+def test_the_size_is_bounded_under_500_status_changes_a_second(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """One second at that rate in each of six hours. The budgets are 1 % of the real ones."""
+    monkeypatch.setattr(storage, "BUDGETS", {name: n // 100 for name, n in storage.BUDGETS.items()})
+    monkeypatch.setattr(storage, "FOLDS_MAX", 8)
+    replica, sizes = newest_replica(), []
+    replica.apply(write("db/pool"))
+    for _ in range(6):
+        for text in ("critical", "passing") * 5:
+            replica.apply_all([replace(status(text), node=f"n{number}") for number in range(50)])
+            replica.now_ms += 100
+        replica.now_ms += HOUR_MS
+        sizes.append(len(replica.dump()))
+    assert max(sizes) < 100_000  # the 3,000 entries alone would take twice as much
+    assert entries(replica)[0].key == b"db/pool"
+
+
+def test_the_deletion_of_a_busy_key_wakes_readers_at_once() -> None:
+    replica = newest_replica()
+    replica.apply_all([write("a", number) for number in range(SUBJECT_LIMIT + 2)])
+    for command in (KvDelete(key=b"a", origin=write("a").origin), write("a")):
+        with replica.machine.topics.waiting((storage.TOPIC,)) as waiter:
+            replica.apply(command)
+            assert waiter.event.is_set()
+
+
+def test_an_instance_that_moves_to_another_service_has_an_entry_in_both() -> None:
+    replica = newest_replica()
+    for name in ("old", "new"):
+        replica.apply(Register(node="n", address="10.0.0.1", service=Service(name=name, id="i")))
+    assert [each.action for each in entries(replica, service="old")][1:] == ["deregistered"]
+    assert [each.action for each in entries(replica, service="new")] == ["registered"]
+
+
+@pytest.mark.parametrize(("description", "shown"), [("eve", "eve"), ("", "no description")])
+def test_what_a_sender_claims_is_cut_and_never_replaces_its_token(
+    description: str, shown: str
+) -> None:
+    replica, long = newest_replica(), "ann" + " " * 20_000
+    tx = Transaction(replica.machine.reader, replica.index)
+    save_token(tx, Token(accessor_id="e", secret_id="s", description=description))
+    cast("Store", replica.machine.reader).write(tx.batch())
+    origin = WriteOrigin(long, long, long, accessor="e", via=long)
+    replica.apply_all([KvSet(key=b"a", value=b"%d" % n, origin=origin) for n in range(12)])
+    author = entries(replica)[-1].author
+    assert author is not None
+    assert author.description.endswith(f" ({shown})")
+    assert len(replica.dump()) < len(long)
+
+
+@pytest.mark.parametrize(
+    ("accessor", "rules", "expected"),
+    [
+        ("a", "", Author("", "a", "10.0.0.9")),
+        ("a", 'node "n" { policy = "read" }', Author("", "a", "10.0.0.9", "n")),
+        (ANONYMOUS_ACCESSOR, "", None),
+    ],
+    ids=["own", "own with its node", "anonymous"],
+)
+def test_a_token_sees_only_itself_as_an_author(
+    accessor: str, rules: str, expected: Author | None
+) -> None:
+    replica = newest_replica()
+    replica.apply(KvSet(key=b"a", origin=WriteOrigin("10.0.0.9", accessor=accessor, via="n")))
+    parsed = parse_rules(f'key "a" {{ policy = "read" }} {rules}', "p")
+    _, page = ReadTimeline().run_as(Permissions(parsed, accessor=accessor), replica.machine.reader)
+    assert page.entries[0].author == expected
+
+
+def test_hidden_entries_change_neither_index_nor_paging() -> None:
+    replica = newest_replica()
+    permissions = Permissions(parse_rules('key "a" { policy = "read" }', "p"))
+    replica.apply_all([write("hidden1"), write("a")])
+    index = replica.index
+    replica.apply_all([write("hidden2"), status("critical")])
+    for query in (ReadTimeline(limit=1), ReadTimeline(limit=1, after=FIRST)):
+        found, page = query.run_as(permissions, replica.machine.reader)
+        assert (found, page.has_more, page.entries[0].key) == (index, False, b"a")
 
 
 def test_old_entries_are_removed_and_the_time_of_a_status_stays() -> None:

@@ -45,7 +45,9 @@ async def writes(query: str) -> list[WriteOrigin | None]:
     ids=["none", "empty", "reason"],
 )
 async def test_origin(query: str, reason: str) -> None:
-    assert await writes(query) == [WriteOrigin("127.0.0.1", reason)] * 3
+    assert (
+        await writes(query) == [WriteOrigin("127.0.0.1", reason, via=make_facade().node_name)] * 3
+    )
 
 
 async def test_a_too_long_reason_is_rejected() -> None:
