@@ -80,6 +80,9 @@ class AgentFacade:
     plugin_budget: CallBudget = field(default_factory=CallBudget)
     #: The token with which this facade acts; "" is anonymous.
     token: str = ""
+    #: Whether `permissions` may use the state of a server that has no leader.
+    accepts_stale: bool = False
+    _stale: AgentFacade | None = field(init=False, default=None, repr=False)
     _bound: BoundedDict[str, AgentFacade] = field(
         init=False, default_factory=lambda: BoundedDict(_BOUND_MAX), repr=False
     )
@@ -97,7 +100,15 @@ class AgentFacade:
         """
         if self.resolver is None:
             return NO_PERMISSIONS if self.config.acl.enabled else ALL_PERMISSIONS
+        if self.accepts_stale:
+            return await self.resolver.stale_permissions(self.token)
         return await self.resolver.permissions(self.token)
+
+    def for_stale_read(self) -> AgentFacade:
+        """Return a copy with `accepts_stale`. Call this on the result of `acting_as`."""
+        if self._stale is None:
+            self._stale = replace(self, accepts_stale=True)
+        return self._stale
 
     def acting_as(self, token: str) -> AgentFacade:
         """Return a facade whose requests carry this token; this one if access control is off.

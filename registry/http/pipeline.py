@@ -42,7 +42,7 @@ from registry.http.cache.table import cache_key
 from registry.http.cache.views import ViewResponder
 from registry.http.errors import to_response
 from registry.http.formatting import accepts_gzip, encode_head, format_body
-from registry.http.params import PRETTY
+from registry.http.params import PRETTY, STALE
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
 from registry.http.reads import NOTHING_READ
@@ -362,6 +362,8 @@ class RequestPipeline:
         agent = self.agent
         if self._has_acl:
             agent = agent.acting_as(sent_token(query, incoming) or incoming.default_token(agent))
+            if STALE.name in query.names and incoming.method == "GET":
+                agent = agent.for_stale_read()
         hosts, headers = self._allowed_hosts, incoming.headers
         is_observed = self._is_observed(headers)
         blocked, responder = self._blocked, self._responder

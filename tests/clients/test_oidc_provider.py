@@ -5,7 +5,6 @@ Attacks that need a provider that lies are in tests/unit/features/jwt/test_oidc.
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import subprocess
@@ -19,24 +18,19 @@ import pytest
 
 from registry.testing.process import wait_until
 from support.leaks.cluster import GuardedAgent, guarded_cluster
+from support.oidc_provider import SECRET, running_provider
 
 pytestmark = pytest.mark.slow
 
-SECRET = "a secret: with + and %"
 REDIRECT = "http://localhost:8550/oidc/callback"
 START, CALLBACK = "POST /v1/acl/oidc/auth-url", "POST /v1/acl/oidc/callback"
 COMMON = {"AuthMethod": "sso", "ClientNonce": "mine"}
 
 
 @pytest.fixture(scope="module")
-def issuer(oidc_provider: Path) -> Iterator[str]:
-    client = {"client_id": "registry", "client_secret": SECRET, "redirect_uris": [REDIRECT]}
-    clients = json.dumps([client | {"application_type": "native"}])  # any port of localhost
-    with subprocess.Popen(
-        ["node", oidc_provider, clients], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as process:
-        assert process.stdout is not None
-        yield process.stdout.readline().strip()
+def issuer() -> Iterator[str]:
+    with running_provider(REDIRECT) as url:
+        yield url
 
 
 @pytest.fixture(scope="module")

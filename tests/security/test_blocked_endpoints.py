@@ -123,7 +123,8 @@ def test_a_prepared_query_does_not_reach_a_blocked_service() -> None:
 
 def test_each_endpoint_of_the_ui_and_each_topic_declares_its_subjects() -> None:
     families = [f"/v1/{name}" for name in ("kv", "catalog", "health", "session", "operator")]
-    with agent_with(http_config={"block_endpoints": [*families, "/v1/agent/s"]}) as client:
+    blocked = [*families, "/v1/agent/s", "/v1/status/peers"]
+    with agent_with(http_config={"block_endpoints": blocked}) as client:
         requests = [f"GET /v1/stream?topic={each}" for each in (*WHOLE, *(f"{n}:x" for n in NAMED))]
         for path, methods in client.get("/v1/openapi.json").json()["paths"].items():
             if path.startswith("/v1/internal/ui/"):

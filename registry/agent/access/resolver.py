@@ -9,6 +9,9 @@ server can answer, `down_policy` decides:
     extend-cache    the last answer, however old; no permissions without one
     async-cache     the same, and an old answer is also used while it is being renewed
 
+A read with `?stale` does not wait for a leader. For it, the copy of a server without one counts as
+the last answer, as it does on that server.
+
 No policy extends a token beyond its expiration time. The agent master token needs no server.
 """
 
@@ -123,6 +126,30 @@ class TokenResolver:
             return await self._resolve(token, for_cache_hit)
         finally:
             self._time_resolving((time.perf_counter() - began_s) * 1000)
+
+    async def stale_permissions(self, token: str) -> Permissions:
+        """Like `permissions`, for a read that accepts stale data. It does not wait for a leader.
+
+        The answer of a server without a leader is not kept, so that no write can use it.
+        """
+        kept = self._kept.get(token)
+        is_fresh = kept is not None and self._clock.monotonic() < kept.fresh_until
+        never_waits = kept is not None and self._acl.down_policy == "async-cache"
+        if self._is_server or is_fresh or never_waits or self._tokens.is_recovery(token):
+            return await self.permissions(token)
+        try:
+            found = await self._backend.read(ResolveToken(secret=token), ReadOptions(mode="stale"))
+        except Overloaded:
+            raise
+        except Unavailable as error:
+            return self._while_down(token, error)
+        if found.known_leader:
+            return await self.permissions(token)
+        if found.value is None or found.value.is_expired(self._clock.wall() * 1000):
+            raise TokenNotFound
+        if token in self._kept or self._acl.down_policy in ("allow", "deny"):
+            return self._while_down(token, NoLeader())
+        return self._compile(found.value, token)
 
     def forget(self, token: str) -> None:
         """Drop the permissions of a token that has changed, and so all results cached for them."""

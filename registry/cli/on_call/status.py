@@ -144,6 +144,8 @@ def _engine_problems(reader: Reader) -> list[str]:
     log = None if reader.failure else reader.optional("/v1/operator/log")
     if not log or log["Engine"] == "raft" or not log["Problem"]:
         return []
+    if log.get("Waiting"):
+        return [f"The server waits for its log in {log['Engine']}: {log['Problem']}"]
     return [f"The log engine {log['Engine']} fails: {log['Problem']}"]
 
 

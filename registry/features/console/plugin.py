@@ -51,9 +51,10 @@ def registry_sync_steps(
 @hookimpl
 def registry_endpoints(agent: AgentFacade) -> Iterator[Routes]:
     from registry.features.console import panels
-    from registry.features.console.endpoints import actions, catalog, overview, search
+    from registry.features.console.endpoints import actions, catalog, leader, overview, search
 
     yield from (actions.routes, catalog.routes, overview.routes, search.routes, panels.routes)
+    yield leader.routes
     if serves_ui(agent.config):
         yield panels.pages_of(agent.config)
     agent.plugins.ui_panels()  # load the panels now instead of during the first page request

@@ -18,6 +18,8 @@ The server reports which items have changed (`registry.state.recent`), and the s
 Changes in quick succession are merged: only the latest value is sent. So a slow client gets fewer
 events, and nothing is queued for it.
 
+With `?stale`, any server answers from its own state, also without a leader.
+
 With access control, a change of the token's permissions resets all topics, and its end ends the
 stream.
 """
@@ -37,7 +39,7 @@ from registry.http.endpoints.kv import key_json
 from registry.http.endpoints.stream_topics import FollowedFeed, FollowedTopic, Item
 from registry.http.formatting import batches
 from registry.http.operations import TEXT, ErrorResponse, Parameter, SuccessResponse
-from registry.http.params import DATACENTER, INDEX
+from registry.http.params import CONSISTENCY, DATACENTER, INDEX
 from registry.http.targets import validate_datacenter
 from registry.runtime.background import in_background
 from registry.runtime.tasks import task_group
@@ -103,7 +105,13 @@ _LAST_ID: Final = Parameter(
 
 
 @routes.get(
-    "/v1/stream", DATACENTER, _TOPIC, _SEEN, _LAST_ID, SuccessResponse(TEXT, media=(EVENTS_TYPE,))
+    "/v1/stream",
+    DATACENTER,
+    *CONSISTENCY,
+    _TOPIC,
+    _SEEN,
+    _LAST_ID,
+    SuccessResponse(TEXT, media=(EVENTS_TYPE,)),
 )
 async def stream(request: ApiRequest) -> ApiResponse:
     """Stream changes of many things on one connection.
@@ -157,7 +165,7 @@ class _Follower:
         self._agent, self._shared = request.agent, request.shared
         self._options = msgspec.structs.replace(request.options, takes_pages=True)
         #: Only streams with the same scope share reads.
-        self._scope = (request.options.datacenter, request.token)
+        self._scope = (self._options, request.token)
         self._topics = topics
         self._shows_key = request.shows_key if request.subjects else None
         self._parts = tuple(topic.part for topic in topics)

@@ -195,6 +195,11 @@ class RaftDriver:
         return self._segments.outage
 
     @property
+    def is_founding(self) -> bool:
+        """Whether this new server waits to create its log in an engine, or to take it over."""
+        return self._segments.is_founding
+
+    @property
     def is_refusing(self) -> bool:
         """Whether this server must not answer; see `EngineHealth.stop_serving`."""
         return bool(self.engine_health.refusal)

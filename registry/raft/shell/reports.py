@@ -62,6 +62,7 @@ class LogStatus(msgspec.Struct, frozen=True):
     serving: bool = True  # False while the server does not answer from its state
     host: str = ""  # that has last answered this server
     warnings: tuple[str, ...] = ()
+    waiting: bool = False  # a new server waits to create the log, or to take it over
 
     @property
     def is_on_engine(self) -> bool:
@@ -70,13 +71,13 @@ class LogStatus(msgspec.Struct, frozen=True):
     def statistics(self) -> dict[str, dict[str, str]]:
         """The block "log_engine" of the agent's `Stats`; there is none on Raft."""
         block = {name: str(value) for name, value in msgspec.structs.asdict(self).items()}
-        block.update({name: block[name].lower() for name in ("available", "serving")})
+        block.update({name: block[name].lower() for name in ("available", "serving", "waiting")})
         block["warnings"] = " ".join(self.warnings)
         return {"log_engine": block} if self.is_on_engine else {}
 
     def public(self) -> LogStatus:
         """The part that each client learns from errors. An error may name hosts and users."""
-        return LogStatus(self.engine, self.available, serving=self.serving)
+        return LogStatus(self.engine, self.available, serving=self.serving, waiting=self.waiting)
 
 
 class EngineHealth:

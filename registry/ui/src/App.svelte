@@ -1,8 +1,9 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { identity } from "./lib/access/identity.svelte";
+  import { oidc } from "./lib/access/oidc.svelte";
   import { agent } from "./lib/agent.svelte";
-  import { get } from "./lib/api";
+  import { checkLeader, get } from "./lib/api";
   import { arrive } from "./lib/arrival";
   import { router } from "./lib/router.svelte";
   import { languageTag, words } from "./lib/words";
@@ -22,6 +23,7 @@
       reload: "Reload",
       unreachable: "The agent does not answer",
       again: "Try again",
+      signingIn: "Signing you in…",
     },
     {
       unknown: "没有这个页面",
@@ -32,6 +34,7 @@
       reload: "重新加载",
       unreachable: "代理没有响应",
       again: "重试",
+      signingIn: "正在登录…",
     },
   );
 
@@ -83,6 +86,13 @@
     untrack(loadSettings);
   });
 
+  const opened = $derived([router.place.datacenter, page?.id].join("/"));
+
+  $effect(() => {
+    void [opened, identity()];
+    void checkLeader();
+  });
+
   $effect(() => {
     document.documentElement.lang = languageTag();
     document.title = [router.place.name, page?.title, router.place.datacenter || agent.datacenter]
@@ -112,7 +122,9 @@
 {#key [identity(), languageTag()]}
   <Frame {page}>
     {#await start then}
-      {#if page}
+      {#if oidc.isFinishing}
+        <Notice icon="shield" title={t("signingIn")} />
+      {:else if page}
         {#key `${router.place.datacenter}/${page.id}`}
           <PageAccess {page}>{@render content(page)}</PageAccess>
         {/key}

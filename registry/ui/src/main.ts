@@ -1,7 +1,10 @@
 import { mount } from "svelte";
 import App from "./App.svelte";
 import "./app.css";
+import { finishLogin } from "./lib/access/oidc.svelte";
 import "./lib/upgrade";
+
+finishLogin();
 
 const target = document.getElementById("app");
 if (target) mount(App, { target });

@@ -16,7 +16,10 @@ from registry.testing.process import AgentProcess
 from support import shop
 
 PLUGIN = """
+from registry.features.acl.state import tokens
 from registry.hooks import UiPanel, hookimpl
+
+tokens.LIFETIME_NS_MIN = 0  # a test waits until a token expires
 
 def render(request):
     page = request.query.get("page", "1")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import Callable
 from pathlib import Path
 
@@ -40,7 +41,7 @@ def test_signing_out_leaves_nothing_behind(
     rewrite(page, "Value", "unsaved")
     visit(page, key)
     expect(main).to_contain_text("You have a draft")
-    assert page.evaluate("localStorage.length + sessionStorage.length") == 0
+    assert page.evaluate("localStorage.length + sessionStorage.length") == 1  # half of the sign-in
     press(page, "中文")
     expect(main).to_contain_text("您有该键的草稿")
     expect(page.get_by_role("navigation", name="菜单")).to_contain_text("访问控制")
@@ -49,6 +50,9 @@ def test_signing_out_leaves_nothing_behind(
     press(page, "Sign out")
     expect(main).to_contain_text("Sign in to see this page")
     assert not page.context.cookies()
+    assert page.evaluate("Object.keys({...localStorage, ...sessionStorage})") == [
+        "registry.language"
+    ]
     assert not [url for url in urls if MASTER in url]
 
     sign_in(page)
@@ -59,6 +63,53 @@ def test_signing_out_leaves_nothing_behind(
     visit(page, key)
     expect(main).to_contain_text("timeout_ms")
     expect(main).not_to_contain_text("draft")
+
+
+def test_a_sign_in_lasts_in_all_tabs_until_the_sign_out(page: Page, admin: Client) -> None:
+    main = open_as(page, "services")
+    page.reload()
+    expect(main).to_contain_text("payments")
+    second = page.context.new_page()
+    second.goto("nodes")
+    expect(second.get_by_role("main")).to_contain_text("fra-app-01")
+
+    press(second, "Sign out")
+    expect(main).to_contain_text("Sign in to see this page")
+    page.reload()
+    expect(main).to_contain_text("Sign in to see this page")
+    assert admin.get("/v1/acl/token/self").json()["SecretID"] == MASTER
+
+    sign_in(second)
+    expect(main).to_contain_text("payments")
+
+
+def test_a_sign_in_ends_with_the_browser(page: Page, open_window: Callable[..., Page]) -> None:
+    open_as(page, "services")
+    state = page.context.storage_state()
+    (cookie,), (stored,) = state["cookies"], state["origins"][0]["localStorage"]
+    assert (cookie["expires"], cookie["path"]) == (-1, "/ui/")
+    for half in cookie["value"], stored["value"]:
+        assert MASTER.encode() not in b64decode(half)
+
+    later = open_window(storage_state={**state, "cookies": []})
+    later.goto("services")
+    expect(later.get_by_role("main")).to_contain_text("Sign in to see this page")
+
+
+def test_a_sign_in_ends_when_its_token_expires(page: Page, admin: Client) -> None:
+    page.goto("services")
+    main = page.get_by_role("main")
+    main.get_by_label("Access token").wait_for()
+    wanted = {"Policies": [{"Name": "global-management"}], "ExpirationTTL": "2s"}
+    token = admin.put("/v1/acl/token", json_body=wanted).json()
+    # The answer of this moment, so that a slow browser also signs in.
+    page.route("**/v1/acl/token/self", lambda route: route.fulfill(json=token), times=1)
+    main.get_by_label("Access token").fill(token["SecretID"])
+    page.keyboard.press("Enter")
+    expect(main).to_contain_text("You were signed out")
+    assert not page.context.cookies()
+    page.reload()
+    expect(main).to_contain_text("Sign in to see this page")
 
 
 def test_pages_explain_missing_permissions(

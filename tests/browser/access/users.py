@@ -43,7 +43,7 @@ def open_as(page: Page, address: str, secret: str = MASTER) -> Locator:
 
 
 def visit(page: Page, address: str) -> None:
-    """Navigate without a reload, which would sign out."""
+    """Navigate without a reload, which would drop the drafts."""
     script = "url => { history.pushState(null, '', url); dispatchEvent(new Event('popstate')) }"
     page.evaluate(script, f"/ui/dc1/{address}")
 

@@ -24,6 +24,7 @@ from registry.raft.membership import AddLearner, ChangeAddress, Remove
 from registry.raft.messages import Peer
 from registry.raft.ready import RaftRole
 from registry.raft.shell.disk import Owner
+from registry.server.consensus import log_status
 from registry.server.recovery import INFO_FILE, PEERS_FILE, recover_from_file
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
@@ -272,6 +273,7 @@ async def test_waiting_servers_say_so(
         assert "waiting to take over" in caplog.text
         for member in new.members:
             assert "wait to create their log in one, or to take it over" in member.driver.outage
+            assert log_status(member.driver).public().waiting
         assert "is unavailable" not in caplog.text
 
         follower = next(

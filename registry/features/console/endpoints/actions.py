@@ -23,7 +23,7 @@ from registry.features.console.state.agent_actions import (
 from registry.http import subjects
 from registry.http.api import ApiRequest, HttpError, Routes
 from registry.http.operations import ErrorResponse, Parameter
-from registry.http.params import DATACENTER, ENABLE, REASON
+from registry.http.params import CONSISTENCY, DATACENTER, ENABLE, REASON
 from registry.http.targets import with_origin, write
 from registry.state.base import Command, ReadOptions
 from registry.state.catalog.commands import Deregister, Register
@@ -69,7 +69,7 @@ class MaintenanceObject(TypedDict):
     Note: str
 
 
-@routes.get("/v1/internal/ui/origins", DATACENTER, _NODE)
+@routes.get("/v1/internal/ui/origins", DATACENTER, *CONSISTENCY, _NODE)
 async def origins(request: ApiRequest) -> dict[str, OriginObject]:
     """Return where the services of a node were registered.
 

@@ -16,7 +16,7 @@ from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
 from registry.http.operations import OPEN, ErrorResponse, Parameter, SuccessResponse
-from registry.http.params import DATACENTER, READ
+from registry.http.params import CONSISTENCY, DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
 from registry.http.schemas.views import View
@@ -124,7 +124,7 @@ async def start(request: ApiRequest) -> StartObject:
     return StartObject(agent.datacenter, mode, sorted(installed & _KEY_PLUGINS), __version__)
 
 
-@routes.get("/v1/internal/ui/summary", DATACENTER)
+@routes.get("/v1/internal/ui/summary", DATACENTER, *CONSISTENCY)
 async def summary(request: ApiRequest) -> TotalsObject:
     """Return totals and the latest changes.
 
@@ -163,7 +163,13 @@ async def times(request: ApiRequest) -> ReadResponse[list[list[int]]]:
     return read_response(query, meta, meta.value)
 
 
-@routes.get("/v1/internal/ui/lock-waits", DATACENTER, _SESSION, SuccessResponse(list[WaitObject]))
+@routes.get(
+    "/v1/internal/ui/lock-waits",
+    DATACENTER,
+    *CONSISTENCY,
+    _SESSION,
+    SuccessResponse(list[WaitObject]),
+)
 async def lock_waits(request: ApiRequest) -> ApiResponse:
     """Count the requests that wait for changes of a session's locked keys.
 
@@ -177,7 +183,7 @@ async def lock_waits(request: ApiRequest) -> ApiResponse:
     )
 
 
-@routes.get("/v1/internal/ui/overview", DATACENTER)
+@routes.get("/v1/internal/ui/overview", DATACENTER, *CONSISTENCY)
 async def overview(request: ApiRequest) -> OverviewObject:
     """List problems that no other page shows.
 

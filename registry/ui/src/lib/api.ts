@@ -2,8 +2,9 @@
 
 import { untrack } from "svelte";
 import { denialOf } from "./access/denials";
-import { Identity, identity, switchTo } from "./access/identity.svelte";
+import { identity, revoke, type Identity } from "./access/identity.svelte";
 import { prefix } from "./base";
+import { leader, leaderText } from "./leader.svelte";
 import { escaped } from "./paths";
 import { router } from "./router.svelte";
 
@@ -29,7 +30,20 @@ export class ApiError extends Error {
 
 const FORBIDDEN = 403;
 const TOKEN_HEADER = "X-Consul-Token";
-const OWN_TOKEN = "/v1/acl/token/self";
+const UNAVAILABLE = 503;
+export const OWN_TOKEN = "/v1/acl/token/self";
+const EXPLAIN = "/v1/acl/explain";
+const STREAM = "/v1/stream";
+
+/** Reads that have no stale form, and writes that the agent carries out itself. */
+const LEADER_ONLY = /^\/v1\/(internal\/ui\/cluster|operator\/autopilot\/(state|health)|acl\/suggest)/;
+const WITHOUT_LEADER = /^\/v1\/(agent|event)\//;
+
+/** A read that takes this long may be waiting for a leader. */
+const SLOW_MS = 1000;
+
+const isLeaderless = (): boolean => untrack(() => leader.outage !== null);
+const isServerError = (problem: unknown): boolean => problem instanceof ApiError && problem.status >= 500;
 
 export const isDenied = (problem: unknown): problem is ApiError =>
   problem instanceof ApiError && problem.status === FORBIDDEN;
@@ -37,18 +51,8 @@ export const isDenied = (problem: unknown): problem is ApiError =>
 /** The API gives this answer for an unknown token, and also for a missing policy. */
 export const isAclMissing = (problem: unknown): boolean => isDenied(problem) && problem.message.includes("ACL not found");
 
-/** Uses this token from now on. Throws `ApiError` if the agent does not accept it. */
-export async function signIn(secret: string): Promise<void> {
-  const init = { headers: { [TOKEN_HEADER]: secret } };
-  const { value } = await get<{ AccessorID: string; Description: string }>(OWN_TOKEN, { dc: undefined }, init);
-  switchTo(new Identity({ secret, accessor: value.AccessorID, description: value.Description }));
-}
-
-/** Forgets the token, which stays valid. Leaves the page, because its URL may contain a private name. */
-export function signOut(): void {
-  switchTo(new Identity());
-  router.go(router.to("overview"), { replace: true });
-}
+/** The options of a request with another token than the signed-in one. */
+export const withToken = (secret: string): RequestInit => ({ headers: { [TOKEN_HEADER]: secret } });
 
 export function address(target: string, query: Query = {}): string {
   const pairs = Object.entries(query).filter(([, value]) => value !== undefined && value !== false);
@@ -66,16 +70,73 @@ function withDatacenter(target: string, query: Query): Query {
   return !datacenter || target.startsWith("/v1/agent/") ? query : { dc: datacenter, ...query };
 }
 
-/** Sends a request. Throws `ApiError` for every status from 400 up. */
+let checking: { caller: Identity; datacenter: string; done: Promise<void> } | undefined;
+
+/** Asks whether there is a leader, and tells `leader`. A failure changes nothing. */
+export function checkLeader(): Promise<void> {
+  const [caller, datacenter] = untrack(() => [identity(), router.place.datacenter] as const);
+  if (checking?.caller === caller && checking.datacenter === datacenter) return checking.done;
+  const done: Promise<void> = exchange("GET", "/v1/internal/ui/leader", { stale: true }, {})
+    .then(async (response) => leader.report(datacenter, (await response.json()).Outage))
+    .catch(() => {})
+    .finally(() => checking?.done === done && (checking = undefined));
+  checking = { caller, datacenter, done };
+  return done;
+}
+
+/**
+ * Sends a request. Throws `ApiError` for every status from 400 up.
+ *
+ * Without a leader, a read gets stale data and a write fails at once. `isRead` marks a read that is
+ * no GET.
+ */
 export async function request(
   method: string,
   target: string,
   query: Query = {},
-  init: RequestInit = {},
+  { isRead = method === "GET" || target === EXPLAIN, ...init }: RequestInit & { isRead?: boolean } = {},
 ): Promise<Response> {
+  if (isRead) return read(method, target, query, init);
+  if (isLeaderless() && !WITHOUT_LEADER.test(target)) {
+    const { signal } = untrack(identity).requests;
+    await checkLeader(); // it may just have come back
+    signal.throwIfAborted();
+    if (isLeaderless()) throw new ApiError(UNAVAILABLE, leaderText("noWrite"));
+  }
+  return exchange(method, target, query, init).catch((problem) => {
+    if (isServerError(problem)) void checkLeader();
+    throw problem;
+  });
+}
+
+/** Starts again with stale data if the leader turns out to be lost: the agent would hold the read. */
+async function read(method: string, target: string, query: Query, init: RequestInit): Promise<Response> {
+  if (isLeaderless()) {
+    if (LEADER_ONLY.test(target)) throw new ApiError(UNAVAILABLE, leaderText("noRead"));
+    return exchange(method, target, { ...query, stale: true }, init);
+  }
+  const caller = untrack(identity);
+  const { change } = leader;
+  const held = new AbortController();
+  const abort = () => held.abort();
+  change.addEventListener("abort", abort);
+  const timer = query["index"] && !target.startsWith(STREAM) ? undefined : setInterval(checkLeader, SLOW_MS);
+  try {
+    return await exchange(method, target, query, { ...init, signal: AbortSignal.any([held.signal, ...(init.signal ? [init.signal] : [])]) });
+  } catch (problem) {
+    if (isServerError(problem)) await checkLeader();
+    if (!change.aborted || init.signal?.aborted || caller.requests.signal.aborted) throw problem;
+  } finally {
+    clearInterval(timer);
+    change.removeEventListener("abort", abort);
+  }
+  return read(method, target, query, init);
+}
+
+async function exchange(method: string, target: string, query: Query, init: RequestInit): Promise<Response> {
   const headers = new Headers(init.headers);
   const caller = untrack(identity);
-  if (caller.token) headers.set(TOKEN_HEADER, caller.token.secret);
+  if (caller.token && !headers.has(TOKEN_HEADER)) headers.set(TOKEN_HEADER, caller.token.secret);
   // No form of another site can send this header, so no such form can write.
   if (method !== "GET") headers.set("X-Requested-With", "registry-ui");
   let response: Response;
@@ -95,11 +156,11 @@ export async function request(
   if (!response.ok) {
     const text = (await response.text()).trim() || response.statusText || String(response.status);
     const problem = new ApiError(response.status, (response.status === FORBIDDEN && denialOf(response)) || text);
-    if (caller.token && isAclMissing(problem)) {
+    if (caller.token?.secret === headers.get(TOKEN_HEADER) && isAclMissing(problem)) {
       // Only the token's own endpoint in the agent's datacenter proves that it is revoked.
       const isProof = target === OWN_TOKEN && !withDatacenter(target, query)["dc"];
       if (!isProof) await get(OWN_TOKEN, { dc: undefined }).catch(() => {});
-      else if (caller === identity()) switchTo(new Identity(null, true));
+      else if (caller === identity()) revoke();
     }
     throw problem;
   }

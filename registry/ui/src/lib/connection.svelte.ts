@@ -1,7 +1,8 @@
 /** The connection state of the open page, and the loop that reconnects. */
 
 import { untrack } from "svelte";
-import { ApiError, isDenied } from "./api";
+import { ApiError, checkLeader, isDenied } from "./api";
+import { leader } from "./leader.svelte";
 
 /**
  * "stalled": the agent answers, but the cluster does not. "lost": the agent does not answer.
@@ -27,7 +28,8 @@ let current: Report | null = null;
 
 /**
  * Repeats `work` while the tab is visible, with a pause after each failure. Browsers allow six
- * connections per host across all tabs, so a hidden tab closes its own. Returns a stop function.
+ * connections per host across all tabs, so a hidden tab closes its own. It also starts again when the
+ * leader is lost or back, to change between stale and current data. Returns a stop function.
  */
 export function keepCurrent(work: (signal: AbortSignal, report: Report) => Promise<void>): () => void {
   let abort = new AbortController();
@@ -35,6 +37,7 @@ export function keepCurrent(work: (signal: AbortSignal, report: Report) => Promi
 
   const report: Report = (condition, reason = "") => {
     if (condition === "live") failures = 0;
+    if (condition === "stalled" && !leader.outage) void checkLeader();
     if (current !== report) return;
     if (connection.condition === "live" && condition !== "live") connection.currentUntil = Date.now();
     connection.condition = condition;
@@ -55,9 +58,10 @@ export function keepCurrent(work: (signal: AbortSignal, report: Report) => Promi
     }
   }
 
-  function onVisible(): void {
+  function restart(): void {
     abort.abort();
     abort = new AbortController();
+    leader.change.addEventListener("abort", restart, { signal: abort.signal });
     if (!document.hidden) void run(abort.signal);
   }
 
@@ -65,11 +69,11 @@ export function keepCurrent(work: (signal: AbortSignal, report: Report) => Promi
     current = report;
     report("connecting");
     connection.currentUntil = 0;
-    document.addEventListener("visibilitychange", onVisible);
-    onVisible();
+    document.addEventListener("visibilitychange", restart);
+    restart();
   });
   return () => {
-    document.removeEventListener("visibilitychange", onVisible);
+    document.removeEventListener("visibilitychange", restart);
     abort.abort();
     report("idle");
   };

@@ -11,6 +11,8 @@ export interface LogStatus {
   Problem: string;
   /** False while the server answers nothing, not even stale reads. */
   Serving: boolean;
+  /** A new server waits to create the log, or to take it over. */
+  Waiting: boolean;
   Host: string;
   Warnings: string[];
 }
@@ -27,7 +29,7 @@ export function warningsOf(log: LogStatus | null | undefined, servers: readonly 
 }
 
 /** Returns what the outage of the engine means for clients. */
-export const downAbout = (log: LogStatus): string => logText(log.Serving ? "downAbout" : "refusing");
+export const downAbout = (log: LogStatus): string => logText(log.Waiting ? "waitsAbout" : log.Serving ? "downAbout" : "refusing");
 
 /** Returns undefined on Raft. Works without a leader. */
 export async function askEngine(init: RequestInit = {}): Promise<LogStatus | undefined> {
@@ -45,6 +47,9 @@ export const logText = words(
     epoch: "Epoch {epoch}",
     down: "The log engine {engine} is unavailable",
     downAbout: "Nothing can be written unless a voting server reaches the engine. Stale reads still work.",
+    waiting: "Waiting to take over",
+    waits: "The server waits to take over its log in {engine}",
+    waitsAbout: "Until then it has no data, and nothing can be written.",
     refusing: "This server answers no requests, not even stale reads or DNS.",
     cannotUse: "{name} cannot use the engine:",
     unsafe: "The set-up of the log engine {engine} is unsafe",
@@ -60,6 +65,9 @@ export const logText = words(
     epoch: "纪元 {epoch}",
     down: "日志引擎 {engine} 不可用",
     downAbout: "只有当有投票权的服务器能连接引擎时才能写入。stale 读取仍然可用。",
+    waiting: "等待接管",
+    waits: "服务器正在等待接管 {engine} 中的日志",
+    waitsAbout: "在此之前它没有数据，也无法写入。",
     refusing: "此服务器不响应任何请求，包括 stale 读取和 DNS。",
     cannotUse: "{name} 无法使用引擎：",
     unsafe: "日志引擎 {engine} 的配置不安全",

@@ -30,7 +30,7 @@ export function languageTag(): string {
   return language === "zh" ? "zh-Hans" : "en";
 }
 
-/** Switches the language without a reload, which would lose the token. */
+/** Switches the language without a reload, which would lose the drafts. */
 export function choose(chosen: Language): void {
   localStorage.setItem(SETTING, chosen);
   language = chosen;

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { connection, type Condition } from "../lib/connection.svelte";
+  import { leader } from "../lib/leader.svelte";
   import { words } from "../lib/words";
 
   /** The connection state in one word. `Outage` shows the details. */
@@ -8,11 +9,12 @@
     { idle: "", denied: "", connecting: "连接中", live: "实时", stalled: "非最新", lost: "离线", refused: "非最新" },
   );
 
-  const text = $derived(t(connection.condition satisfies Condition));
+  const condition: Condition = $derived(leader.outage && connection.condition !== "lost" ? "stalled" : connection.condition);
+  const text = $derived(t(condition));
 </script>
 
 {#if text}
-  <span class={["push", connection.condition]}><i aria-hidden="true"></i>{text}</span>
+  <span class={["push", condition]}><i aria-hidden="true"></i>{text}</span>
 {/if}
 
 <style>

@@ -1,6 +1,8 @@
 <script lang="ts">
   import { connection } from "../lib/connection.svelte";
+  import { leader } from "../lib/leader.svelte";
   import { language, words } from "../lib/words";
+  import Leaderless from "./Leaderless.svelte";
   import Notice from "./Notice.svelte";
 
   /** Says that the page is not current any more, and why. It stays readable. */
@@ -38,7 +40,9 @@
   const time = $derived(new Date(connection.currentUntil).toLocaleTimeString(language));
 </script>
 
-{#if isShown && (condition === "stalled" || condition === "lost" || condition === "refused")}
+{#if leader.outage && condition !== "lost"}
+  <Leaderless outage={leader.outage} />
+{:else if isShown && (condition === "stalled" || condition === "lost" || condition === "refused")}
   <div class="outage">
     <Notice kind="bad" title={t(condition)}>
       {#if condition !== "lost"}<p>{connection.reason}</p>{/if}

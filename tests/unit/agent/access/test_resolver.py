@@ -89,6 +89,21 @@ async def test_the_state_of_a_server_without_leader_is_a_cache(policy: str, allo
     assert await cluster.allows() == allowed
 
 
+@pytest.mark.parametrize(("policy", "allowed"), [("deny", False), ("extend-cache", True)])
+async def test_only_stale_reads_use_a_server_without_leader(policy: str, allowed: bool) -> None:
+    cluster = Cluster(down_policy=policy)
+    cluster.has_leader = False
+    cluster.grants["expired"] = replace(GRANT, expires_ms=1)
+    await cluster.clock.advance(1)
+    permissions = await cluster.resolver.stale_permissions("t")
+    assert permissions.allows("operator", "", "read") == allowed
+    for token in "expired", "unknown":
+        with pytest.raises(TokenNotFound):
+            await cluster.resolver.stale_permissions(token)
+    cluster.error = NoLeader()
+    assert not await cluster.allows()
+
+
 @pytest.mark.parametrize("policy", ["allow", "extend-cache"])
 async def test_a_server_that_has_stopped_answering_accepts_no_token(policy: str) -> None:
     cluster = Cluster(server=True, down_policy=policy)

@@ -1,5 +1,6 @@
 /**
- * The signed-in token and all data that belongs to it. Both exist only in the memory of this tab.
+ * The signed-in token and all data that belongs to it. The data exists only in the memory of this
+ * tab. The token is shared with other tabs by `saved.ts`.
  *
  * Signing in or out replaces the `Identity`. That aborts its requests and drops its data, and
  * `App.svelte` then creates all components again.
@@ -9,11 +10,14 @@ import { SvelteMap } from "svelte/reactivity";
 import { agent } from "../agent.svelte";
 import { toasts } from "../toasts.svelte";
 import type { Explanation } from "./rights";
+import { clear, load, watch } from "./saved";
 
 export interface SignedIn {
   secret: string;
   accessor: string;
   description: string;
+  /** Whether an auth method has made the token. */
+  isLogin: boolean;
 }
 
 /** Texts by name, such as drafts and recent items. */
@@ -48,7 +52,7 @@ export class Identity {
   }
 }
 
-let current = $state.raw(new Identity());
+let current = $state.raw(new Identity(load()));
 
 export const identity = (): Identity => current;
 
@@ -57,3 +61,14 @@ export function switchTo(next: Identity): void {
   toasts.length = 0;
   current = next;
 }
+
+/** Ends the sign-in in all tabs, because its token has expired or was deleted. */
+export function revoke(): void {
+  if (load()?.secret === current.token?.secret) clear();
+  switchTo(new Identity(null, true));
+}
+
+watch(() => {
+  const token = load();
+  if (token?.secret !== current.token?.secret) switchTo(new Identity(token));
+});

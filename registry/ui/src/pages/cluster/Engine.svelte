@@ -9,7 +9,7 @@
   <header>
     <h2>{t("title", { engine: log.Engine })}</h2>
     <span class="faint small">{t("epoch", { epoch: log.Epoch })}</span>
-    <span class={["push", log.Available ? "good" : "bad"]} role="status">{t(log.Available ? "available" : "unavailable")}</span>
+    <span class={["push", log.Available ? "good" : "bad"]} role="status">{t(log.Available ? "available" : log.Waiting ? "waiting" : "unavailable")}</span>
   </header>
   <div>
     {#if log.Problem}<p class="bad">{log.Problem}</p>{/if}

@@ -84,9 +84,10 @@ export async function transact(
   operations: Operation[],
   reason = "",
 ): Promise<{ entries: Entry[]; refused: number[] }> {
+  const isRead = operations.every(({ Verb }) => Verb === "get-or-empty");
   const body = encode(operations.map((KV) => ({ KV })));
   try {
-    const response = await request("PUT", "/v1/txn", { reason: reason || undefined }, { body });
+    const response = await request("PUT", "/v1/txn", { reason: reason || undefined }, { body, isRead });
     const { Results } = decode(await response.text()) as { Results: { KV: Entry }[] | null };
     return { entries: (Results ?? []).map(({ KV }) => KV), refused: [] };
   } catch (problem) {

@@ -5,6 +5,7 @@ import { SvelteMap } from "svelte/reactivity";
 import { ApiError, get, isDenied, path } from "../../lib/api";
 import { connection } from "../../lib/connection.svelte";
 import { grouped } from "../../lib/groups";
+import { leader } from "../../lib/leader.svelte";
 import { askEngine, type Condition, type LogStatus } from "../../lib/log";
 import { follow } from "../../lib/stream.svelte";
 
@@ -103,8 +104,9 @@ export class Now {
     );
     // Do not wait for the stream: it takes time to connect, and needs a leader.
     void this.#load();
+    const isLeaderless = $derived(leader.outage !== null);
     $effect(() => {
-      void connection.condition;
+      void [connection.condition, isLeaderless];
       untrack(() => void this.#count());
     });
     $effect(() => () => {

@@ -47,7 +47,7 @@ function fromServers({ servers, outage, log }: Now): Trouble[] {
   const base = { tone: "critical", icon: "cluster", address: router.to("cluster"), lines: [] } as const;
   if (log && !log.Available) {
     const lines = [log.Problem, downAbout(log)].map(plainLine);
-    return [{ ...base, id: "engine", title: logText("down", { engine: log.Engine }), about: "", lines }];
+    return [{ ...base, id: "engine", title: logText(log.Waiting ? "waits" : "down", { engine: log.Engine }), about: "", lines }];
   }
   if (outage || (servers && !servers.Leader)) {
     const about = log === null ? outage : log ? logText("downAbout") : t("noLeaderAbout");

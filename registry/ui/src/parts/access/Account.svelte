@@ -1,6 +1,6 @@
 <script lang="ts">
   import { identity } from "../../lib/access/identity.svelte";
-  import { signOut } from "../../lib/api";
+  import { signOut } from "../../lib/access/session";
   import { router } from "../../lib/router.svelte";
   import Dialog from "../Dialog.svelte";
   import Icon from "../Icon.svelte";

@@ -1,9 +1,10 @@
 <script lang="ts">
   import { onDestroy, type Snippet } from "svelte";
   import { identity } from "../../lib/access/identity.svelte";
+  import { oidc } from "../../lib/access/oidc.svelte";
   import { loadRights, ownRights, readable } from "../../lib/access/rights";
+  import { signOut } from "../../lib/access/session";
   import { agent } from "../../lib/agent.svelte";
-  import { signOut } from "../../lib/api";
   import { arrive } from "../../lib/arrival";
   import { router } from "../../lib/router.svelte";
   import { language } from "../../lib/words";
@@ -16,7 +17,7 @@
   /** Says what access control hides from a page. The API shortens lists without saying so. */
   const { page, children }: { page: Page; children: Snippet } = $props();
 
-  /** Without a leader the rights do not arrive, and the page itself must report the outage. */
+  /** If no server answers, the rights do not arrive, and the page itself must report the outage. */
   const WAIT_MS = 1000;
 
   const { token, isRevoked } = identity();
@@ -36,6 +37,14 @@
 
 {#if agent.accessControl === "observe" || ownRights()?.Mode === "observe"}
   <div class="above"><Notice kind="warn" icon="eye" title={t("observe")}>{t("observeAbout")}</Notice></div>
+{/if}
+{#if oidc.problem}
+  <div class="above">
+    <Notice kind="bad" title={t("loginFailed")}>
+      <p>{oidc.problem}</p>
+      <button class="button" onclick={() => (oidc.problem = "")}>{t("dismiss")}</button>
+    </Notice>
+  </div>
 {/if}
 {#if isRevoked || isClosed}
   <section class="card stack" {@attach () => arrive(`closed/${page.id}/${token?.accessor}`)}>

@@ -1,0 +1,123 @@
+"""`/v1/internal/ui/leader`: whether there is a leader, and if not, why. It needs no leader."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from registry.acl.permissions import NO_PERMISSIONS, Permissions
+from registry.errors import NoLeader, NotLeader, TokenNotFound
+from registry.http import subjects
+from registry.http.api import ApiRequest, Routes
+from registry.http.params import CONSISTENCY, DATACENTER
+from registry.http.schemas.views import View
+from registry.membership.addresses import format_address
+from registry.raft.shell.reports import NEVER_MS, LogStatus
+from registry.server.peers.calls import FactsCall
+from registry.state.base import ReadOptions
+from registry.state.recent_queries import ChangedAfter
+from registry.values.members import Member, MemberStatus
+
+routes = Routes(is_namespaced=True)
+
+_ANY_AGE = ReadOptions(mode="stale", max_stale_ms=NEVER_MS)
+
+
+class PeerObject(View, frozen=True):
+    """`Status` is that of gossip, "missing" if gossip does not list the server, or "unknown"."""
+
+    name: str
+    address: str
+    status: str
+
+
+class OutageObject(View, frozen=True):
+    """`Cause` is "quorum", "engine" (unavailable), "takeover" (new servers wait for the log in an
+    engine), "refusal" (the server has stopped answering) or "no-server" (none answers this agent).
+
+    `AgeMs` is the age of stale reads, null if they fail. `Engine` is "" on Raft.
+    """
+
+    cause: str
+    engine: str
+    age_ms: int | None
+    servers: list[PeerObject]
+
+
+class LeaderObject(View, frozen=True):
+    outage: OutageObject | None
+
+
+@routes.get("/v1/internal/ui/leader", DATACENTER, *CONSISTENCY)
+async def leader(request: ApiRequest) -> LeaderObject:
+    """Return why there is no leader; `Outage` is null if there is one.
+
+    Each client gets the addresses of the servers. Their names and states need node read, and an
+    agent of their datacenter.
+    """
+    request.declare(subjects.of_paths("/v1/status/leader", "/v1/status/peers"))
+    try:
+        # With a token, a follower would wait for a leader that it has just lost.
+        facts = await request.agent.backend.acting_as("").ask(FactsCall())
+    except NoLeader:
+        return LeaderObject(OutageObject("no-server", "", None, await _servers(request, None)))
+    if facts.leader_address:
+        return LeaderObject(None)
+    engine = facts.log.engine if facts.log.is_on_engine else ""
+    servers = await _servers(request, facts.peer_addresses)
+    return LeaderObject(OutageObject(_cause(facts.log), engine, await _age_ms(request), servers))
+
+
+def _cause(log: LogStatus) -> str:
+    if log.waiting:
+        return "takeover"
+    if not log.serving:
+        return "refusal"
+    return "quorum" if log.available else "engine"
+
+
+async def _age_ms(request: ApiRequest) -> int | None:
+    nothing = ChangedAfter(index=0, parts=())
+    try:
+        found = await request.agent.backend.acting_as("").read(nothing, _ANY_AGE)
+    except (NoLeader, NotLeader):
+        return None
+    return None if found.last_contact_ms >= NEVER_MS else found.last_contact_ms
+
+
+async def _servers(request: ApiRequest, addresses: Sequence[str] | None) -> list[PeerObject]:
+    """Describe the servers with these addresses, or with None those that gossip shows the token."""
+    members = _by_address(request.agent.membership.members())
+    permissions = await _permissions_for_members(request)
+    shown = {
+        address: PeerObject(each.name, address, each.status.name.lower())
+        for address, each in members.items()
+        if permissions.allows("node", each.name, "read")
+    }
+    if addresses is None:
+        return [each for each in shown.values() if each.status != "left"]
+    # A server is missing only if the token would see it.
+    other = "missing" if shown and len(shown) == len(members) else "unknown"
+    return [shown.get(address) or PeerObject("", address, other) for address in addresses]
+
+
+def _by_address(members: Iterable[Member]) -> dict[str, Member]:
+    """Return the servers by RPC address. A live one wins over a former one."""
+    servers = [each for each in members if each.tags.get("role") == "consul"]
+    servers.sort(key=lambda each: each.status is MemberStatus.ALIVE)
+    return {
+        format_address((each.address, int(port))): each
+        for each in servers
+        if (port := each.tags.get("port", "")).isdecimal()
+    }
+
+
+async def _permissions_for_members(request: ApiRequest) -> Permissions:
+    agent, blocks = request.agent, request.subjects
+    names = subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes")
+    is_blocked = blocks is not None and not blocks.allows(names)
+    if is_blocked or agent.datacenter != agent.config.datacenter:
+        return NO_PERMISSIONS
+    try:
+        return await agent.permissions()
+    except TokenNotFound:  # the client must learn of the outage to find that out in time
+        return NO_PERMISSIONS

@@ -1,0 +1,81 @@
+/** Sign-in by OpenID Connect. The tab leaves for the provider, which sends it to `oidc/callback`. */
+
+import { get, request } from "../api";
+import { base } from "../base";
+import { router } from "../router.svelte";
+import { words } from "../words";
+import { adopt, type Token } from "./session";
+
+const t = words(
+  {
+    foreign: "This tab has not started that sign-in. Sign in again.",
+    refused: "The provider answered: {error}",
+  },
+  {
+    foreign: "此次登录不是从本标签页发起的。请重新登录。",
+    refused: "身份提供方返回：{error}",
+  },
+);
+
+export interface Method {
+  Name: string;
+  DisplayName: string;
+}
+
+/** A started sign-in. Only its tab has the nonce, so a link cannot sign a victim in as somebody else. */
+interface Pending {
+  AuthMethod: string;
+  ClientNonce: string;
+  State: string | null;
+  /** The page to return to. */
+  back: string;
+}
+
+const CALLBACK = `${base}oidc/callback`;
+const PENDING = `registry.oidc.${base}`;
+
+export const oidc = $state({
+  /** Whether the provider's code is being exchanged for a token. */
+  isFinishing: false,
+  /** Why that has failed. */
+  problem: "",
+});
+
+async function post<T>(step: string, body: object): Promise<T> {
+  const init = { body: JSON.stringify(body), headers: { "Content-Type": "application/json" } };
+  return (await request("POST", `/v1/acl/oidc/${step}`, { dc: undefined }, init)).json();
+}
+
+export const listMethods = async (): Promise<Method[]> => (await get<Method[]>("/v1/acl/oidc/methods", { dc: undefined })).value;
+
+/** Leaves for the provider. Throws `ApiError`. */
+export async function startLogin(AuthMethod: string): Promise<void> {
+  const ClientNonce = crypto.getRandomValues(new Uint32Array(8)).join("-");
+  const { AuthURL } = await post<{ AuthURL: string }>("auth-url", { AuthMethod, ClientNonce, RedirectURI: location.origin + CALLBACK });
+  const State = new URL(AuthURL).searchParams.get("state");
+  const pending: Pending = { AuthMethod, ClientNonce, State, back: location.pathname + location.search };
+  sessionStorage.setItem(PENDING, JSON.stringify(pending));
+  location.assign(AuthURL);
+}
+
+/** Finishes a sign-in if the provider has sent the tab here. Call it before anything reads the router. */
+export function finishLogin(): void {
+  if (location.pathname !== CALLBACK) return;
+  const answer = new URLSearchParams(location.search);
+  const pending = JSON.parse(sessionStorage.getItem(PENDING) ?? "null") as Pending | null;
+  sessionStorage.removeItem(PENDING);
+  router.go(pending?.back ?? base, { replace: true });
+  oidc.isFinishing = true;
+  redeem(answer, pending)
+    .then(adopt, (problem) => (oidc.problem = problem.message))
+    .finally(() => (oidc.isFinishing = false));
+}
+
+async function redeem(answer: URLSearchParams, pending: Pending | null): Promise<Token> {
+  // Checked first, so that a link cannot put its own text on the page.
+  if (!pending || answer.get("state") !== pending.State) throw new Error(t("foreign"));
+  const error = [answer.get("error"), answer.get("error_description")].filter(Boolean).join(": ");
+  if (error) throw new Error(t("refused", { error }));
+  const { AuthMethod, ClientNonce, State } = pending;
+  return post("callback", { AuthMethod, ClientNonce, State, Code: answer.get("code") ?? "" });
+}

@@ -1,0 +1,144 @@
+"""Two of three servers are down. The UI of the survivor and that of a client agent still work."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Page, Request, expect
+
+from browser.access.users import MASTER, client_of, create_token, press, sign_in, visit
+from browser.test_pages import PAGES
+from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
+from support import shop
+
+pytestmark = pytest.mark.slow
+
+#: A request that waits for a leader would never end.
+PERFORMANCE = {"raft_multiplier": 3, "rpc_hold_timeout": "10m"}
+#: A client agent has to resolve the token for each request.
+ACL = {
+    "enabled": True,
+    "default_policy": "deny",
+    "token_ttl": "1ms",
+    "tokens": {"master": MASTER, "agent": MASTER},
+}
+READER = " ".join(
+    (
+        'acl = "read" operator = "read" key "config/banner" { policy = "write" }',
+        *(
+            f'{each}_prefix "" {{ policy = "read" }}'
+            for each in ("key", "service", "node", "session", "event", "agent")
+        ),
+    )
+)
+SHOWN = dict(PAGES.values()) | {"cluster": "client-1"}
+BLOCKS = re.compile(r"[?&]index=|/v1/stream")
+
+
+@pytest.fixture(params=[True, False], ids=["acl", "open"])
+def has_acl(request: pytest.FixtureRequest) -> bool:
+    return bool(request.param)
+
+
+@pytest.fixture
+def agents(has_acl: bool, tmp_path: Path) -> Iterator[list[AgentProcess]]:
+    """Three servers and a client agent, with the data of a shop."""
+    config: dict[str, object] = {"performance": PERFORMANCE, **({"acl": ACL} if has_acl else {})}
+    agents: list[AgentProcess] = []
+    with ExitStack() as stack:
+        for name in "server-1", "server-2", "server-3", "client-1":
+            role = ["-server", "-bootstrap-expect=3"] if name.startswith("server") else []
+            join = [f"-retry-join=127.0.0.1:{each.ports['serf_lan']}" for each in agents[:1]]
+            arguments = ("-ui", "-retry-interval=200ms", *role, *join)
+            agents.append(
+                AgentProcess(tmp_path / name, arguments=arguments, config=config, name=name)
+            )
+            stack.callback(agents[-1].kill)
+            agents[-1].start(wait=False)
+        for agent in agents:
+            wait_until(agent.is_ready, agent.log_tail, seconds=START_LIMIT_S)
+        shop.fill(client_of(agents[3]))
+        yield agents
+
+
+def unanswered(page: Page) -> set[Request]:
+    """Return a set that always has the page's running requests, without those that block."""
+    running: set[Request] = set()
+    page.on("request", lambda request: None if BLOCKS.search(request.url) else running.add(request))
+    page.on("requestfinished", lambda request: running.discard(request))
+    page.on("requestfailed", lambda request: running.discard(request))
+    return running
+
+
+def wait_for_answers(page: Page, running: set[Request]) -> None:
+    def are_answered() -> bool:
+        page.evaluate("0")  # lets Playwright deliver events
+        return not running
+
+    wait_until(are_answered, lambda: f"answers to {[each.url for each in running]}")
+
+
+def test_all_pages_work_without_a_leader(
+    agents: list[AgentProcess],
+    has_acl: bool,
+    open_window: Callable[..., Page],
+    inspect: Callable[[Page, str], None],
+) -> None:
+    survivor, *lost, client = agents
+    admin = client_of(survivor)
+    token = create_token(admin, "on-call", READER)["SecretID"] if has_acl else ""
+    admin.kv_put("config/banner", b"before")
+    for agent in survivor, client:
+        wait_until(
+            lambda agent=agent: len(client_of(agent).get("/v1/event/list").json()) > 1, "the events"
+        )
+    wait_until(
+        lambda: b"banner" in admin.get("/v1/kv/", {"keys": True, "stale": True}).body,
+        "the last write on the survivor",
+    )
+    early = open_window(client)
+    early.goto("kv/config/banner")
+    if has_acl:
+        sign_in(early)
+    expect(early.get_by_role("main")).to_contain_text("before")
+
+    for server in lost:
+        server.kill()
+    expect(early.get_by_role("main")).to_contain_text("You see stale data", timeout=60_000)
+    expect(early.get_by_role("main")).to_contain_text("before")
+
+    for agent in survivor, client:
+        page = open_window(agent)
+        running, main = unanswered(page), page.get_by_role("main")
+        page.goto("overview")
+        if has_acl:
+            expect(main).to_contain_text("Sign in with a token that has node:read")
+            expect(main).not_to_contain_text("server-2")
+            sign_in(page, token)
+        expect(main).to_contain_text("Start server-2 and server-3 again", timeout=60_000)
+        for address, content in (SHOWN | ({"access/tokens": "on-call"} if has_acl else {})).items():
+            visit(page, address)
+            expect(main).to_contain_text(content)
+            expect(main).to_contain_text("You see stale data")
+            wait_for_answers(page, running)
+    if has_acl:
+        visit(page, "overview")
+        expect(main).to_contain_text("payments")
+        inspect(page, "no-leader")
+
+    page.goto("kv/config/banner")
+    expect(main).to_contain_text("You see stale data")
+    press(page, "Delete")
+    press(page.get_by_role("dialog"), "Delete")
+    expect(page.get_by_text("no leader, so nothing was changed")).to_be_visible()
+
+    lost[0].start()
+    admin.kv_put("config/banner", b"afterwards")
+    for window in early, page:
+        expect(window.locator("main")).to_contain_text("afterwards")
+        expect(window.locator("main")).not_to_contain_text("no leader")
+        expect(window.get_by_text("Live", exact=True)).to_be_visible()

@@ -1,0 +1,91 @@
+"""Sign-in by OpenID Connect, with the certified provider of the npm package `oidc-provider`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from browser.access.users import client_of, press
+from registry.client import Client
+from registry.testing.process import AgentProcess, wait_until
+from support.client_packages import INSTALL_SECONDS
+from support.oidc_provider import SECRET, running_provider
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(INSTALL_SECONDS + 300)]
+
+PAGE = "services?filter=pay"
+
+
+@pytest.fixture(scope="module")
+def issuer(agent: AgentProcess) -> Iterator[str]:
+    """Members of the group `ada-team` may sign in, and read the catalog."""
+    admin, redirect = client_of(agent), f"http://{agent.http_address}/ui/oidc/callback"
+    with running_provider(redirect) as issuer:
+        config = {
+            "OIDCDiscoveryURL": issuer,
+            "OIDCClientID": "registry",
+            "OIDCClientSecret": SECRET,
+            "OIDCScopes": ["groups"],
+            "AllowedRedirectURIs": [redirect],
+            "ListClaimMappings": {"groups": "groups"},
+        }
+        method = {"Name": "sso", "DisplayName": "Example ID", "Type": "oidc", "Config": config}
+        rule = {"Selector": '"ada-team" in list.groups', "BindType": "service", "BindName": "cart"}
+        admin.put("/v1/acl/auth-method", json_body=method)
+        admin.put("/v1/acl/binding-rule", json_body=rule | {"AuthMethod": "sso"})
+        yield issuer
+        admin.delete("/v1/acl/auth-method/sso")
+
+
+@pytest.fixture
+def page(page: Page, issuer: str, problems: list[str]) -> Iterator[Page]:
+    """A window with the sign-in form. The provider's pages would load a font from the internet."""
+    page.route("https://**", lambda route: route.abort())
+    page.goto(PAGE)
+    yield page
+    problems[:] = [each for each in problems if issuer not in each]
+
+
+def sign_in_at_provider(page: Page, name: str) -> None:
+    press(page, "Sign in with Example ID")
+    page.locator("[name=login]").fill(name)
+    page.locator("[name=password]").fill("any")
+    press(page, "Sign-in")
+    press(page, "Continue")
+
+
+def test_a_login_returns_to_its_page_and_the_sign_out_deletes_its_token(
+    page: Page, admin: Client, inspect: Callable[[Page, str], None]
+) -> None:
+    def logins() -> int:
+        return len(admin.get("/v1/acl/tokens", {"authmethod": "sso"}).json())
+
+    expect(page.get_by_role("button", name="Sign in with Example ID")).to_be_visible()
+    inspect(page, "single-sign-on")
+    sign_in_at_provider(page, "ada")
+    expect(page.get_by_role("main")).to_contain_text("payments")
+    expect(page).to_have_url(PAGE)
+    assert page.evaluate("sessionStorage.length") == 0
+    page.reload()
+    expect(page.get_by_role("main")).to_contain_text("payments")
+    assert logins() == 1
+    press(page, "Sign out")
+    wait_until(lambda: page.evaluate("true") and not logins(), "the end of the token")
+
+
+def test_refusals_are_shown(page: Page) -> None:
+    alert = page.get_by_role("alert")
+    press(page, "Sign in with Example ID")
+    page.get_by_role("link", name="Cancel").click()
+    expect(alert).to_contain_text("access_denied: End-User aborted interaction")
+    expect(page).to_have_url(PAGE)
+
+    sign_in_at_provider(page, "bob")
+    expect(alert).to_contain_text("Permission denied")
+
+    page.goto("../oidc/callback?state=of-another&code=of-another")
+    expect(alert).to_contain_text("This tab has not started that sign-in")
+    expect(page).to_have_url(re.compile("/ui/dc1/overview$"))
