@@ -61,21 +61,21 @@ def after_command(tx: Transaction) -> None:
             subject = f"{entry.kind}\0{entry.node}\0{entry.service_id}\0{entry.check_id}".encode()
             # Each maintenance has its own reason.
             sources = [] if entry.kind == "maintenance" else [(subject, SUBJECT_LIMIT, None)]
-            writer.add(tx, _completed(tx, entry, origin, sequence), group, sources)
+            entry.sequence = sequence
+            writer.add(tx, _completed(tx, entry, origin), group, sources)
             sequence += 1
     for event in tx.events:
         _record_event(tx, writer, origin, event, sequence)
         sequence += 1
     for key, old, new in tx.key_changes:
         for what in _key_actions(old, new):
-            if what is not _WRITTEN or not _grow(tx, writer, origin, key, sequence):
-                entry = Entry(*what, key=key, is_prefix=old is new)
-                _record_key(tx, writer, origin, _completed(tx, entry, origin, sequence), new)
+            entry = Entry(*what, sequence=sequence, key=key, is_prefix=old is new)
+            _record_key(tx, writer, origin, entry, new)
             sequence += 1
 
 
-def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin, sequence: int) -> Entry:
-    entry.index, entry.sequence, entry.time_ms = tx.index, sequence, tx.now_ms
+def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
+    entry.index, entry.time_ms = tx.index, tx.now_ms
     entry.reason = (entry.reason or origin.reason)[:_TEXT_MAX]
     entry.name = entry.name[:_TEXT_MAX]
     entry.author = _author(tx, origin)
@@ -110,9 +110,9 @@ def _who(kind: str, origin: WriteOrigin) -> bytes:
 def _record_event(
     tx: Transaction, writer: Writer, origin: WriteOrigin, event: Event, sequence: int
 ) -> None:
-    entry = Entry(event.kind, event.action, name=event.name, reason=event.reason)
+    entry = Entry(event.kind, event.action, sequence=sequence, name=event.name, reason=event.reason)
     entry.node, entry.service, entry.service_id = event.node, event.service, event.service_id
-    _completed(tx, entry, origin, sequence)
+    _completed(tx, entry, origin)
     if event.is_routine:
         writer.add_frequent(tx, entry)
     else:
@@ -140,22 +140,15 @@ def _record_key(
 ) -> None:
     if len(entry.key) > _KEY_MAX:
         entry.key, entry.is_prefix = entry.key[:_KEY_MAX], True
+    who = _who(entry.kind, origin) + (b"*" if entry.is_prefix else b"")
+    sources = _key_sources(who, entry.key)
+    # Most writes of a busy cluster end here, without a lookup of their author.
+    if entry.kind == "key" and writer.grow(tx, sources, entry, origin.reason[:_TEXT_MAX]):
+        return
     held = find_session(tx, new.session) if new and entry.action == "acquired" else None
     if isinstance(held, Session):
-        entry.node, entry.name = held.node, held.name[:_TEXT_MAX]
-    who = _who(entry.kind, origin) + (b"*" if entry.is_prefix else b"")
-    writer.add(tx, entry, who, _key_sources(who, entry.key))
-
-
-def _grow(tx: Transaction, writer: Writer, origin: WriteOrigin, key: bytes, sequence: int) -> bool:
-    """Count a write in the entry of its busy key or folder, if there is one.
-
-    Most writes of a busy cluster end here, without building an entry and looking up its author.
-    """
-    who, folds = _who("key", origin), writer.folds
-    if (name := who + b"k" + key) not in folds:
-        name = who + b"f" + key[: key.rfind(b"/") + 1]
-    return writer.grow(tx, name, "written", sequence, origin.reason[:_TEXT_MAX])
+        entry.node, entry.name = held.node, held.name
+    writer.add(tx, _completed(tx, entry, origin), who, sources)
 
 
 def _key_sources(who: bytes, key: bytes) -> list[Source]:

@@ -217,18 +217,21 @@ class Writer:
             writer._tidy(tx)
         return writer
 
-    def grow(self, tx: Transaction, name: bytes, action: str, sequence: int, reason: str) -> bool:
-        """Count a change in the entry of a busy source. Returns False if there is no such entry.
+    def grow(self, tx: Transaction, sources: Sequence[Source], change: Entry, reason: str) -> bool:
+        """Count a change in the entry of its first busy source. Returns False if there is none.
 
-        This is the short form of `add` for a change that differs from the last in nothing else.
+        This is the short form of `add` for a change that differs from the last only in its action,
+        sequence and reason.
         """
-        fold = self.folds.get(name)
-        if fold is None or (entry := fold.entry) is None:
+        if not (busy := self._folded(sources)):
             return False
-        if _is_news(entry, action, tx.now_ms):
+        fold = self.folds[name := busy[0]]
+        if (entry := fold.entry) is None:
+            return False
+        if _is_news(entry, change.action, tx.now_ms):
             tx.touch(TOPIC, kind_topic(entry.kind))
-        entry.index, entry.sequence, entry.time_ms = tx.index, sequence, tx.now_ms
-        entry.action, entry.reason = action, reason
+        entry.index, entry.sequence, entry.time_ms = tx.index, change.sequence, tx.now_ms
+        entry.action, entry.reason = change.action, reason
         entry.count += 1
         tx.put(_FOLDS + name, _encode(fold))
         return True
@@ -238,9 +241,8 @@ class Writer:
 
         The narrowest source comes first. An entry without sources is never folded.
         """
-        for source in sources:
-            if source[0] in self.folds:
-                return self._fold(tx, entry, *source)
+        if busy := self._folded(sources):
+            return self._fold(tx, entry, *busy)
         busy, is_frequent = _count(tx, group, sources)
         if busy and len(self.folds) < FOLDS_MAX:
             return self._fold(tx, entry, *busy)
@@ -249,6 +251,12 @@ class Writer:
     def add_frequent(self, tx: Transaction, entry: Entry) -> None:
         """Store an entry that is known to be one of many."""
         self._append(tx, entry.kind + FREQUENT, entry)
+
+    def _folded(self, sources: Sequence[Source]) -> Source | None:
+        for source in sources:
+            if source[0] in self.folds:
+                return source
+        return None
 
     def _fold(
         self, tx: Transaction, entry: Entry, name: bytes, limit: int, prefix: bytes | None
