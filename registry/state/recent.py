@@ -14,8 +14,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterator
-from heapq import merge
-from itertools import islice, starmap, takewhile
+from itertools import chain, islice, takewhile
 from typing import Any, Final, Literal
 
 import msgspec
@@ -69,12 +68,8 @@ TOPIC_KINDS: Final[dict[RecentKind, tuple[str, ...]]] = {
     "feed": _topic_kinds(feed_topic("")),
 }
 
-#: The kinds of topics in `LastChanges`. Checks are not included, because they change all the time.
-_SHOWN_KINDS: Final = {
-    _KEY: "key",
-    str(instances_topic("")[0]): "service",
-    str(node_topic("")[0]): "node",
-}
+#: The kinds of topics that have a table. Caches ask for the instances, by `names_after`.
+_KEPT_KINDS: Final = {_TREE, *_topic_kinds(instances_topic("")), *chain(*TOPIC_KINDS.values())}
 
 
 class Followed(msgspec.Struct, frozen=True, array_like=True):
@@ -112,13 +107,10 @@ class _LastIndexes:
     def has_changed(self, name: str | bytes, index: int) -> bool:
         return self._rows.get(name, 0) > index
 
-    def latest(self) -> Iterator[tuple[Any, int]]:
-        """The names with the index of their last change, latest first."""
-        return reversed(self._rows.items())
-
     def after(self, index: int) -> Iterator[Any]:
         """The names that changed after `index`, latest first."""
-        return (name for name, _ in takewhile(lambda row: row[1] > index, self.latest()))
+        latest = reversed(self._rows.items())
+        return (name for name, _ in takewhile(lambda row: row[1] > index, latest))
 
 
 class RecentChanges:
@@ -128,8 +120,7 @@ class RecentChanges:
         self._reset(index)
 
     def _reset(self, index: int) -> None:
-        kinds = {_TREE, *_SHOWN_KINDS, *(kind for kinds in TOPIC_KINDS.values() for kind in kinds)}
-        self._last = {kind: _LastIndexes(index) for kind in kinds}
+        self._last = {kind: _LastIndexes(index) for kind in _KEPT_KINDS}
 
     def note(self, topics: frozenset[Topic], index: int) -> None:
         """Record the topics of a batch whose last index is `index`."""
@@ -139,15 +130,6 @@ class RecentChanges:
         for topic in topics:
             if (last := self._last.get(str(topic[0]))) is not None:
                 last.note(topic[1], index)
-
-    def latest(self) -> Iterator[LastChange]:
-        """The last changes of keys, services and nodes, latest first."""
-
-        def of_kind(kind: str, shown: str) -> Iterator[LastChange]:
-            for name, index in self._last[kind].latest():
-                yield LastChange(shown, name if isinstance(name, bytes) else name.encode(), index)
-
-        return merge(*starmap(of_kind, _SHOWN_KINDS.items()), key=lambda change: -change.index)
 
     def after(self, index: int, part: Followed) -> tuple[bytes, ...] | None:
         """The items of a part that changed after `index`: keys, or names in lower case.
@@ -192,14 +174,3 @@ class RecentChanges:
         if is_prefix:
             return tuple(key for key in keys.after(index) if key.startswith(part.name))
         return (part.name,) if keys.has_changed(part.name, index) else ()
-
-
-class LastChange(msgspec.Struct, frozen=True, array_like=True):
-    """The index of the last change of a key, a service's instances or a node.
-
-    Names are in lower case.
-    """
-
-    kind: str
-    name: bytes
-    index: int

@@ -100,7 +100,7 @@ def _readable(
         return names
     if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
         return None
-    verdicts = [may_read_item(permissions, reader, resource, name) for name in names]
+    verdicts = [_may_read_item(permissions, reader, resource, name) for name in names]
     if None not in verdicts:
         return tuple(compress(names, verdicts))
     if part.name:  # the client has sent this name
@@ -108,7 +108,7 @@ def _readable(
     return None
 
 
-def may_read_item(
+def _may_read_item(
     permissions: Permissions, reader: Reader, resource: str, name: bytes
 ) -> bool | None:
     """None for a deleted node or service: rules go by its spelling, which is no longer known."""

@@ -13,6 +13,7 @@ from playwright.sync_api import (
     Browser,
     ConsoleMessage,
     Dialog,
+    Locator,
     Page,
     Request,
     expect,
@@ -20,6 +21,7 @@ from playwright.sync_api import (
 )
 
 from registry.features.console.files import BUILT
+from registry.testing.agent_thread import AgentThread
 from registry.testing.process import AgentProcess
 from support import shop
 
@@ -101,7 +103,7 @@ def open_window(
 
     with ExitStack() as windows:
 
-        def open_window(at: AgentProcess = agent, **options: Any) -> Page:
+        def open_window(at: AgentProcess | AgentThread = agent, **options: Any) -> Page:
             options = {"base_url": f"http://{at.http_address}/ui/dc1/", "locale": "en-US"} | options
             context = browser.new_context(**options)
             windows.callback(context.close)
@@ -120,7 +122,7 @@ def page(open_window: Callable[..., Page]) -> Page:
 
 
 @pytest.fixture
-def take_picture(request: pytest.FixtureRequest) -> Callable[[Page, str], None]:
-    """Saves a screenshot of a window in `build/screenshots`."""
+def take_picture(request: pytest.FixtureRequest) -> Callable[[Page | Locator, str], None]:
+    """Saves a screenshot of a window, or of a part of it, in `build/screenshots`."""
     folder = request.config.rootpath / "build" / "screenshots"
     return lambda page, name: page.screenshot(path=folder / f"{name}.png")

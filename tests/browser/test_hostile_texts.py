@@ -9,6 +9,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from urllib.parse import urlencode
 
 import pytest
 from playwright.sync_api import Page, expect
@@ -39,7 +40,7 @@ def _hostile(agent: AgentProcess) -> Iterator[None]:
     client = agent.client
     client.put("/v1/catalog/register", json_body={**node, "Service": service, "Checks": [check]})
     session = client.put("/v1/session/create", json_body={"Name": SCRIPT}).json()["ID"]
-    client.kv_put(f"{MARKUP}/{MARKUP}", SCRIPT.encode())
+    client.put("/v1/kv/" + key_path(MARKUP, MARKUP), {"reason": SCRIPT}, body=SCRIPT.encode())
     client.put("/v1/kv/" + key_path(MARKUP, "lock"), {"acquire": session}, body=b"")
     client.put("/v1/event/fire/" + key_path(MARKUP), body=SCRIPT.encode())
     yield
@@ -51,6 +52,7 @@ def _hostile(agent: AgentProcess) -> Iterator[None]:
 #: The pages, each with one of the texts that it shows.
 PAGES = [
     ("overview", MARKUP),
+    ("timeline?" + urlencode({"service": MARKUP, "prefix": MARKUP}), SCRIPT),
     ("services", MARKUP),
     (key_path("services", MARKUP) + f"?open={key_path(MARKUP, MARKUP)}", SCRIPT),
     ("nodes", MARKUP),

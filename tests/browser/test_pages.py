@@ -14,6 +14,7 @@ from playwright.sync_api import Page, expect
 #: The address of each page, and a text that only its content has.
 PAGES = {
     "overview": ("overview", "payments"),
+    "timeline": ("timeline", "Lock acquired"),
     "services": ("services", "payments"),
     "service": ("services/payments?open=ams-app-01/payments-1", "connection refused"),
     "nodes": ("nodes", "fra-app-01"),
@@ -83,7 +84,8 @@ def test_the_phone_menu_opens_every_page(open_window: Callable[..., Page]) -> No
     page = open_window(viewport=PHONE)
     page.goto("services")
     menu = page.get_by_role("button", name="Menu", exact=True)
-    for name in "Nodes", "Key/Value", "Sessions", "Cluster", "Events", "Plugins", "Overview":
+    names = "Timeline Nodes Key/Value Sessions Cluster Events Plugins Overview"
+    for name in names.split():
         menu.click()
         page.get_by_role("navigation", name="Menu").get_by_role("link", name=name).click()
         expect(page.get_by_role("heading", level=1)).to_be_visible()

@@ -79,7 +79,7 @@ async def test_lists_leave_out_hidden_names(
         *("catalog/service/open-web", "catalog/node/open-node", "health/state/any"),
         *("health/service/open-web?cached", "health/checks/open-web", "session/list"),
         *("internal/ui/nodes", "internal/ui/services", "internal/ui/origins?node=open-node"),
-        *("internal/ui/services?filter=Service.Port==0", "internal/ui/summary"),
+        *("internal/ui/services?filter=Service.Port==0", "timeline"),
         "internal/ui/search?text=text",
     ):
         assert "covert" in (await server.send(f"GET {path}")).text.lower(), path

@@ -134,7 +134,7 @@ def test_each_endpoint_of_the_ui_and_each_topic_declares_its_subjects() -> None:
         without_names = ("panels", "start", "summary", "times")
         assert sorted(opened) == [f"GET /v1/internal/ui/{name}" for name in without_names]
         client.put("/v1/agent/check/register", json_body={"Name": "changes the node", "TTL": "1h"})
-        assert client.get("/v1/internal/ui/summary").json()["Changes"] == []
+        assert client.get("/v1/timeline?kind=node,check").json()["Entries"] == []
 
 
 def test_the_audit_log_names_everything_that_a_request_reaches(tmp_path: Path) -> None:

@@ -85,8 +85,11 @@ class TimelineEntryObject(View, frozen=True, omit_defaults=True):
 
 
 class TimelineObject(View, frozen=True):
+    """`Recording` is false until all servers have feature level 2."""
+
     entries: list[TimelineEntryObject]
     more: bool
+    recording: bool
 
 
 class CheckHistoryObject(View, frozen=True, omit_defaults=True):
@@ -166,7 +169,9 @@ _AFTER: Final = _id_parameter("after", "The first entries after the one with thi
 _SERVICE: Final = Parameter("service", "Only those of the service with this name.")
 _NODE: Final = Parameter("node", "Only those of this node.")
 _PREFIX: Final = Parameter(
-    "prefix", "Only keys and locks with this prefix; with `service` or `node`, those in addition."
+    "prefix",
+    "Only keys and locks with this prefix, which may be empty; with `service` or `node`, those in "
+    "addition.",
 )
 _KIND: Final = Parsed(
     "kind",
@@ -247,13 +252,14 @@ async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
         kinds=_KIND.of(request) or (),
         service=_SERVICE.of(request),
         node=_NODE.of(request),
-        prefix=_PREFIX.bytes_of(request) or None,
+        prefix=_PREFIX.bytes_of(request) if _PREFIX.is_in(request) else None,
     )
     request.declare(_catalog_subjects(query.service, query.node))
     request.declare(subjects.of_key(query.prefix) if query.prefix else ())
     meta = await ask(request, query)
     page: TimelinePage = meta.value
-    return read_response(query, meta, TimelineObject(_views(request, page), page.has_more))
+    found = TimelineObject(_views(request, page), page.has_more, page.is_recording)
+    return read_response(query, meta, found)
 
 
 async def feed(request: ApiRequest, after: int | None) -> AsyncIterator[tuple[int, Item]]:

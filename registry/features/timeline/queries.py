@@ -26,6 +26,7 @@ from registry.state.catalog.records import (
     instances_of,
     node_level_checks,
 )
+from registry.state.level import HISTORY_LEVEL, state_level
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR
@@ -40,6 +41,7 @@ _KEY_KINDS: Final = ("key", "lock")
 class TimelinePage(msgspec.Struct, frozen=True):
     entries: list[Entry]  # oldest first
     has_more: bool
+    is_recording: bool  # false until the state has the feature level
 
 
 class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
@@ -81,7 +83,8 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         if self.after is None:
             entries.reverse()
         index = entries[-1].index if entries else 0
-        return index, TimelinePage(entries, len(found) > self.limit)
+        is_recording = state_level(reader) >= HISTORY_LEVEL
+        return index, TimelinePage(entries, len(found) > self.limit, is_recording)
 
     def _has_kind(self, kind: str) -> bool:
         if self.kinds and kind not in self.kinds:

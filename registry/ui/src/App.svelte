@@ -48,6 +48,7 @@
     AccessControl: typeof agent.accessControl;
     KeyPlugins: string[];
     Version: string;
+    Timeline: typeof agent.timeline;
   }
 
   /** Loads the settings that need `agent:read`. The pages also work without them. */
@@ -66,6 +67,7 @@
     agent.accessControl = value.AccessControl;
     agent.keyPlugins = value.KeyPlugins;
     agent.version = value.Version;
+    agent.timeline = value.Timeline;
     const { datacenter, page } = router.place;
     if (!page) {
       router.go(router.to("overview", "", {}, datacenter || agent.datacenter), { replace: true });

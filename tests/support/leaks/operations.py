@@ -114,7 +114,7 @@ _CATALOG = [
     *_gets(f"{GATEWAY} {NODE}", "internal/ui/gateway-services-nodes/<gateway>", shows="<service>"),
     *_gets(SERVICE, "config/service-defaults", shows="<service>"),
     *_gets(SERVICE, "config/service-defaults/<service>"),
-    *_gets(NODE, "internal/ui/summary", shows="<node>"),
+    *_gets("", "internal/ui/summary"),
     *_gets(NODE, "timeline?kind=node timeline?node=<node> timeline/checks", shows="<node>"),
     *_gets(INSTANCE, "timeline?service=<service> timeline?kind=check", shows="<output>"),
     *_gets(

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from registry.errors import OutOfRange, RegistryError
-from registry.features.console.state.overview import LastChanges, LockWaits
+from registry.features.console.state.overview import LockWaits
 from registry.features.mesh.entries import GatewayServices, IngressHealth, ListConfigEntries
 from registry.features.queries.state import ExplainQuery, ListQueries
 from registry.raft.messages import Entry, EntryKind
@@ -63,7 +63,7 @@ EVERYTHING: tuple[Query, ...] = (
 )
 
 #: Queries whose answers are in the memory of a server, not in the store.
-NOT_IN_THE_STORE: set[type[Query]] = {ChangedAfter, LastChanges, LockWaits}
+NOT_IN_THE_STORE: set[type[Query]] = {ChangedAfter, LockWaits}
 
 _encode = msgspec.msgpack.Encoder().encode
 

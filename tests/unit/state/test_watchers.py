@@ -23,7 +23,7 @@ import pytest
 from registry.features.acl.state import explaining, legacy, login, policies, tokens
 from registry.features.console.state.agent_actions import ActionsOfNode
 from registry.features.console.state.flapping import FlappingChecks
-from registry.features.console.state.overview import KvCount, LastChanges, LockWaits
+from registry.features.console.state.overview import KvCount, LockWaits
 from registry.features.console.state.search import KvSearch
 from registry.features.console.state.times import ChangeTimes
 from registry.features.dns.names_below import HasNamesBelow
@@ -206,7 +206,6 @@ NEVER_BLOCKING = {
     HasQueriesBelow,
     TxnRead,
     ChangedAfter,
-    LastChanges,
     ChangeTimes,
     CheckRecords,
     FlappingChecks,

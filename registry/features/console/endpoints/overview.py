@@ -1,4 +1,4 @@
-"""`/v1/internal/ui`: totals, changes, problems, locks and the state of servers, for the web UI."""
+"""`/v1/internal/ui`: totals, problems, locks and the state of servers, for the web UI."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from msgspec import UnsetType
 
 from registry import __version__
 from registry.features.console.state.flapping import FlappingChecks
-from registry.features.console.state.overview import COUNTED_MAX, KvCount, LastChanges, LockWaits
+from registry.features.console.state.overview import COUNTED_MAX, KvCount, LockWaits
 from registry.features.console.state.times import ChangeTimes
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
@@ -21,14 +21,14 @@ from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
 from registry.http.schemas.views import View
 from registry.server.autopilot import AutopilotReport, ServerHealth
+from registry.server.members import server_of
 from registry.server.peers.calls import AutopilotCall
 from registry.state.catalog.queries import CountUsage
-from registry.state.recent import LastChange
+from registry.state.level import HISTORY_LEVEL
 from registry.values.certificate_expiry import announced_expiries
 
 routes = Routes(is_namespaced=True)
 
-CHANGES_MAX = 12
 EXPIRIES_MAX = 100
 
 _KEY_PLUGINS = {"history", "appconfig"}
@@ -82,14 +82,6 @@ class ClusterObject(View, frozen=True):
     servers: list[ServerObject]
 
 
-class ChangeObject(TypedDict):
-    """`Kind` is "key", "service" or "node". Names of services and nodes are lower-case."""
-
-    Kind: str
-    Name: str
-    Index: int
-
-
 class TotalsObject(View, frozen=True):
     """Totals. `HasMoreKeys`: counting stopped at `Keys`, and there may be more."""
 
@@ -98,20 +90,21 @@ class TotalsObject(View, frozen=True):
     instances: int
     keys: int
     has_more_keys: bool
-    changes: list[ChangeObject]
 
 
 class StartObject(View, frozen=True):
     """`AccessControl` is "off", "enforce" or "observe".
 
     `KeyPlugins` names the installed plugins among those that the page of keys uses. `Version`
-    is that of this program, not that of Consul.
+    is that of this program, not that of Consul. `Timeline` is "on", "off" without that feature, or
+    "waiting" while a server of this datacenter announces too low a feature level.
     """
 
     datacenter: str
     access_control: str
     key_plugins: list[str]
     version: str
+    timeline: str
 
 
 @routes.get("/v1/internal/ui/start", OPEN)
@@ -121,33 +114,21 @@ async def start(request: ApiRequest) -> StartObject:
     acl = agent.config.acl
     installed = {plugin["Name"] for plugin in agent.plugins.report()}
     mode = acl.mode if acl.enabled else "off"
-    return StartObject(agent.datacenter, mode, sorted(installed & _KEY_PLUGINS), __version__)
+    servers = filter(None, map(server_of, agent.membership.members()))
+    is_waiting = any(each.feature_level < HISTORY_LEVEL for each in servers)
+    timeline = "off" if "timeline" not in installed else "waiting" if is_waiting else "on"
+    key_plugins = sorted(installed & _KEY_PLUGINS)
+    return StartObject(agent.datacenter, mode, key_plugins, __version__, timeline)
 
 
 @routes.get("/v1/internal/ui/summary", DATACENTER, *CONSISTENCY)
 async def summary(request: ApiRequest) -> TotalsObject:
-    """Return totals and the latest changes.
-
-    Shows changes since the responding server started.
-    """
+    """Return the numbers of nodes, services, instances and keys."""
     options = request.options
     read = request.agent.read
     usage = (await read(CountUsage(), options)).value
     keys = (await read(KvCount(), options)).value
-    changes = (await read(LastChanges(limit=CHANGES_MAX), options)).value
-    if request.subjects is not None:  # the totals stay useful without the blocked names
-        changes = [each for each in changes if request.subjects.allows(_subjects(each))]
-    shown = list(map(_shown, changes))
-    return TotalsObject.of(usage, keys=keys, has_more_keys=keys == COUNTED_MAX, changes=shown)
-
-
-def _subjects(change: LastChange) -> list[subjects.Subject]:
-    name = change.name.decode("utf-8", "surrogateescape")
-    return subjects.of_object(change.kind, name)
-
-
-def _shown(change: LastChange) -> dict[str, object]:
-    return {"Kind": change.kind, "Name": msgspec.Raw(key_json(change.name)), "Index": change.index}
+    return TotalsObject.of(usage, keys=keys, has_more_keys=keys == COUNTED_MAX)
 
 
 @routes.get("/v1/internal/ui/times", *READ)

@@ -1,4 +1,4 @@
-"""Small queries of the web UI: the number of keys, the last changes, and waits for locks."""
+"""Small queries of the web UI: the number of keys, and waits for locks."""
 
 from __future__ import annotations
 
@@ -11,10 +11,8 @@ from registry.state.access import any_token, rows_where, unfiltered
 from registry.state.base import Query
 from registry.state.locks import KEYS_NAMED_MAX
 from registry.state.memory_query import MemoryQuery, StateMemory
-from registry.state.recent import LastChange
-from registry.state.recent_queries import may_read_item
 from registry.state.tables import rows_under
-from registry.state.topics import kv_prefix_topic, kv_topic, table_topic
+from registry.state.topics import kv_prefix_topic, kv_topic
 from registry.storage.store import Reader
 
 #: Counting more keys takes too long.
@@ -37,35 +35,6 @@ class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
         if not permissions.allows_all("key", "read"):
             rows = (row for row in rows if permissions.allows("key", row[0], "read"))
         return kv.table_index(reader), sum(1 for _ in islice(rows, COUNTED_MAX))
-
-
-#: The highest number of changes in one response.
-LATEST_MAX: Final = 1000
-
-
-class LastChanges(MemoryQuery, tag="last-changes", frozen=True, kw_only=True):
-    """The last changes, latest first. Only changes since the answering server started are known."""
-
-    waits_for = (kv_prefix_topic(b""), table_topic("services"), table_topic("nodes"))
-
-    limit: int
-
-    authorize = any_token
-    visible = unfiltered
-
-    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[LastChange]]:
-        return self.find_as(ALL_PERMISSIONS, memory, cluster_id)
-
-    def find_as(
-        self, permissions: Permissions, memory: StateMemory, cluster_id: str
-    ) -> tuple[int, list[LastChange]]:
-        readable = (
-            each
-            for each in islice(memory.recent.latest(), LATEST_MAX)
-            if may_read_item(permissions, memory.reader, each.kind, each.name)
-        )
-        found = list(islice(readable, max(0, min(self.limit, LATEST_MAX))))
-        return max((change.index for change in found), default=0), found
 
 
 class LockWaits(MemoryQuery, tag="lock-waits", frozen=True, kw_only=True):

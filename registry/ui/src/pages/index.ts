@@ -8,6 +8,7 @@ import type { IconName } from "../parts/Icon.svelte";
 const t = words(
   {
     overview: "Overview",
+    timeline: "Timeline",
     services: "Services",
     nodes: "Nodes",
     kv: "Key/Value",
@@ -19,6 +20,7 @@ const t = words(
   },
   {
     overview: "概览",
+    timeline: "时间线",
     services: "服务",
     nodes: "节点",
     kv: "键值",
@@ -44,6 +46,7 @@ export interface Page {
 
 const all = (): Page[] => [
   { id: "overview", title: t("overview"), icon: "overview", reads: ["service", "node", "key"], load: () => import("./overview/Overview.svelte") },
+  { id: "timeline", title: t("timeline"), icon: "history", reads: ["service", "node", "key"], load: () => import("./timeline/Timeline.svelte") },
   { id: "services", title: t("services"), icon: "services", reads: ["service", "node"], load: () => import("./services/Services.svelte") },
   { id: "nodes", title: t("nodes"), icon: "nodes", reads: ["node"], load: () => import("./nodes/Nodes.svelte") },
   { id: "kv", title: t("kv"), icon: "kv", reads: ["key"], load: () => import("./kv/KeyValue.svelte") },

@@ -1,4 +1,4 @@
-"""Totals and latest changes for the overview of the web UI."""
+"""Totals for the overview of the web UI."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from registry.values.catalog import Service
 SUMMARY = "/v1/internal/ui/summary"
 
 
-async def test_counts_and_last_changes() -> None:
+async def test_counts() -> None:
     api = Handlers(make_facade(), overview.routes)
     await api.facade.write(KvSet(key=b"a", value=b"1"))
     service = Service(id="web-1", name="Web")
@@ -24,10 +24,7 @@ async def test_counts_and_last_changes() -> None:
     await api.facade.write(KvSet(key=b"b/\xff", value=b"1"))
     await api.facade.write(KvSet(key=b"a", value=b"2"))
     found = await api.json("GET", SUMMARY)
-    changes = [(each["Kind"], each["Name"]) for each in found.pop("Changes")]
     assert found == {"Nodes": 1, "Services": 1, "Instances": 1, "Keys": 2, "HasMoreKeys": False}
-    assert changes[:2] == [("key", "a"), ("key", "b/\ufffd")]
-    assert sorted(changes[2:]) == [("node", "n1"), ("service", "web")]
 
 
 async def test_counting_keys_stops_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:

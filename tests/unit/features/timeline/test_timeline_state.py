@@ -92,7 +92,9 @@ def test_nothing_is_recorded_before_all_servers_have_the_level() -> None:
     assert b"timeline" not in replica.dump()
     assert b"history" not in replica.dump()
     assert replica.ask(CheckRecords(now_ms=replica.now_ms))[0].since_ms is None
+    assert not replica.ask(ReadTimeline()).is_recording
     assert actions(replica, RaiseLevel(to=HISTORY_LEVEL), write("b")) == ["key written"]
+    assert replica.ask(ReadTimeline()).is_recording
 
 
 @pytest.mark.parametrize(

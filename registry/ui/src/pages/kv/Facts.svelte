@@ -6,12 +6,13 @@
   import { words } from "../../lib/words";
   import Ago from "../../parts/Ago.svelte";
   import Icon from "../../parts/Icon.svelte";
+  import { nameOf, type Entry as Change } from "../timeline/entries";
   import { authorOf, versionsOf, type Version } from "./history";
   import { has } from "./plugins";
   import type { Entry } from "./store";
 
   /** The metadata of a key. */
-  const { entry, size }: { entry: Entry; size: number } = $props();
+  const { entry, change, size }: { entry: Entry; change?: Change; size: number } = $props();
 
   const t = words(
     {
@@ -43,6 +44,10 @@
   let session = $state.raw<Session>();
   let latest = $state.raw<Version>();
   const version = $derived(latest?.Index === entry.ModifyIndex ? latest : undefined);
+  // The history has the same for longer than the timeline.
+  const time = $derived(change?.Time ?? version?.Time);
+  const author = $derived(nameOf(change?.Author) || (version && authorOf(version)));
+  const reason = $derived(change?.Reason ?? version?.Reason);
 
   $effect(() => {
     session = undefined;
@@ -60,9 +65,9 @@
   <div>
     <dt>{t("changed")}</dt>
     <dd title={t("index", { index: entry.ModifyIndex })}>
-      {#if version?.Time}<Ago at={new Date(version.Time)} />{:else if changedAt(entry.ModifyIndex)}<Ago index={entry.ModifyIndex} />{:else}{t("index", { index: entry.ModifyIndex })}{/if}
-      {#if version && authorOf(version)}{t("by", { author: authorOf(version) })}{/if}
-      {#if version?.Reason}<q>{version.Reason}</q>{/if}
+      {#if time}<Ago at={new Date(time)} />{:else if changedAt(entry.ModifyIndex)}<Ago index={entry.ModifyIndex} />{:else}{t("index", { index: entry.ModifyIndex })}{/if}
+      {#if author}{t("by", { author })}{/if}
+      {#if reason}<q>{reason}</q>{/if}
     </dd>
   </div>
   {#if entry.CreateIndex !== entry.ModifyIndex && changedAt(entry.CreateIndex)}

@@ -10,6 +10,7 @@
   import Icon from "../../parts/Icon.svelte";
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import Section, { keyFeed } from "../timeline/Section.svelte";
   import Deletion from "./Deletion.svelte";
   import { draftsBelow } from "./drafts";
   import Effective from "./Effective.svelte";
@@ -69,6 +70,7 @@
   const names = $derived([...(tree.folders.get(name) ?? [])]);
   const drafts = $derived(draftsBelow(name));
   const previews = new Previews();
+  const timeline = keyFeed(() => name);
   const changed = new SvelteMap<string, true>();
   let dialog = $state<"" | "new" | "import" | "copy" | "move" | "delete" | "effective">("");
 
@@ -151,6 +153,7 @@
 {:else if tree.folders.has("") && !tree.open.has(name)}
   <Notice icon="folder" title={own("gone")}>{own("goneAbout")}</Notice>
 {/if}
+<Section feed={timeline} />
 
 {#if dialog === "new"}<NewKey folder={name} close={() => (dialog = "")} />{/if}
 {#if dialog === "import"}<Import folder={name} close={() => (dialog = "")} />{/if}

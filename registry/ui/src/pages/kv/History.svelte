@@ -4,7 +4,7 @@
   import Confirm from "../../parts/Confirm.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Difference from "./Difference.svelte";
-  import { authorOf, restore, versionsOf, type Version } from "./history";
+  import { authorOf, namedVersionsOf, restore, type Version } from "./history";
   import { written } from "./live.svelte";
   import { bytesOf, formatOf, textOf } from "./value";
   import { t } from "./words";
@@ -60,7 +60,7 @@
   let reason = $state("");
 
   $effect(() => {
-    versionsOf(name, index).then(
+    namedVersionsOf(name, index).then(
       (found) => (versions = found),
       (failure) => (problem = failure.message),
     );

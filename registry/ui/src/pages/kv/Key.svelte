@@ -5,6 +5,7 @@
   import { words } from "../../lib/words";
   import Denied from "../../parts/access/Denied.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import Section, { keyFeed } from "../timeline/Section.svelte";
   import { KeyDraft } from "./drafts";
   import Edit from "./Edit.svelte";
   import History from "./History.svelte";
@@ -49,6 +50,9 @@
   const isText = $derived(!entry || textOf(bytesOf(entry.Value)) !== null);
   const isEditing = $derived(router.place.query.has("edit"));
 
+  const timeline = keyFeed(() => name);
+  const change = $derived(timeline.entries.findLast((each) => each.Index === entry?.ModifyIndex));
+
   /** A response may arrive after the user has left this key. */
   let isGone = false;
   onDestroy(() => (isGone = true));
@@ -87,7 +91,7 @@
   {#if isEditing && isText}
     <Edit {name} {entry} reload={load} />
   {:else if entry}
-    <Reading {entry} seen={seen ?? entry} take={() => (seen = entry ?? undefined)} {edit} />
+    <Reading {entry} {change} seen={seen ?? entry} take={() => (seen = entry ?? undefined)} {edit} />
   {:else}
     <div><Path {name} /><h1>{lastPart(name)}</h1></div>
     <Notice icon="kv" title={t("none", { name })}>
@@ -96,4 +100,5 @@
     </Notice>
     {#if has("history")}<History {name} index={0} />{/if}
   {/if}
+  {#if !isEditing}<Section feed={timeline} />{/if}
 {/if}

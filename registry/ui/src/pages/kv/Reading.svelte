@@ -7,6 +7,7 @@
   import Favourite from "../../parts/Favourite.svelte";
   import Icon from "../../parts/Icon.svelte";
   import Panels from "../../parts/Panels.svelte";
+  import type { Entry as Change } from "../timeline/entries";
   import Deletion from "./Deletion.svelte";
   import Facts from "./Facts.svelte";
   import History from "./History.svelte";
@@ -23,8 +24,10 @@
   import { t } from "./words";
 
   /** The value and actions of a key. */
-  const { entry, seen, take, edit }: {
+  const { entry, change, seen, take, edit }: {
     entry: Entry;
+    /** The timeline's entry for the last write. */
+    change?: Change;
     /** The version that the user last acknowledged. */
     seen: Entry;
     /** Called when the user acknowledges `entry`. */
@@ -96,7 +99,7 @@
     </span>
   </div>
 </div>
-<Facts {entry} size={value.length} />
+<Facts {entry} {change} size={value.length} />
 <News {seen} {entry} {edit} {take} />
 {#if isPast}<History name={entry.Key} index={entry.ModifyIndex} />
 {:else if entry.Secret}{#key entry}<Secret {entry} {value} {text} />{/key}

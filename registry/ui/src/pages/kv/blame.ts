@@ -1,11 +1,11 @@
 /** Finds the author of each line of a value by comparing its versions. */
 
 import { language } from "../../lib/words";
-import { authorOf, versionsOf, type Version } from "./history";
+import { authorOf, namedVersionsOf, type Version } from "./history";
 import { bytesOf, textOf } from "./value";
 
 export async function blame(key: string, index: number): Promise<string[]> {
-  const [{ diff }, versions] = await Promise.all([import("@codemirror/merge"), versionsOf(key, index)]);
+  const [{ diff }, versions] = await Promise.all([import("@codemirror/merge"), namedVersionsOf(key, index)]);
   const letters = new Map<string, string>();
   /** Maps each line to one character, so that the character diff compares lines. */
   const shorten = (text: string): string =>

@@ -1,6 +1,8 @@
 /** The client of the plugin `history`. */
 
+import { agent } from "../../lib/agent.svelte";
 import { get, path, send } from "../../lib/api";
+import type { Page } from "../timeline/feed.svelte";
 
 export interface Version {
   Index: number;
@@ -30,6 +32,15 @@ export async function versionsOf(key: string, index: number, limit = VERSIONS_MA
     if ((Versions[0]?.Index ?? 0) >= index || tries === TRIES_MAX) return Versions;
     await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
   }
+}
+
+/** Like `versionsOf`. The history knows no tokens, so their descriptions come from the timeline. */
+export async function namedVersionsOf(key: string, index: number): Promise<Version[]> {
+  const versions = await versionsOf(key, index);
+  if (agent.timeline === "off" || agent.accessControl === "off") return versions;
+  const answer = await get<Page>("/v1/timeline", { prefix: key, limit: 1000 }).catch(() => null);
+  const names = new Map(answer?.value.Entries.map((each) => [each.Index, each.Author?.Description]));
+  return versions.map((each) => ({ ...each, Identity: names.get(each.Index) || each.Identity }));
 }
 
 export const authorOf = (version: Version): string => version.Identity || version.Client;

@@ -1,6 +1,6 @@
 /** Notifies components of changed keys. */
 
-import { follow } from "../../lib/stream.svelte";
+import { followWithTimeline } from "../timeline/feed.svelte";
 
 /** `key` is null if any may have changed. `isOwn`: this page has written it. */
 export type Listener = (key: string | null, isThere: boolean, isOwn: boolean) => void;
@@ -9,7 +9,7 @@ const listeners = new Set<Listener>();
 
 /** Called once, by the page. */
 export function followKeys(): void {
-  const { keys } = follow(
+  const { keys } = followWithTimeline(
     { keys: "names:" },
     {
       index: "now",

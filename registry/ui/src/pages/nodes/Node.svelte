@@ -3,7 +3,6 @@
   import { offer } from "../../lib/actions.svelte";
   import { healthOf, isServer, ownChecks, type Node } from "../../lib/catalog";
   import { router } from "../../lib/router.svelte";
-  import { follow } from "../../lib/stream.svelte";
   import CheckList from "../../parts/catalog/CheckList.svelte";
   import Repair from "../../parts/catalog/Repair.svelte";
   import { actionsFor, type Subject, type Task } from "../../parts/catalog/repair";
@@ -13,6 +12,8 @@
   import Notice from "../../parts/Notice.svelte";
   import Panels from "../../parts/Panels.svelte";
   import type { Locks, Session } from "../sessions/session";
+  import { followWithTimeline } from "../timeline/feed.svelte";
+  import Section, { catalogFeed } from "../timeline/Section.svelte";
   import About from "./About.svelte";
   import ServicesHere from "./ServicesHere.svelte";
   import SessionsHere from "./SessionsHere.svelte";
@@ -22,11 +23,12 @@
 
   // The component is created again for each node.
   const topic = untrack(() => `node:${name}`);
-  const { found, sessions, locks } = follow<{ found: Node; sessions: Session[]; locks: Locks }>({
+  const { found, sessions, locks } = followWithTimeline<{ found: Node; sessions: Session[]; locks: Locks }>({
     found: topic,
     sessions: "sessions",
     locks: "locks",
   });
+  const timeline = catalogFeed(() => ({ node: name }));
 
   const node = $derived(found.values[0]);
   const subject = $derived<Subject | null>(
@@ -56,6 +58,7 @@
         <div class="inside"><CheckList checks={ownChecks(node)} /></div>
       </section>
       <ServicesHere {node} />
+      <Section feed={timeline} />
     </div>
     <div class="stack">
       <About {node} />
@@ -65,6 +68,7 @@
   <Panels page="node" subject={name} />
 {:else if found.ready}
   <Notice title={t("gone", { name })} icon="nodes">{t("goneAbout")}</Notice>
+  <Section feed={timeline} />
 {/if}
 <Repair bind:task />
 

@@ -4,7 +4,7 @@
   import { router } from "../../lib/router.svelte";
   import Panels from "../../parts/Panels.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import Changes from "./Changes.svelte";
+  import Recent from "../timeline/Recent.svelte";
   import Counts from "./Counts.svelte";
   import Headline from "./Headline.svelte";
   import Servers from "./Servers.svelte";
@@ -29,7 +29,7 @@
   <div class={["parts", found.length > 0 && "troubled"]}>
     {#if found.length}<TroubleList {found} />{/if}
     <div class="side">
-      {#if now.summary && !isEmpty}<Changes changes={now.summary.Changes} />{/if}
+      {#if !isEmpty}<Recent />{/if}
       {#if now.servers}<Servers servers={now.servers} log={now.log} />{/if}
     </div>
     {#if router.place.datacenter === agent.datacenter}

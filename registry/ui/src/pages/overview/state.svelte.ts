@@ -7,7 +7,7 @@ import { connection } from "../../lib/connection.svelte";
 import { grouped } from "../../lib/groups";
 import { leader } from "../../lib/leader.svelte";
 import { askEngine, type Condition, type LogStatus } from "../../lib/log";
-import { follow } from "../../lib/stream.svelte";
+import { followWithTimeline } from "../timeline/feed.svelte";
 
 export interface Check {
   Node: string;
@@ -25,7 +25,6 @@ export interface Summary {
   Instances: number;
   Keys: number;
   HasMoreKeys: boolean;
-  Changes: { Kind: "key" | "service" | "node"; Name: string; Index: number }[];
 }
 
 export interface Server {
@@ -90,7 +89,7 @@ export class Now {
   #timer: ReturnType<typeof setTimeout> | undefined;
 
   constructor() {
-    follow(
+    followWithTimeline(
       { checks: "checks", keys: "names:" },
       {
         index: "now",

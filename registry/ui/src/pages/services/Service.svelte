@@ -8,7 +8,6 @@
   import { Marks } from "../../lib/marks";
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
-  import { follow } from "../../lib/stream.svelte";
   import { attempt } from "../../lib/toasts.svelte";
   import Denied from "../../parts/access/Denied.svelte";
   import Kind from "../../parts/catalog/Kind.svelte";
@@ -22,6 +21,8 @@
   import Notice from "../../parts/Notice.svelte";
   import Panels from "../../parts/Panels.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
+  import { followWithTimeline } from "../timeline/feed.svelte";
+  import Section, { catalogFeed } from "../timeline/Section.svelte";
   import { idOf, lastChange, rowOf } from "./instance";
   import InstanceDetails from "./InstanceDetails.svelte";
   import InstanceLine from "./InstanceLine.svelte";
@@ -33,7 +34,8 @@
   const marks = new Marks();
   // The component is created again for each service.
   const topic = untrack(() => `service:${name}`);
-  const { service } = follow<{ service: Instance[] }>({ service: topic }, { onChange: mark });
+  const { service } = followWithTimeline<{ service: Instance[] }>({ service: topic }, { onChange: mark });
+  const timeline = catalogFeed(() => ({ service: name }));
 
   const rows = $derived(
     (service.values[0] ?? [])
@@ -107,5 +109,6 @@
   {:else if service.ready}
     <Notice title={t("gone", { name })} icon="services">{t("goneAbout")}</Notice>
   {/if}
+  {#if service.ready}<Section feed={timeline} />{/if}
 </div>
 <Repair bind:task />

@@ -32,7 +32,7 @@
   const isClosed = $derived(reads.length > 0 && reads.every((each) => readable(each) === "none"));
   const listed = (texts: string[], isChoice = false) =>
     new Intl.ListFormat(language, { type: isChoice ? "disjunction" : "conjunction" }).format(texts);
-  const rights = $derived(listed(reads.map((each) => `${each}:read`), page.id === "overview"));
+  const rights = $derived(listed(reads.map((each) => `${each}:read`), page.id === "overview" || page.id === "timeline"));
 </script>
 
 {#if agent.accessControl === "observe" || ownRights()?.Mode === "observe"}

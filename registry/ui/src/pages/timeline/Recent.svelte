@@ -1,0 +1,59 @@
+<script lang="ts">
+  import { agent } from "../../lib/agent.svelte";
+  import { router } from "../../lib/router.svelte";
+  import Ago from "../../parts/Ago.svelte";
+  import Details from "./Details.svelte";
+  import { DAY_MS } from "./durations";
+  import { nameOf, namesOf, rowsOf, summaryOf, timeOf } from "./entries";
+  import { Feed } from "./feed.svelte";
+  import Problem from "./Problem.svelte";
+  import Sign from "./Sign.svelte";
+  import { t } from "./words";
+
+  /** The latest entries, for the overview. Keys have their own places, so other changes cannot push them out. */
+  const ROWS_MAX = 4;
+
+  const keys = new Feed(() => ({ rangeMs: DAY_MS, kind: "key" }), { limit: 200 });
+  const all = new Feed(() => ({ rangeMs: DAY_MS }), { limit: 200 });
+
+  const rows = $derived(
+    [keys.entries, all.entries.filter((entry) => entry.Kind !== "key")]
+      .flatMap((entries) => rowsOf(entries).slice(-ROWS_MAX))
+      .sort((a, b) => a.last.Index - b.last.Index)
+      .reverse(),
+  );
+</script>
+
+{#if agent.timeline !== "off"}
+  <section class="card" aria-label={t("recent")}>
+    <header><h2>{t("recent")}</h2><a class="push small" href={router.to("timeline")}>{t("open")}</a></header>
+    <Problem feed={all} />
+    {#if rows.length}
+      <ol>
+        {#each rows as row (row.id)}
+          <li>
+            <Sign {row} />
+            <div>
+              {#if row.entries.length === 1}
+                <Details entry={row.last} isBrief />
+              {:else}
+                <p class="cut names">{namesOf(row.entries)}</p>
+                <p class="faint small">{summaryOf(row.entries)}{#if row.last.Author}, {t("by")} {nameOf(row.last.Author)}{/if}</p>
+              {/if}
+            </div>
+            <small class="faint"><Ago at={new Date(Math.min(timeOf(row.last), Date.now()))} /></small>
+          </li>
+        {/each}
+      </ol>
+    {:else if all.isReady && all.isRecording}
+      <p class="inside faint">{t("none", { time: t("hours", { n: 24 }) })}</p>
+    {/if}
+  </section>
+{/if}
+
+<style>
+  ol { padding: 0.35rem 0; }
+  li { display: grid; grid-template-columns: auto minmax(0, 1fr) auto; gap: 0.6rem; padding: 0.35rem 1rem; }
+  li > div, small { padding-top: 0.15rem; overflow-wrap: anywhere; }
+  .names { font-weight: 600; }
+</style>

@@ -1,0 +1,154 @@
+/** Entries of `/v1/timeline`, and how the list shows them. Entries of unknown kinds go by their fields. */
+
+import { grouped } from "../../lib/groups";
+import { router } from "../../lib/router.svelte";
+import type { IconName } from "../../parts/Icon.svelte";
+import { t, translated } from "./words";
+
+export interface Author {
+  Description?: string;
+  AccessorID?: string;
+  Address?: string;
+  /** The node whose agent received the request. */
+  Node?: string;
+}
+
+/** One change, or `Count` changes since `FirstTime`. `Prefix`: it is about all keys that start with `Key`. */
+export interface Entry {
+  ID: string;
+  Index: number;
+  Time: string;
+  Kind: string;
+  Action: string;
+  Previous?: string;
+  Node?: string;
+  Service?: string;
+  ServiceID?: string;
+  CheckID?: string;
+  Key?: string;
+  Prefix?: boolean;
+  Name?: string;
+  Output?: string;
+  Author?: Author;
+  Reason?: string;
+  Count?: number;
+  FirstTime?: string;
+}
+
+/** Kinds that share a filter button, and a lane of the axis. */
+export const GROUPS = {
+  health: ["check", "member"],
+  keys: ["key"],
+  catalog: ["service", "node"],
+  maintenance: ["maintenance"],
+  locks: ["lock"],
+  cluster: ["leader", "restore"],
+  access: ["acl"],
+};
+
+const GROUP_OF = new Map(Object.entries(GROUPS).flatMap(([group, kinds]) => kinds.map((kind) => [kind, group])));
+
+export const groupOf = (entry: Entry): string => GROUP_OF.get(entry.Kind) ?? entry.Kind;
+
+const ICONS = new Map<string, IconName>([
+  ["check", "pulse"],
+  ["member", "nodes"],
+  ["key", "kv"],
+  ["service", "services"],
+  ["node", "nodes"],
+  ["maintenance", "pause"],
+  ["lock", "sessions"],
+  ["leader", "cluster"],
+  ["restore", "restart"],
+  ["acl", "shield"],
+]);
+
+export const iconOf = (entry: Entry): IconName => ICONS.get(entry.Kind) ?? "events";
+
+export const timeOf = (entry: Entry): number => Date.parse(entry.Time);
+
+export type Tone = "bad" | "warn" | "edit" | "good" | "plain";
+
+/** The most prominent first. */
+const TONES: readonly Tone[] = ["bad", "warn", "edit", "good", "plain"];
+
+export function toneOf({ Kind, Action }: Entry): Tone {
+  if (Action === "critical" || Action === "failed") return "bad";
+  if (Action === "warning") return "warn";
+  if (Action === "passing" || Action === "joined") return "good";
+  return Kind === "key" ? "edit" : "plain";
+}
+
+export const strongest = (tones: Tone[]): Tone => TONES.find((tone) => tones.includes(tone)) ?? "plain";
+
+/** "Key written". */
+export const actionOf = ({ Kind, Action }: Entry): string => t("action", { kind: translated(Kind), action: translated(Action) });
+
+/** The name of what has changed, and the address of its page if it has one. */
+export function subjectOf(entry: Entry): { name: string; address?: string } {
+  const { Key = "", Service, Node } = entry;
+  if (entry.Prefix) return { name: `${Key}*`, address: router.to("kv", Key.slice(0, Key.lastIndexOf("/") + 1)) };
+  if (Key) return { name: Key, address: router.to("kv", Key) };
+  if (Service) return { name: Service, address: router.to("services", Service) };
+  if (Node) return { name: Node, address: router.to("nodes", Node) };
+  return { name: entry.Name ?? "" };
+}
+
+/** The address of an author, as its agent sees it: "127.0.0.1 via web-01". */
+export const placeOf = ({ Address = "", Node }: Author = {}): string => (Address && Node ? t("via", { address: Address, node: Node }) : Address);
+
+export const nameOf = (author: Author | undefined): string => author?.Description || author?.AccessorID?.slice(0, 8) || placeOf(author);
+
+/** A line of the list: one entry, or a burst of them. */
+export interface Row {
+  id: string;
+  /** Oldest first. */
+  entries: Entry[];
+  last: Entry;
+  /** For a failure, the last change of a key shortly before it. */
+  edit?: Entry;
+}
+
+/** A burst has at least so many entries of one author, with at most this pause between two. */
+const BURST_MIN = 4;
+const BURST_PAUSE_MS = 2000;
+
+/** A failure names the change of a key up to this long before it. */
+const EDIT_AGE_MS = 5 * 60_000;
+
+/** An agent that starts registers services and reports their checks by turns. That is one burst. */
+const sourceOf = (entry: Entry) => `${entry.Kind === "check" ? "catalog" : groupOf(entry)} ${JSON.stringify(entry.Author)}`;
+
+/** The rows for entries that are sorted by age, the oldest first in both. */
+export function rowsOf(entries: Entry[]): Row[] {
+  const runs: Entry[][] = [];
+  entries.forEach((entry, at) => {
+    const before = entries[at - 1];
+    const continues = before && !before.Count && !entry.Count && sourceOf(before) === sourceOf(entry) && timeOf(entry) - timeOf(before) <= BURST_PAUSE_MS;
+    if (continues) runs.at(-1)!.push(entry);
+    else runs.push([entry]);
+  });
+  let edit: Entry | undefined;
+  return runs
+    .flatMap((run) => (run.length >= BURST_MIN ? [run] : run.map((entry) => [entry])))
+    .map((run) => {
+      const [first, last] = [run[0]!, run.at(-1)!];
+      if (last.Kind === "key" && !last.Count) edit = last;
+      const fails = run.every((entry) => ["bad", "warn"].includes(toneOf(entry)));
+      const isNear = edit && timeOf(first) - timeOf(edit) <= EDIT_AGE_MS;
+      return { id: first.ID, entries: run, last, edit: fails && isNear ? edit : undefined };
+    });
+}
+
+/** "Service registered × 30, Check critical × 2". */
+export const summaryOf = (entries: Entry[]): string =>
+  [...grouped(entries, actionOf)].map(([action, same]) => `${action}\u00a0×\u00a0${same.length}`).join(", ");
+
+const NAMED_MAX = 3;
+
+/** The first names of what a burst has changed, failures first: "web, db, cache, …". */
+export function namesOf(entries: Entry[]): string {
+  const ranked = entries.toSorted((a, b) => TONES.indexOf(toneOf(a)) - TONES.indexOf(toneOf(b)));
+  const names = [...new Set(ranked.map((entry) => entry.Key || entry.Service || entry.Node || entry.Name))];
+  return [...names.slice(0, NAMED_MAX), ...(names.length > NAMED_MAX ? ["…"] : [])].join(", ");
+}
