@@ -103,7 +103,7 @@ async def agent_in_process(
             running = group.create_task(node.run())
             await _serving(node, running)
             url = f"http://127.0.0.1:{loaded.config.ports.http}"
-            async with plain_client(url, timeout_s=30) as http:
+            async with plain_client(url) as http:
                 try:
                     yield InProcessAgent(node, http, loaded_plugins, config_dir)
                 finally:

@@ -19,7 +19,7 @@ from registry.testing.agent_cluster import loopback_address
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
 from support.authorities import ENCRYPT, VERIFY, FileAuthority
-from support.consul import ConsulAgent, joining
+from support.consul import ConsulAgent, consul_version, joining
 from support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -46,6 +46,16 @@ def writes(agent: AgentProcess) -> Callable[[], bool]:
     return attempt
 
 
+def refuse_renewals(server: ConsulAgent) -> None:
+    """Use up the rate limit for certificates. In 1.7 it does not apply to a client's first one."""
+    path = "/v1/connect/ca/configuration"
+    wait_until(lambda: "initialized primary datacenter CA" in server.log_path.read_text(), "a root")
+    authority = server.client.get(path).json()
+    authority["Config"]["CSRMaxPerSecond"] = 0.001
+    server.client.put(path, json_body=authority)
+    server.client.get("/v1/agent/connect/ca/leaf/any")
+
+
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     root = tmp_path_factory.mktemp("transport")
@@ -65,6 +75,10 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
         config = of_servers | {"connect": {"enabled": True}}
         old = ConsulAgent(root / "old", name="old", address=loopback_address(), config=config)
         stack.enter_context(old)
+        if consul_version() < (1, 8):
+            # Its client renews the first certificate within 30 s, and after that looks at the roots
+            # only every ten minutes. So that renewal must be left to our server.
+            refuse_renewals(old)
         # A client asks for its certificate at the port that is its own `ports.server`.
         client = ConsulAgent(
             root / "client",
@@ -147,7 +161,7 @@ def test_a_new_client_gets_its_certificate_from_our_servers(fleet: Fleet) -> Non
 
 
 def test_a_running_client_replaces_the_certificate_of_the_old_servers(fleet: Fleet) -> None:
-    """It does so at a random time within 30 s after it has seen the new root."""
+    """It does so at a random time within 30 s after its pause between failed calls."""
     client = fleet.client
     root = x509.load_pem_x509_certificate(
         fleet.server.client.get("/v1/connect/ca/roots", {"pem": "true"}).body
