@@ -41,6 +41,8 @@ const WITHOUT_LEADER = /^\/v1\/(agent|event)\//;
 
 /** A read that takes this long may be waiting for a leader. */
 const SLOW_MS = 1000;
+/** Checks run one at a time, so one that hangs must end. An agent without servers needs 14 s. */
+const CHECK_LIMIT_MS = 30_000;
 
 const isLeaderless = (): boolean => untrack(() => leader.outage !== null);
 const isServerError = (problem: unknown): boolean => problem instanceof ApiError && problem.status >= 500;
@@ -76,7 +78,7 @@ let checking: { caller: Identity; datacenter: string; done: Promise<void> } | un
 export function checkLeader(): Promise<void> {
   const [caller, datacenter] = untrack(() => [identity(), router.place.datacenter] as const);
   if (checking?.caller === caller && checking.datacenter === datacenter) return checking.done;
-  const done: Promise<void> = exchange("GET", "/v1/internal/ui/leader", { stale: true }, {})
+  const done: Promise<void> = exchange("GET", "/v1/internal/ui/leader", { stale: true }, { signal: AbortSignal.timeout(CHECK_LIMIT_MS) })
     .then(async (response) => leader.report(datacenter, (await response.json()).Outage))
     .catch(() => {})
     .finally(() => checking?.done === done && (checking = undefined));

@@ -8,7 +8,7 @@ import pytest
 
 from registry.errors import NoLeader
 from registry.raft.shell.reports import LogStatus
-from registry.server.peers.calls import ServerFacts
+from registry.server.peers.calls import FactsCall, ServerFacts
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
 
@@ -26,13 +26,14 @@ from registry.testing.plain_http import plain_client
 async def test_the_cause_is_named(
     serve: Any, log: LogStatus | None, cause: str, engine: str
 ) -> None:
-    class Backend(InstantBackend):
-        async def ask(self, call: Any, token: str = "") -> Any:
-            if log is None:
-                raise NoLeader
-            return ServerFacts("", ["10.0.0.1:8300"], 1, [], log)
+    def facts(call: FactsCall) -> ServerFacts:
+        if log is None:
+            raise NoLeader
+        return ServerFacts("", ["10.0.0.1:8300"], 1, [], log)
 
-    server = await serve(backend=Backend())
+    backend = InstantBackend()
+    backend.answers[FactsCall] = facts
+    server = await serve(backend=backend)
     async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         outage = (await client.get("/v1/internal/ui/leader")).json()["Outage"]
     assert (outage["Cause"], outage["Engine"]) == (cause, engine)
