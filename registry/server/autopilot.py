@@ -22,6 +22,7 @@ import asyncio
 import logging
 import math
 import time
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -44,6 +45,9 @@ logger = logging.getLogger("registry.server.autopilot")
 
 HEALTH_INTERVAL_S = 2.0
 ACT_INTERVAL_S = 10.0
+
+#: How many samples of the replication a leader keeps: half an hour of health checks.
+SAMPLES_MAX = 900
 
 #: A server that gossip does not list counts as dead after this time. When a whole cluster restarts,
 #: the member list starts empty, and a server that starts late must not lose its vote.
@@ -100,6 +104,15 @@ class AutopilotReport(msgspec.Struct, frozen=True):
     log: LogStatus = LogStatus()
     #: Of each voter by id, if the caller has asked for it.
     readiness: dict[str, Readiness] = {}
+
+
+class ReplicationSample(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The progress of the log `age_ms` ago. An age is right even if the clocks differ."""
+
+    age_ms: int
+    commit_index: int
+    #: The number of committed entries that each follower lacks, by server id.
+    lag_entries: dict[str, int]
 
 
 class HealthChange(msgspec.Struct, frozen=True):
@@ -305,11 +318,27 @@ class Autopilot:
         self._absent_at_s: dict[str, float] = {}  # when each server was last found absent
         self._rumours_until_s = -math.inf
         self._wake = asyncio.Event()
+        #: The monotonic time, the commit index and the lags at each health check.
+        self._samples: deque[tuple[float, int, dict[str, int]]] = deque(maxlen=SAMPLES_MAX)
 
     def begin(self) -> None:
         """Start a new leadership: clear the history of an earlier one."""
         self._since.clear()
         self._absent_at_s.clear()
+        self._samples.clear()
+
+    def replication_history(self) -> list[ReplicationSample]:
+        """The samples of this leadership, oldest first."""
+        now = self.monotonic()
+        return [
+            ReplicationSample(int((now - at_s) * 1000), index, lags)
+            for at_s, index, lags in self._samples
+        ]
+
+    def _sample(self, report: AutopilotReport) -> None:
+        index = self.consensus.commit_index
+        lags = {s.id: max(0, index - s.last_index) for s in report.servers if not s.leader}
+        self._samples.append((self.monotonic(), index, lags))
 
     def has_just_returned(self, server_id: str) -> bool:
         """Return whether a server was absent within the stabilization time."""
@@ -334,7 +363,7 @@ class Autopilot:
         """Check health and act until cancelled, which happens when leadership ends."""
         act_at = self.monotonic() + ACT_INTERVAL_S
         while True:
-            self.report()
+            self._sample(self.report())
             now, due = self.monotonic(), promotions(self.inputs(), self._since).values()
             if self._wake.is_set() or now >= act_at or any(at <= now for at in due):
                 self._wake.clear()

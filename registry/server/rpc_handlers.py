@@ -17,7 +17,7 @@ import msgspec
 from registry.errors import NotLeader, PermissionDenied, Rejected, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
-from registry.server.autopilot import Autopilot, AutopilotReport, min_quorum
+from registry.server.autopilot import Autopilot, AutopilotReport, ReplicationSample, min_quorum
 from registry.server.bootstrap import ANSWER_TIMEOUT_S, Bootstrap, PeersAnswer, peers_answer
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
@@ -54,6 +54,7 @@ class ClusterHandlers:
             calls.RemoveCall: self.remove_server,
             calls.TransferCall: self.transfer_leader,
             calls.AutopilotCall: self.autopilot_health,
+            calls.ReplicationHistoryCall: self.replication_history,
             calls.HealthCall: self.cluster_health,
             calls.ReadinessCall: self.readiness.own_readiness,
             calls.DumpCall: self.open_dump,
@@ -113,6 +114,13 @@ class ClusterHandlers:
             commit_index=driver.commit_index,
             log=log_status(self.consensus),
         )
+
+    async def replication_history(
+        self, call: calls.ReplicationHistoryCall
+    ) -> list[ReplicationSample]:
+        if not self.consensus.is_leader:
+            raise NotLeader(self.consensus.leader_id)
+        return self.autopilot.replication_history()
 
     async def cluster_health(self, call: calls.HealthCall) -> calls.ClusterHealth:
         if not self.consensus.is_leader:

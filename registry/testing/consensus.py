@@ -18,6 +18,7 @@ from registry.server.peers.calls import (
     DumpCall,
     FactsCall,
     RemoveCall,
+    ReplicationHistoryCall,
     ServerFacts,
     TransferCall,
 )
@@ -93,6 +94,7 @@ class InstantBackend:
         self.answers: dict[type[Call[Any]], Callable[[Any], Any]] = {
             FactsCall: lambda call: ServerFacts("127.0.0.1:8300", ["127.0.0.1:8300"], 1, []),
             AutopilotCall: lambda call: AutopilotReport(False, 0, ()),
+            ReplicationHistoryCall: lambda call: [],
             RemoveCall: _remove_server,
             TransferCall: _transfer_leader,
             DumpCall: self._dump,

@@ -80,7 +80,7 @@ async def test_lists_leave_out_hidden_names(
         *("health/service/open-web?cached", "health/checks/open-web", "session/list"),
         *("internal/ui/nodes", "internal/ui/services", "internal/ui/origins?node=open-node"),
         *("internal/ui/services?filter=Service.Port==0", "timeline"),
-        "internal/ui/search?text=text",
+        *("internal/ui/search?text=text", "internal/ui/search-catalog?text=-check"),
     ):
         assert "covert" in (await server.send(f"GET {path}")).text.lower(), path
         answer = await server.send(f"GET {path}", token)
@@ -154,6 +154,7 @@ async def test_the_server_port_needs_a_token_too(server: Guarded) -> None:
                 calls.TransferCall(hop),
                 calls.MigrateCall(hop, "raft"),
                 calls.AutopilotCall(hop),
+                calls.ReplicationHistoryCall(hop),
                 calls.KeysCall(KeyOperation.LIST),
                 calls.FireCall("deploy", b""),
                 calls.RelayCall("dc2", "raft.peers", b"", repeatable=True),

@@ -96,6 +96,16 @@ def test_a_blocked_part_is_blocked_on_every_way_and_nothing_else_is() -> None:
         assert [each for each in BESIDE_BLOCKED_PARTS if is_blocked(client, each)] == []
 
 
+def test_the_search_leaves_out_blocked_services() -> None:
+    with agent_with(http_config={"block_endpoints": ["/v1/health/service/pay"]}) as client:
+        for name in ("pay", "web"):
+            service = {"Service": name, "Tags": ["blue"]}
+            body = {"Node": "n", "Address": "10.0.0.1", "Service": service}
+            client.put("/v1/catalog/register", json_body=body)
+        found = client.get("/v1/internal/ui/search-catalog", {"text": "blue"}).json()["Found"]
+        assert [each["Service"] for each in found] == ["web"]
+
+
 def test_lists_of_keys_leave_out_blocked_names() -> None:
     with agent_with() as client:
         for key in ("config/pay/x", "config/web/x"):

@@ -24,9 +24,16 @@ if TYPE_CHECKING:
 
 @hookimpl
 def registry_state(schema: Schema) -> None:
-    from registry.features.console.state import agent_actions, flapping, overview, search, times
+    from registry.features.console.state import (
+        agent_actions,
+        catalog_search,
+        flapping,
+        overview,
+        search,
+        times,
+    )
 
-    schema.add(agent_actions, flapping, overview, search, times)
+    schema.add(agent_actions, catalog_search, flapping, overview, search, times)
 
 
 @hookimpl

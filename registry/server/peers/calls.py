@@ -31,7 +31,7 @@ from registry.raft.membership import Seal
 from registry.raft.messages import Segment
 from registry.raft.shell.reports import LogStatus
 from registry.runtime.background import in_background
-from registry.server.autopilot import AutopilotReport, Readiness
+from registry.server.autopilot import AutopilotReport, Readiness, ReplicationSample
 from registry.server.bootstrap import PeersAnswer
 from registry.state.access import any_token, has_permission, needs, servers_only, validate_declared
 from registry.state.backup.dump import StateDump
@@ -342,6 +342,13 @@ class AutopilotCall(LeaderCall[AutopilotReport], frozen=True, array_like=True):
     authorize = needs("operator", "read")
 
     with_readiness: bool = False
+
+
+class ReplicationHistoryCall(LeaderCall[list[ReplicationSample]], frozen=True, array_like=True):
+    """Asks how the log has advanced on each server in the last half hour of this leadership."""
+
+    method = "replication-history"
+    authorize = needs("operator", "read")
 
 
 class ClusterHealth(msgspec.Struct, frozen=True, array_like=True):

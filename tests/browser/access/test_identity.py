@@ -138,11 +138,6 @@ def test_pages_explain_missing_permissions(
         expect(main).to_contain_text(text)
         expect(main).not_to_contain_text("payments")
     inspect(page, "denied")
-    visit(page, "kv/config/cart/default/settings.json?edit=1")
-    rewrite(page, "Value", "{}")
-    press(page, "Review and save")
-    press(page, "Save")
-    expect(page.get_by_role("alert")).to_contain_text('key_prefix "config/cart/"')
 
 
 def test_an_open_page_follows_the_permissions_of_its_token(page: Page, admin: Client) -> None:

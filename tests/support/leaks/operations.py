@@ -85,6 +85,7 @@ _KEYS = [
 
 _INSTANCE = {"ID": "<instance>", "Service": "<service>", "Port": 9}
 _CHECK = {"Node": "<node>", "CheckID": "<check>"}
+_FIND = "internal/ui/search-catalog?text="
 _CATALOG = [
     *_gets(
         NODE, "catalog/nodes catalog/node/<node> catalog/node-services/<node>", shows="<node_id>"
@@ -99,6 +100,9 @@ _CATALOG = [
     *_gets(SERVICE, "catalog/services", shows="<tag>"),
     *_gets(INSTANCE, "internal/ui/services stream?topic=services", shows="<tag>"),
     *_gets(INSTANCE, "internal/ui/instances", shows="<instance>"),
+    *_gets(NODE, f"{_FIND}<node_id> {_FIND}<node_meta> {_FIND}<node_check>", shows="<node>"),
+    *_gets(INSTANCE, f"{_FIND}<tag> {_FIND}<check>", shows="<instance>"),
+    *_gets(INSTANCE, f"{_FIND}<instance> {_FIND}<service>.service.consul", shows="<service>"),
     *_gets(INSTANCE, "internal/dns/explain?name=<service>", shows="<instance>"),
     *_gets(INSTANCE, "catalog/service/<service> health/service/<service>", shows="<instance>"),
     *_gets(INSTANCE, "health/checks/<service> health/state/any", shows="<check>"),
@@ -236,6 +240,7 @@ _OPERATOR = [
     *_gets("operator::read", "agent/host operator/raft/configuration operator/log"),
     *_gets("operator::read", "operator/autopilot/configuration operator/autopilot/health"),
     *_gets("operator::read", "operator/autopilot/state operator/usage internal/ui/cluster"),
+    *_gets("agent:<agent>:read operator::read", "internal/ui/cluster-history"),
     AccessRow("GET /v1/operator/ok-to-stop?node=<node>", "operator::read", allowed=404),
     *_rows("operator::read", "GET /debug/pprof/cmdline", "POST /debug/pprof/cmdline"),
     AccessRow(f"GET {_KEYRING}", "keyring::read", refused=(500,)),

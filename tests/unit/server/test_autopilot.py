@@ -18,6 +18,7 @@ from registry.server.autopilot import (
     DEFAULT_SETTINGS,
     Autopilot,
     AutopilotInput,
+    ReplicationSample,
     failure_tolerance,
     is_healthy,
     min_quorum,
@@ -57,6 +58,7 @@ class Cluster:
     now_s: float = 1000.0
     server_id: str = server_id("a")
     last_index: int = 1000
+    commit_index: int = 1000
     last_term: int = 4
     engine_health: EngineHealth = field(default_factory=EngineHealth)
 
@@ -497,6 +499,24 @@ class TestRunning:
             running = group.create_task(some.autopilot.run())
             await until(condition)
             running.cancel()
+
+    async def test_it_keeps_the_last_samples_of_its_leadership(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(autopilot, "SAMPLES_MAX", 2)
+        some = cluster("ab")
+        some.followers_seen["b"] = seen(match=990)
+        history = some.autopilot.replication_history
+        for _ in range(3):
+            await self.run_until(some, lambda: any(each.age_ms == 0 for each in history()))
+            some.now_s += 2
+            some.commit_index += 5
+        assert history() == [
+            ReplicationSample(4000, 1005, {server_id("b"): 15}),
+            ReplicationSample(2000, 1010, {server_id("b"): 20}),
+        ]
+        some.autopilot.begin()
+        assert history() == []
 
     async def test_it_acts_when_a_server_has_joined(self) -> None:
         some = cluster("abcd")

@@ -22,6 +22,7 @@ import pytest
 
 from registry.features.acl.state import explaining, legacy, login, policies, tokens
 from registry.features.console.state.agent_actions import ActionsOfNode
+from registry.features.console.state.catalog_search import CatalogSearch
 from registry.features.console.state.flapping import FlappingChecks
 from registry.features.console.state.overview import KvCount, LockWaits
 from registry.features.console.state.search import KvSearch
@@ -199,8 +200,10 @@ ACL_QUERIES = (
 )
 ACL_HISTORY = acl_history(random.Random(SEED), 400)
 
-#: Transactions and `GetOrigin` do not block. The other queries are about past events.
+#: Transactions, `CatalogSearch` and `GetOrigin` do not block.
+#: The other queries are about past events.
 NEVER_BLOCKING = {
+    CatalogSearch,
     GetOrigin,
     HasNamesBelow,
     HasQueriesBelow,

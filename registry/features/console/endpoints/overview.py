@@ -15,14 +15,21 @@ from registry.features.console.state.times import ChangeTimes
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
-from registry.http.operations import OPEN, ErrorResponse, Parameter, SuccessResponse
+from registry.http.operations import (
+    OPEN,
+    OWN_NODE,
+    ErrorResponse,
+    Parameter,
+    Requires,
+    SuccessResponse,
+)
 from registry.http.params import CONSISTENCY, DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
 from registry.http.schemas.views import View
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.members import server_of
-from registry.server.peers.calls import AutopilotCall
+from registry.server.peers.calls import AutopilotCall, ReplicationHistoryCall
 from registry.state.catalog.queries import CountUsage
 from registry.state.level import HISTORY_LEVEL
 from registry.values.certificate_expiry import announced_expiries
@@ -74,6 +81,12 @@ class ServerObject(View, frozen=True):
     last_contact_ms: int
     version: str
     log_engine: EngineConditionObject | UnsetType
+
+
+class SampleObject(View, frozen=True):
+    age_ms: int
+    commit_index: int
+    lag_entries: dict[str, int]
 
 
 class ClusterObject(View, frozen=True):
@@ -219,6 +232,19 @@ async def cluster(request: ApiRequest) -> ClusterObject:
     }
     servers = [_server(each, report, builds.get(each.id, "")) for each in report.servers]
     return ClusterObject(leader, report.term, servers)
+
+
+@routes.get("/v1/internal/ui/cluster-history", DATACENTER, Requires("agent", OWN_NODE, "read"))
+async def cluster_history(request: ApiRequest) -> list[SampleObject]:
+    """Return how the log has advanced in the last half hour, oldest first.
+
+    The leader takes a sample every two seconds and keeps it in memory, so a new leader starts with
+    none. `LagEntries` has the followers by ID. Needs the permissions of both the metrics and the
+    state of autopilot.
+    """
+    request.declare(subjects.of_paths("/v1/agent/metrics", "/v1/operator/autopilot/state"))
+    samples = await request.agent.backend.ask(ReplicationHistoryCall())
+    return [SampleObject(each.age_ms, each.commit_index, each.lag_entries) for each in samples]
 
 
 def _server(server: ServerHealth, report: AutopilotReport, build: str) -> ServerObject:

@@ -1,4 +1,4 @@
-"""`/v1/internal/ui/search`: finds keys by a text in their name or value, for the web UI."""
+"""The searches of the web UI: keys by name or value, and the catalog by id, address or label."""
 
 from __future__ import annotations
 
@@ -6,19 +6,23 @@ from typing import Any, Final, TypedDict
 
 import msgspec
 
+from registry.features.console.state.catalog_search import CatalogSearch, Place, Rank
 from registry.features.console.state.search import KvSearch, SearchHits
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.kv import key_json
 from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
-from registry.http.params import READ, parse_uint
+from registry.http.params import CONSISTENCY, DATACENTER, READ, parse_uint
 from registry.http.reads import ask, read_response
+from registry.http.schemas.views import View
 
 routes = Routes(is_namespaced=True)
 
 SCOPES: Final = ("all", "names", "values")
 HITS_MAX: Final = 1000
 _HITS: Final = 100
+PLACES: Final = 12
+PASTED_LENGTH_MAX: Final = 2048
 
 
 class HitObject(TypedDict):
@@ -29,6 +33,26 @@ class HitObject(TypedDict):
 class FoundObject(TypedDict):
     Found: list[HitObject]
     More: bool
+
+
+class PlaceObject(View, frozen=True):
+    """A node has no `Service`, and a service has no `Node`. An instance has both.
+
+    `Field` says what matches: "id", "check", "address", "name", "tag" or "meta". `Exact`: the text
+    is a whole id, address or name.
+    """
+
+    node: str
+    service: str
+    service_id: str
+    field: str
+    value: str
+    exact: bool
+
+
+class PlacesObject(View, frozen=True):
+    found: list[PlaceObject]
+    more: bool
 
 
 def _parse_limit(text: str) -> int:
@@ -77,3 +101,32 @@ def _shown(found: SearchHits) -> FoundObject:
         {"Key": msgspec.Raw(key_json(hit.key)), "Excerpt": hit.excerpt} for hit in found.hits
     ]
     return {"Found": hits, "More": found.more}
+
+
+_TOO_LONG = ErrorResponse(400, f"Invalid text: it may have {PASTED_LENGTH_MAX} characters at most")
+
+
+@routes.get("/v1/internal/ui/search-catalog", DATACENTER, *CONSISTENCY, _TEXT, _TOO_LONG)
+async def search_catalog(request: ApiRequest) -> PlacesObject:
+    """Find nodes, services and instances by a text from an alert.
+
+    The text is the id of a node, instance or check, an address with or without a port, a URL, a
+    host name, a DNS name of a service or node, a tag, or metadata as `VALUE` or `KEY=VALUE`. Case
+    does not matter. Returns the 12 best matches: whole ids and addresses come first, parts last.
+    """
+    if len(text := _TEXT.text_of(request)) > PASTED_LENGTH_MAX:
+        raise _TOO_LONG.error()
+    request.declare([*subjects.of_service(""), *subjects.of_node("")])
+    found = (
+        await request.agent.read(CatalogSearch(text=text, limit=PLACES), request.options)
+    ).value
+    shown = [
+        PlaceObject.of(place, exact=place.rank <= Rank.ON_HOST)
+        for place in found.places
+        if request.subjects is None or request.subjects.allows(_subjects(place))
+    ]
+    return PlacesObject(shown, found.more)
+
+
+def _subjects(place: Place) -> list[subjects.Subject]:
+    return [*subjects.of_node(place.node), *subjects.of_service(place.service)]

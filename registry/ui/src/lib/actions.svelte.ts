@@ -6,6 +6,8 @@ export interface Action {
   title: string;
   icon: IconName;
   run: () => void;
+  /** Why the token may not take it (`access/guard.ts`). */
+  denial?: string;
 }
 
 export const actions = $state<{ list: Action[] }>({ list: [] });

@@ -1,8 +1,10 @@
 <script lang="ts">
   import { Command, Dialog } from "bits-ui";
+  import { explainDenial, writeDenial } from "../lib/access/guard";
   import { actions } from "../lib/actions.svelte";
   import { get } from "../lib/api";
   import { favourites, recent } from "../lib/favourites.svelte";
+  import { addressOf, findPlaces, type Place, type Places } from "../lib/places";
   import { router } from "../lib/router.svelte";
   import { words } from "../lib/words";
   import { pages } from "../pages";
@@ -13,7 +15,7 @@
   const t = words(
     {
       title: "Search or jump to",
-      hint: "A service, key, node, page or action",
+      hint: "A name, ID, address, tag, key or action",
       recent: "Recent",
       favourites: "Favourites",
       actions: "On this page",
@@ -22,10 +24,22 @@
       keys: "Keys",
       pages: "Pages",
       nothing: "Nothing found",
+      exact: "Exact matches",
+      similar: "IDs, addresses and labels",
+      instance: "{id} of {service} on {node}",
+      id: "ID {value}",
+      check: "Check {value}",
+      address: "Address {value}",
+      name: "Host or DNS name",
+      tag: "Tag {value}",
+      meta: "Metadata {value}",
+      searching: "Searching…",
+      more: "There are more matches. Enter more of the text to narrow them down.",
+      failed: "IDs and addresses could not be searched: {problem}",
     },
     {
       title: "搜索或跳转",
-      hint: "服务、键、节点、页面或操作",
+      hint: "名称、ID、地址、标签、键或操作",
       recent: "最近访问",
       favourites: "收藏",
       actions: "当前页面",
@@ -34,14 +48,27 @@
       keys: "键",
       pages: "页面",
       nothing: "没有结果",
+      exact: "完全匹配",
+      similar: "ID、地址和标签",
+      instance: "{node} 上 {service} 的 {id}",
+      id: "ID {value}",
+      check: "检查 {value}",
+      address: "地址 {value}",
+      name: "主机名或 DNS 名称",
+      tag: "标签 {value}",
+      meta: "元数据 {value}",
+      searching: "正在搜索…",
+      more: "还有更多结果。请输入更完整的文本以缩小范围。",
+      failed: "无法搜索 ID 和地址：{problem}",
     },
   );
 
   interface Entry {
     id: string;
     title: string;
-    /** The matching part of a key's value. */
+    /** What matches, such as a part of a key's value. */
     excerpt?: string | null;
+    denial?: string;
     icon: IconName;
     run: () => void;
   }
@@ -57,11 +84,16 @@
 
   const SHOWN_MAX = 8;
   const SEARCH_PAUSE_MS = 80;
+  /** Longer, because each search of the catalog scans it. */
+  const CATALOG_PAUSE_MS = 200;
 
   let text = $state("");
   let services = $state.raw<string[]>([]);
   let nodes = $state.raw<string[]>([]);
   let keys = $state.raw<Found[]>([]);
+  let datacenters: string[] = [];
+  let catalog = $state.raw<Places>();
+  let status = $state("");
 
   /** After a choice, the focus goes to the new page instead of the previous element. */
   let hasChosen = false;
@@ -74,6 +106,7 @@
     // If these requests fail, the palette still offers pages and recent items.
     get<Record<string, string[]>>("/v1/catalog/services").then(({ value }) => (services = Object.keys(value)), () => {});
     get<{ Node: string }[]>("/v1/catalog/nodes").then(({ value }) => (nodes = value.map((each) => each.Node)), () => {});
+    get<string[]>("/v1/catalog/datacenters").then(({ value }) => (datacenters = value), () => {});
   });
 
   $effect(() => {
@@ -95,6 +128,28 @@
     };
   });
 
+  $effect(() => {
+    const wanted = text.trim();
+    // Enter must not open a match of the previous text.
+    catalog = undefined;
+    status = "";
+    if (!open || wanted.length < 2) return;
+    status = t("searching");
+    const abort = new AbortController();
+    const timer = setTimeout(async () => {
+      try {
+        catalog = await findPlaces(wanted, datacenters, abort.signal);
+        status = catalog.More ? t("more") : "";
+      } catch (problem) {
+        if (!abort.signal.aborted) status = t("failed", { problem: (problem as Error).message });
+      }
+    }, CATALOG_PAUSE_MS);
+    return () => {
+      clearTimeout(timer);
+      abort.abort();
+    };
+  });
+
   const open_ = (address: string) => () => router.go(address);
 
   function named(names: string[], page: string, icon: IconName, wanted: string): Entry[] {
@@ -109,7 +164,12 @@
     const fits = (entry: { title: string }) => entry.title.toLowerCase().includes(wanted);
     const places = (list: { address: string; title: string }[], icon: IconName, name: string) =>
       list.filter(fits).map((each) => ({ id: `${name}:${each.address}`, title: each.title, icon, run: open_(each.address) }));
+    // The name of a service or node stays the first choice, also if instances have it as their ID.
+    const isName = [...services, ...nodes].some((name) => name.toLowerCase() === wanted);
+    const matches = (catalog?.Found ?? []).filter((each) => each.Service || each.Node.toLowerCase() !== wanted);
+    const isFirst = (each: Place) => each.Exact && !isName;
     const all: Group[] = [
+      { title: t("exact"), entries: matches.filter(isFirst).map(matched) },
       { title: t("recent"), entries: places(recent.list, "history", "recent") },
       { title: t("favourites"), entries: places(favourites.list, "star", "favourite") },
       { title: t("actions"), entries: actions.list.filter(fits).map((each) => ({ ...each, id: `action:${each.title}` })) },
@@ -117,16 +177,29 @@
       { title: t("keys"), entries: keys.map(found) },
       { title: t("nodes"), entries: wanted ? named(nodes, "nodes", "nodes", wanted) : [] },
       { title: t("pages"), entries: pages().filter(fits).map((each) => ({ id: `page:${each.id}`, title: each.title, icon: each.icon, run: open_(router.to(each.id)) })) },
+      { title: t("similar"), entries: matches.filter((each) => !isFirst(each)).map(matched) },
     ];
     return all.filter((group) => group.entries.length);
   });
 
+  /** Matches arrive one group at a time, and Enter opens the best one. */
+  const firstId = $derived(groups[0]?.entries[0]?.id ?? "");
+  let selected = $derived(firstId);
+
+  function matched(place: Place): Entry {
+    const { Node, Service, ServiceID, Field, Value } = place;
+    const address = addressOf(place, catalog?.datacenter ?? "");
+    const title = ServiceID ? t("instance", { id: ServiceID, service: Service, node: Node }) : Service || Node;
+    return { id: address, title, excerpt: t(Field, { value: Value }), icon: Service ? "services" : "nodes", run: open_(address) };
+  }
+
   function found({ Key, Excerpt }: Found): Entry {
-    const address = router.to("kv", Key.endsWith("/") ? Key : `${Key}/edit`);
+    const address = router.to("kv", Key.endsWith("/") || writeDenial("key", Key) ? Key : `${Key}/edit`);
     return { id: `kv/${Key}`, title: Key, excerpt: Excerpt, icon: "kv", run: open_(address) };
   }
 
   function run(entry: Entry): void {
+    if (entry.denial) return explainDenial(entry.denial);
     hasChosen = true;
     open = false;
     entry.run();
@@ -137,18 +210,22 @@
   <Dialog.Portal>
     <Dialog.Overlay class="dialog-shade" />
     <Dialog.Content class="dialog palette" aria-label={t("title")} onCloseAutoFocus={(event) => hasChosen && event.preventDefault()}>
-      <Command.Root shouldFilter={false} loop label={t("title")}>
+      <Command.Root shouldFilter={false} bind:value={selected} loop label={t("title")}>
         <div class="ask"><Icon name="search" /><Command.Input bind:value={text} placeholder={t("hint")} /></div>
         <Command.List>
           <Command.Viewport>
-            {#if !groups.length}<p class="nothing">{t("nothing")}</p>{/if}
+            {#if !groups.length && !status}<p class="nothing">{t("nothing")}</p>{/if}
             {#each groups as group (group.title)}
               <Command.Group value={group.title}>
                 <Command.GroupHeading>{group.title}</Command.GroupHeading>
                 <Command.GroupItems>
                   {#each group.entries as entry (entry.id)}
                     <Command.Item value={entry.id} onSelect={() => run(entry)}>
-                      <Icon name={entry.icon} size={16} /><span class="cut">{entry.title}{#if entry.excerpt}<small class="cut">{entry.excerpt}</small>{/if}</span>
+                      <Icon name={entry.denial ? "shield" : entry.icon} size={16} />
+                      <span class={["cut", entry.denial && "faint"]}>
+                        {entry.title}
+                        {#if entry.denial}<small class="denial">{entry.denial}</small>{:else if entry.excerpt}<small class="cut">{entry.excerpt}</small>{/if}
+                      </span>
                     </Command.Item>
                   {/each}
                 </Command.GroupItems>
@@ -156,6 +233,7 @@
             {/each}
           </Command.Viewport>
         </Command.List>
+        <p class="status faint small" role="status">{status}</p>
       </Command.Root>
     </Dialog.Content>
   </Dialog.Portal>
@@ -170,5 +248,7 @@
   :global(.palette [data-command-item]) { display: flex; align-items: center; gap: 0.65rem; padding: 0.45rem 0.6rem; border-radius: 7px; cursor: pointer; }
   :global(.palette [data-command-item][data-selected]) { background: var(--accent-bg); color: var(--accent); }
   small { display: block; color: var(--faint); font-family: var(--mono); }
+  .denial { font-family: inherit; white-space: normal; }
+  .status:not(:empty) { padding: 0.5rem 1rem 0.7rem; }
   .nothing { padding: 2rem; text-align: center; color: var(--faint); }
 </style>

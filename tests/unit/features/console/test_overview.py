@@ -8,10 +8,11 @@ from typing import Any
 
 from registry.http.server import HttpServer
 from registry.server.autopilot import AutopilotReport, ServerHealth
-from registry.server.peers.calls import AutopilotCall
+from registry.server.peers.calls import AutopilotCall, ReplicationHistoryCall
 from registry.state.topics import kv_topic
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
+from support.servers import cluster_of
 from support.state import newest_replica
 from support.waiting import until
 
@@ -63,6 +64,19 @@ async def test_requests_that_wait_for_a_lock_are_counted(serve: Any) -> None:
             assert (await client.get(path)).json() == [{"Key": "busy", "Count": 2}]
             await client.put(f"/v1/kv/busy?release={session}")
         assert (await client.get(path)).json() == []
+
+
+async def test_each_server_answers_with_the_samples_of_the_leader() -> None:
+    async with cluster_of(2) as cluster:
+        leader = (await cluster.leader()).server
+        await until(lambda: bool(leader.autopilot.replication_history()))
+        first = leader.autopilot.replication_history()[0]
+        for member in cluster.members:
+            found = (await member.server.ask(ReplicationHistoryCall()))[0]
+            assert (found.commit_index, found.lag_entries) == (
+                first.commit_index,
+                first.lag_entries,
+            )
 
 
 async def test_replication_progress_of_each_server(serve: Any) -> None:

@@ -31,3 +31,17 @@ async def test_names_and_values_are_found(client: httpx.AsyncClient) -> None:
 async def test_invalid_requests(client: httpx.AsyncClient, query: str, text: str) -> None:
     answer = await client.get(f"/v1/internal/ui/search?text=a&{query}")
     assert (answer.status_code, answer.text) == (400, text)
+
+
+async def test_an_address_finds_its_instance(client: httpx.AsyncClient) -> None:
+    service = {"ID": "web-1", "Service": "web", "Port": 80}
+    await client.put(
+        "/v1/catalog/register", json={"Node": "n1", "Address": "10.0.0.1", "Service": service}
+    )
+    found = (await client.get("/v1/internal/ui/search-catalog?text=10.0.0.1:80&stale")).json()
+    assert found["Found"][0] == {
+        "Node": "n1", "Service": "web", "ServiceID": "web-1",
+        "Field": "address", "Value": "10.0.0.1:80", "Exact": True,
+    }  # fmt: skip
+    answer = await client.get("/v1/internal/ui/search-catalog", params={"text": "a" * 2049})
+    assert answer.status_code == 400

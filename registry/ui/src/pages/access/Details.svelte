@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { router } from "../../lib/router.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Icon from "../../parts/Icon.svelte";
@@ -6,7 +7,7 @@
   import Code from "../kv/Code.svelte";
   import Facts from "./Facts.svelte";
   import Form from "./Form.svelte";
-  import { isBuiltIn, isOwn, mayWrite, read, remove, titleOf, type AclObject, type Kind } from "./objects";
+  import { isBuiltIn, isOwn, read, remove, titleOf, type AclObject, type Kind } from "./objects";
   import Rights from "./Rights.svelte";
   import { t } from "./words";
 
@@ -39,12 +40,10 @@
 <div class="row">
   <h1>{titleOf(listed)}</h1>
   {#if isBuiltIn(listed)}<span class="pill">{t("builtIn")}</span>{/if}
-  {#if !mayWrite()}
-    <span class="faint push">{t("readOnly")}</span>
-  {:else if !isEditing}
+  {#if !isEditing}
     <span class="row push">
-      {#if !isBuiltIn(listed) && !isOwn(listed)}<button class="button danger" onclick={() => (isDeleting = true)}>{t("delete")}</button>{/if}
-      <button class="button main" onclick={() => router.filter("edit", "1")}><Icon name="edit" size={16} />{t("edit")}</button>
+      {#if !isBuiltIn(listed) && !isOwn(listed)}<button class="button danger" {@attach guard(writeDenial("acl"))} onclick={() => (isDeleting = true)}>{t("delete")}</button>{/if}
+      <button class="button main" {@attach guard(writeDenial("acl"))} onclick={() => router.filter("edit", "1")}><Icon name="edit" size={16} />{t("edit")}</button>
     </span>
   {/if}
 </div>

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { router } from "../../lib/router.svelte";
   import { attempt } from "../../lib/toasts.svelte";
   import Ago from "../../parts/Ago.svelte";
@@ -24,7 +25,7 @@
     <dt>{t("secret")}</dt>
     <dd class="row">
       {#if secret}<code>{secret}</code><Copy text={secret} />{/if}
-      <button class="button" onclick={toggle}><Icon name="eye" size={16} />{t(secret ? "hide" : "show")}</button>
+      <button class="button" {@attach guard(writeDenial("acl"))} onclick={toggle}><Icon name="eye" size={16} />{t(secret ? "hide" : "show")}</button>
     </dd>
   {/if}
   {#each ["description", "datacenters", "services", "nodes", "templates", "method", "scope"] as const as name}

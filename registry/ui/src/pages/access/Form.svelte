@@ -1,5 +1,6 @@
 <script lang="ts">
   import { untrack } from "svelte";
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { router } from "../../lib/router.svelte";
   import { say } from "../../lib/toasts.svelte";
   import Dialog from "../../parts/Dialog.svelte";
@@ -86,7 +87,7 @@
   {/if}
   <div class="row">
     <button type="button" class="button push" onclick={() => leave(id)}>{t("cancel")}</button>
-    <button class="button main" disabled={!isChanged}>{t("review")}</button>
+    <button class="button main" disabled={!isChanged && !writeDenial("acl")} {@attach guard(writeDenial("acl"))}>{t("review")}</button>
   </div>
 </form>
 {#if kind === "policies" && fields.rules}<WhatIf subject={{ Rules: fields.rules }} />{/if}

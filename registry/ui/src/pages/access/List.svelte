@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { offer } from "../../lib/actions.svelte";
   import { searchable, textFilter } from "../../lib/filter";
   import { router } from "../../lib/router.svelte";
@@ -9,7 +10,7 @@
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import { fieldsOf } from "./fields";
-  import { idOf, isBuiltIn, isOwn, mayWrite, titleOf, type AclObject, type Kind } from "./objects";
+  import { idOf, isBuiltIn, isOwn, titleOf, type AclObject, type Kind } from "./objects";
   import { t } from "./words";
 
   const { kind, items }: { kind: Kind; items: AclObject[] | undefined } = $props();
@@ -26,15 +27,15 @@
   const shown = $derived(rows.filter((row) => fits(row.text)));
   const newUrl = $derived(router.to("access", `${kind}/new`));
 
-  offer(() => (mayWrite() ? [{ title: t(`${kind}New`), icon: "plus", run: () => router.go(newUrl) }] : []));
+  offer(() => [{ title: t(`${kind}New`), icon: "plus", run: () => router.go(newUrl), denial: writeDenial("acl") }]);
 </script>
 
 <div class="head">
   <h1>{t(kind)}</h1>
   {#if items}
-    <span class="faint">{t(mayWrite() ? `${kind}About` : "readOnly")}</span>
+    <span class="faint">{t(`${kind}About`)}</span>
     <TextFilter label={t("search")} />
-    {#if mayWrite()}<a class="button main" href={newUrl}><Icon name="plus" size={16} />{t(`${kind}New`)}</a>{/if}
+    <a class="button main" href={newUrl} {@attach guard(writeDenial("acl"))}><Icon name="plus" size={16} />{t(`${kind}New`)}</a>
   {/if}
 </div>
 {#if shown.length}

@@ -1,7 +1,6 @@
 /** Reads and writes tokens, policies and roles. One type describes all three. */
 
 import { identity } from "../../lib/access/identity.svelte";
-import { ownRights } from "../../lib/access/rights";
 import { get, path, send } from "../../lib/api";
 import { t } from "./words";
 
@@ -47,10 +46,6 @@ export const isOwn = (item: AclObject): boolean => idOf(item) === identity().tok
 
 /** The anonymous token and the two built-in policies cannot be deleted. */
 export const isBuiltIn = (item: AclObject): boolean => /^[0-]{35}[12]$/.test(idOf(item));
-
-/** True also if the rights are unknown: the server then decides. */
-export const mayWrite = (): boolean =>
-  ownRights()?.Rules.some((rule) => rule.Resource === "acl" && rule.Access === "write") ?? true;
 
 const urlOf = (kind: Kind, id: string) => path("/v1/acl", SINGULAR[kind], ...(id ? [id] : []));
 

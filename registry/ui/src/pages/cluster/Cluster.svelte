@@ -11,7 +11,7 @@
   import Members from "./Members.svelte";
   import Plot from "./Plot.svelte";
   import Servers from "./Servers.svelte";
-  import { lags, rates, type Cluster, type Sample } from "./servers";
+  import { lags, pastSamples, rates, sampleOf, type Cluster, type Sample } from "./servers";
   import { t } from "./words";
 
   /** The servers, their replication lag, and the gossip members. */
@@ -27,14 +27,20 @@
 
   const log = new Latest((signal) => askEngine({ signal }), SAMPLE_MS);
 
-  const samples = new Latest<Sample[]>(async (signal, before = []) => {
+  const latest = new Latest<{ cluster: Cluster; samples: Sample[] }>(async (signal, last) => {
     const { value } = await get<Cluster>("/v1/internal/ui/cluster", {}, { signal });
-    return [...before.slice(1 - SAMPLES_MAX), { atS: Date.now() / 1000, cluster: value }];
+    const sample = sampleOf(value);
+    // Without the right to the past, the plots start now.
+    const before = last?.samples ?? (await pastSamples(signal).catch(() => []));
+    // Two samples that are close together would give a false peak of the rate.
+    const older = before.filter((each) => each.atS < sample.atS - SAMPLE_MS / 2000);
+    return { cluster: value, samples: [...older.slice(1 - SAMPLES_MAX), sample] };
   }, SAMPLE_MS);
 
-  const cluster = $derived(samples.value?.at(-1)?.cluster);
+  const cluster = $derived(latest.value?.cluster);
+  const samples = $derived(latest.value?.samples ?? []);
   const followers = $derived(cluster?.Servers.filter((server) => !server.Leader) ?? []);
-  const times = $derived((samples.value ?? []).map((sample) => sample.atS));
+  const times = $derived(samples.map((sample) => sample.atS));
 </script>
 
 <div class="head"><h1>{t("title")}</h1></div>
@@ -46,9 +52,9 @@
     <Servers {cluster} isOnEngine={!!log.value} />
     <div class="columns">
       {#if followers.length}
-        <Plot title={t("lagPlot")} {times} lines={followers.map((server) => ({ name: server.Name, values: lags(samples.value ?? [], server.ID) }))} />
+        <Plot title={t("lagPlot")} {times} lines={followers.map((server) => ({ name: server.Name, values: lags(samples, server.ID) }))} />
       {/if}
-      <Plot title={t("ratePlot")} {times} lines={[{ name: "", values: rates(samples.value ?? []) }]} />
+      <Plot title={t("ratePlot")} {times} lines={[{ name: "", values: rates(samples) }]} />
     </div>
   {/if}
   {#if !isHome}

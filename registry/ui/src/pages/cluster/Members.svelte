@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { agent } from "../../lib/agent.svelte";
   import { path, send } from "../../lib/api";
   import { router } from "../../lib/router.svelte";
@@ -58,7 +59,7 @@
           <span class="role">{member.Tags["role"] === "consul" ? t("server") : t("client")}</span>
           <code class="tags cut faint" title={tagsOf(member).replaceAll("  ", "\n")}>{tagsOf(member)}</code>
           {#if status === "failed"}
-            <button class="button danger" onclick={() => ((leaver = member.Name), (isAsking = true))}>{t("leave")}</button>
+            <button class="button danger" {@attach guard(writeDenial("operator"))} onclick={() => ((leaver = member.Name), (isAsking = true))}>{t("leave")}</button>
           {/if}
         </div>
       {/snippet}

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { send } from "../../lib/api";
   import { collator } from "../../lib/shown";
   import { language } from "../../lib/words";
@@ -58,7 +59,7 @@
             <td class="number">{contact(server)}</td>
             <td class="number">
               {#if !server.Leader && server.Voter && server.Healthy}
-                <button class="button" onclick={() => ask(server)}>{t("lead")}</button>
+                <button class="button" {@attach guard(writeDenial("operator"))} onclick={() => ask(server)}>{t("lead")}</button>
               {/if}
             </td>
           </tr>

@@ -1,5 +1,6 @@
 /** The servers as `/v1/internal/ui/cluster` reports them. */
 
+import { get } from "../../lib/api";
 import type { Condition } from "../../lib/log";
 
 export interface Server {
@@ -25,10 +26,25 @@ export interface Cluster {
   Servers: Server[];
 }
 
-/** The state of the servers at one time. */
+/** The progress of the log at one time. `LagEntries` has the followers by ID. */
 export interface Sample {
   atS: number;
-  cluster: Cluster;
+  CommitIndex: number;
+  LagEntries: Record<string, number>;
+}
+
+export function sampleOf({ Servers }: Cluster): Sample {
+  return {
+    atS: Date.now() / 1000,
+    CommitIndex: Math.max(0, ...Servers.map((server) => server.CommitIndex)),
+    LagEntries: Object.fromEntries(Servers.filter((server) => !server.Leader).map((server) => [server.ID, server.LagEntries])),
+  };
+}
+
+/** Returns the samples that the leader has kept. */
+export async function pastSamples(signal: AbortSignal): Promise<Sample[]> {
+  const { value } = await get<(Omit<Sample, "atS"> & { AgeMs: number })[]>("/v1/internal/ui/cluster-history", {}, { signal });
+  return value.map(({ AgeMs, ...sample }) => ({ ...sample, atS: (Date.now() - AgeMs) / 1000 }));
 }
 
 /** How many servers may fail before writes stop. Raft needs a majority of the voters, an engine one. */
@@ -40,15 +56,14 @@ export function tolerance({ Servers }: Cluster, isOnEngine: boolean): number {
 
 /** Returns a server's lag in entries, for each sample. */
 export function lags(samples: readonly Sample[], id: string): (number | null)[] {
-  return samples.map((sample) => sample.cluster.Servers.find((server) => server.ID === id)?.LagEntries ?? null);
+  return samples.map((sample) => sample.LagEntries[id] ?? null);
 }
 
 /** Returns the changes per second between consecutive samples. */
 export function rates(samples: readonly Sample[]): (number | null)[] {
-  const highest = samples.map((sample) => Math.max(...sample.cluster.Servers.map((server) => server.CommitIndex)));
   return samples.map((sample, at) => {
     const before = samples[at - 1];
     if (!before) return null;
-    return Math.max(0, (highest[at]! - highest[at - 1]!) / (sample.atS - before.atS));
+    return Math.max(0, (sample.CommitIndex - before.CommitIndex) / (sample.atS - before.atS));
   });
 }

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { agent } from "../../lib/agent.svelte";
   import { request } from "../../lib/api";
   import { Latest } from "../../lib/connection.svelte";
@@ -47,7 +48,7 @@
   <h1>{t("title")}</h1>
   <span class="faint cut">{agent.node && t("about", { node: agent.node })}</span>
   <input class="push" type="search" placeholder={t("search")} aria-label={t("search")} value={text} oninput={(event) => router.filter("filter", event.currentTarget.value)} />
-  <button class="button main" onclick={() => (isFiring = true)}><Icon name="events" size={16} />{t("fire")}</button>
+  <button class="button main" {@attach guard(writeDenial("event", "", "some"))} onclick={() => (isFiring = true)}><Icon name="events" size={16} />{t("fire")}</button>
 </div>
 <div class="stack">
   <Denied />

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { path, send } from "../../lib/api";
   import { attempt } from "../../lib/toasts.svelte";
   import Dialog from "../../parts/Dialog.svelte";
@@ -33,7 +34,7 @@
   </form>
   {#snippet actions()}
     <button class="button" onclick={() => (open = false)}>{t("cancel")}</button>
-    <button class="button main" form="fire">{t("fireIt")}</button>
+    <button class="button main" form="fire" {@attach guard(name && writeDenial("event", name))}>{t("fireIt")}</button>
   {/snippet}
 </Dialog>
 

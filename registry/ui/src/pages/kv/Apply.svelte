@@ -1,5 +1,6 @@
 <script lang="ts">
   import { onDestroy, untrack } from "svelte";
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { words } from "../../lib/words";
   import Notice from "../../parts/Notice.svelte";
   import { kindOf, type Change, type Kind } from "./changes";
@@ -70,15 +71,25 @@
   const skipped = $derived(groups[1]!.list.length);
   const shown = $derived(groups.flatMap(({ kind, list }) => list.map(({ key }) => ({ kind, key }))));
 
+  const chosen = $derived(changes.filter((each) => overwrites || kindOf(each) !== "changed"));
+  /** The first missing right. It would stop the job halfway. */
+  const denial = $derived.by(() => {
+    for (const each of chosen) {
+      const isWritten = kindOf(each) === "new" || kindOf(each) === "changed";
+      const found = isWritten && (writeDenial("key", each.key) || (each.source && writeDenial("key", each.source.Key)));
+      if (found) return found;
+    }
+    return "";
+  });
+
   async function run(): Promise<void> {
-    const chosen = changes.filter((each) => overwrites || kindOf(each) !== "changed");
     const current = (job ??= new Job(chosen, reason));
     await current.run();
     written(null);
     if (current.isFinished && !current.refused.length && !current.kept.length) finished?.();
   }
 
-  if (untrack(() => !needsConfirmation && !overwritten && !skipped)) void run();
+  if (untrack(() => !needsConfirmation && !overwritten && !skipped && !denial)) void run();
   onDestroy(() => job?.stop());
 </script>
 
@@ -95,7 +106,8 @@
     {#if overwritten}
       <label class="row"><input type="checkbox" bind:checked={overwrites} />{t("overwrite", { n: overwritten })}</label>
     {/if}
-    <button class="button main" disabled={changes.length === skipped} onclick={run}>{action}</button>
+    {#if denial}<Notice kind="warn" icon="shield" title={denial} />{/if}
+    <button class="button main" disabled={changes.length === skipped} {@attach guard(denial)} onclick={run}>{action}</button>
   {:else}
     {#if job.total}
       <div class="row">

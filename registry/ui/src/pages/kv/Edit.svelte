@@ -1,5 +1,6 @@
 <script lang="ts">
   import { onDestroy, untrack } from "svelte";
+  import { explainDenial, guard, writeDenial } from "../../lib/access/guard";
   import { offer } from "../../lib/actions.svelte";
   import { agent } from "../../lib/agent.svelte";
   import { router } from "../../lib/router.svelte";
@@ -125,10 +126,13 @@
     text = JSON.stringify(JSON.parse(text), null, 2) + (text.endsWith("\n") ? "\n" : "");
   }
 
+  const denial = $derived(writeDenial("key", name));
+
   function onkeydown(event: KeyboardEvent): void {
     if (event.key.toLowerCase() !== "s" || !(event.ctrlKey || event.metaKey)) return;
     event.preventDefault();
-    isReviewed ||= isChanged || !entry;
+    if (denial) explainDenial(denial);
+    else isReviewed ||= isChanged || !entry;
   }
 
   function onbeforeunload(event: BeforeUnloadEvent): void {
@@ -137,7 +141,7 @@
   }
 
   offer(() => [
-    { title: own("review"), icon: "check", run: () => (isReviewed = true) },
+    { title: own("review"), icon: "check", run: () => (isReviewed = true), denial },
     { title: own("discard"), icon: "trash", run: finish },
   ]);
 </script>
@@ -158,6 +162,7 @@
     {#if savedText && !text}<button class="button" onclick={reveal}>{own("reveal")}</button>{/if}
   </Notice>
 {/if}
+{#if denial}<Notice kind="warn" icon="shield" title={denial} />{/if}
 {#if isFull}<Notice kind="warn" title={own("full")} />{/if}
 <section class="card">
   <header>
@@ -172,7 +177,7 @@
     <span class="row push">
       {#if isChanged}<button class="button bare" onclick={finish}>{own("discard")}</button>
       {:else}<button class="button bare" onclick={leave}>{own("back")}</button>{/if}
-      <button class="button main" disabled={(!isChanged && !!entry) || !/^\d+$/.test(flags)} onclick={() => (isReviewed = true)}>{own("review")}</button>
+      <button class="button main" disabled={!denial && ((!isChanged && !!entry) || !/^\d+$/.test(flags))} {@attach guard(denial)} onclick={() => (isReviewed = true)}>{own("review")}</button>
     </span>
   </header>
   <Code bind:this={code} {text} {format} label={own("value")} onEdit={(edited) => (text = edited)} onProblem={(found) => (problem = found)} />

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { SvelteMap } from "svelte/reactivity";
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { offer, type Action } from "../../lib/actions.svelte";
   import { router } from "../../lib/router.svelte";
   import { bytes } from "../../lib/shown";
@@ -100,12 +101,13 @@
     download(`${name.replace(/\/$/, "").replaceAll("/", "-") || "keys"}.json`, text);
   }
 
+  const ofFolder = $derived(writeDenial("key", name, "some"));
   const byIcon = $derived<Action[]>([
-    { title: own("import"), icon: "upload", run: () => (dialog = "import") },
+    { title: own("import"), icon: "upload", run: () => (dialog = "import"), denial: ofFolder },
     ...(names.length ? [{ title: own("export"), icon: "download", run: () => attempt(save) } satisfies Action] : []),
-    ...(name && names.length ? [{ title: t("delete"), icon: "trash", run: () => (dialog = "delete") } satisfies Action] : []),
+    ...(name && names.length ? [{ title: t("delete"), icon: "trash", run: () => (dialog = "delete"), denial: writeDenial("key", name, "all") } satisfies Action] : []),
   ]);
-  offer(() => [{ title: own("newKey"), icon: "plus", run: () => (dialog = "new") }, ...byIcon]);
+  offer(() => [{ title: own("newKey"), icon: "plus", run: () => (dialog = "new"), denial: ofFolder }, ...byIcon]);
 </script>
 
 <div class="top">
@@ -114,15 +116,15 @@
     <h1>{name ? lastPart(name) : t("title")}</h1>
     {#if name}<Favourite address={router.to("kv", name)} title={name} />{/if}
     <span class="row push">
-      {#each byIcon as { title, icon, run } (title)}
-        <button class="button bare square" aria-label={title} {title} onclick={run}><Icon name={icon} /></button>
+      {#each byIcon as { title, icon, run, denial } (title)}
+        <button class="button bare square" aria-label={title} {title} {@attach guard(denial)} onclick={run}><Icon name={icon} /></button>
       {/each}
       {#if name && names.length}
-        <button class="button" onclick={() => (dialog = "move")}>{own("rename")}</button>
-        <button class="button" onclick={() => (dialog = "copy")}>{own("copy")}</button>
+        <button class="button" {@attach guard(ofFolder)} onclick={() => (dialog = "move")}>{own("rename")}</button>
+        <button class="button" {@attach guard(writeDenial("key", "", "some"))} onclick={() => (dialog = "copy")}>{own("copy")}</button>
       {/if}
       {#if has("appconfig")}<button class="button" onclick={() => (dialog = "effective")}>{own("effective")}</button>{/if}
-      <button class="button main" onclick={() => (dialog = "new")}><Icon name="plus" size={16} />{own("newKey")}</button>
+      <button class="button main" {@attach guard(ofFolder)} onclick={() => (dialog = "new")}><Icon name="plus" size={16} />{own("newKey")}</button>
     </span>
   </div>
 </div>

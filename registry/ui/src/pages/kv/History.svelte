@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { words } from "../../lib/words";
   import Ago from "../../parts/Ago.svelte";
   import Confirm from "../../parts/Confirm.svelte";
@@ -109,7 +110,7 @@
           </select>
         </label>
         {#if version.Index !== index && !version.Deleted && !version.Secret}
-          <button class="button push" onclick={() => (isAsking = true)}>{own("restore")}</button>
+          <button class="button push" {@attach guard(writeDenial("key", name))} onclick={() => (isAsking = true)}>{own("restore")}</button>
         {/if}
       </header>
       {#if version.Secret || compared?.Secret}<p class="faint">{own("secret")}</p>

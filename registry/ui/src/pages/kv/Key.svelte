@@ -1,5 +1,6 @@
 <script lang="ts">
   import { onDestroy } from "svelte";
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { isDenied } from "../../lib/api";
   import { router } from "../../lib/router.svelte";
   import { words } from "../../lib/words";
@@ -96,7 +97,7 @@
     <div><Path {name} /><h1>{lastPart(name)}</h1></div>
     <Notice icon="kv" title={t("none", { name })}>
       <p>{new KeyDraft(name).read() ? t("draft") : t("noneAbout")}</p>
-      <button class="button" onclick={edit}>{t("create")}</button>
+      <button class="button" {@attach guard(writeDenial("key", name))} onclick={edit}>{t("create")}</button>
     </Notice>
     {#if has("history")}<History {name} index={0} />{/if}
   {/if}

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { untrack } from "svelte";
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { router } from "../../lib/router.svelte";
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
@@ -27,6 +28,7 @@
   );
 
   let name = $state(untrack(() => folder));
+  const isNamed = $derived(!!name && !name.endsWith("/"));
 
   function go(event: SubmitEvent): void {
     event.preventDefault();
@@ -42,7 +44,7 @@
   </form>
   {#snippet actions()}
     <button class="button" onclick={close}>{t("cancel")}</button>
-    <button class="button main" form="new-key" disabled={!name || name.endsWith("/")}>{own("next")}</button>
+    <button class="button main" form="new-key" {@attach guard(isNamed ? writeDenial("key", name) : "")} disabled={!isNamed}>{own("next")}</button>
   {/snippet}
 </Dialog>
 

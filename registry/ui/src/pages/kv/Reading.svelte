@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { offer, type Action } from "../../lib/actions.svelte";
   import { copy } from "../../lib/clipboard";
   import { router } from "../../lib/router.svelte";
@@ -64,6 +65,8 @@
   const isHidden = $derived(entry.Secret && !entry.Value);
   const isPast = $derived(has("history") && router.place.query.has("history"));
 
+  const ofKey = $derived(writeDenial("key", entry.Key));
+
   const save = () => download(lastPart(entry.Key), value);
   const copyValue = () => attempt(() => copy(text ?? ""), own("copied"));
   const showHistory = () => router.filter("history", isPast ? "" : "1");
@@ -71,15 +74,15 @@
   const actions = $derived<Action[]>([
     ...(text === null || isHidden ? [] : [{ title: own("copyValue"), icon: "copy", run: copyValue } satisfies Action]),
     ...(entry.Secret ? [] : [{ title: own("download"), icon: "download", run: save } satisfies Action]),
-    { title: own("upload"), icon: "upload", run: () => (dialog = "replace") },
-    { title: t("delete"), icon: "trash", run: () => (dialog = "delete") },
+    { title: own("upload"), icon: "upload", run: () => (dialog = "replace"), denial: ofKey },
+    { title: t("delete"), icon: "trash", run: () => (dialog = "delete"), denial: ofKey },
   ]);
   /** These actions have text labels, because their icons are not obvious. */
-  const named: Action[] = [
-    { title: own("rename"), icon: "next", run: () => (dialog = "move") },
-    { title: own("copy"), icon: "folder", run: () => (dialog = "copy") },
-  ];
-  offer(() => [{ title: own("edit"), icon: "edit", run: edit }, ...actions, ...named]);
+  const named = $derived<Action[]>([
+    { title: own("rename"), icon: "next", run: () => (dialog = "move"), denial: ofKey },
+    { title: own("copy"), icon: "folder", run: () => (dialog = "copy"), denial: writeDenial("key", "", "some") },
+  ]);
+  offer(() => [{ title: own("edit"), icon: "edit", run: edit, denial: ofKey }, ...actions, ...named]);
 </script>
 
 <div class="top">
@@ -88,14 +91,14 @@
     <h1>{lastPart(entry.Key)}</h1>
     <Favourite address={router.to("kv", entry.Key)} title={entry.Key} />
     <span class="row push">
-      {#each actions as { title, icon, run } (title)}
-        <button class="button bare square" aria-label={title} {title} onclick={run}><Icon name={icon} /></button>
+      {#each actions as { title, icon, run, denial } (title)}
+        <button class="button bare square" aria-label={title} {title} {@attach guard(denial)} onclick={run}><Icon name={icon} /></button>
       {/each}
-      {#each named as { title, run } (title)}<button class="button" onclick={run}>{title}</button>{/each}
+      {#each named as { title, run, denial } (title)}<button class="button" {@attach guard(denial)} onclick={run}>{title}</button>{/each}
       {#if has("history")}
         <button class="button" aria-pressed={isPast} onclick={showHistory}><Icon name="history" size={16} />{own("history")}</button>
       {/if}
-      {#if text !== null}<button class="button main" onclick={edit}><Icon name="edit" size={16} />{own("edit")}</button>{/if}
+      {#if text !== null}<button class="button main" {@attach guard(ofKey)} onclick={edit}><Icon name="edit" size={16} />{own("edit")}</button>{/if}
     </span>
   </div>
 </div>

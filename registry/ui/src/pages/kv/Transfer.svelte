@@ -1,5 +1,6 @@
 <script lang="ts">
   import { untrack } from "svelte";
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { router } from "../../lib/router.svelte";
   import { attempt } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
@@ -55,6 +56,8 @@
     return isFolder(target) ? own("folder") : "";
   });
 
+  const denial = $derived(problem ? "" : writeDenial("key", target, isFolder(name) ? "some" : "name"));
+
   async function plan(): Promise<void> {
     const entries = isFolder(name) ? await readBelow(name) : [await read(name)].filter((each) => each !== null);
     if (!entries.length) throw new Error(own("gone", { name }));
@@ -89,8 +92,8 @@
     <form class="stack" {onsubmit}>
       <label>{own("to")}<input class="mono" bind:value={wanted} required spellcheck="false" autocapitalize="off" /></label>
       <label>{t("reason")}<input bind:value={reason} maxlength="1000" placeholder={t("reasonHint")} /></label>
-      <p class="faint small">{problem || own(isMove ? "moveAbout" : "copyAbout")}</p>
-      <button class="button main" disabled={!!problem || isReading}>{own(isMove ? "goMove" : "goCopy")}</button>
+      <p class="faint small">{problem || denial || own(isMove ? "moveAbout" : "copyAbout")}</p>
+      <button class="button main" disabled={!!problem || isReading} {@attach guard(denial)}>{own(isMove ? "goMove" : "goCopy")}</button>
     </form>
   {/if}
 </Dialog>

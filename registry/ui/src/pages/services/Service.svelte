@@ -48,7 +48,9 @@
     return rows.filter((row) => fits(row.text));
   });
   const health = $derived(router.place.query.get("health"));
-  const shown = $derived(fitting.filter((row) => !health || row.health === health));
+  /** The instance that a search has found. */
+  const only = $derived(router.place.query.get("instance"));
+  const shown = $derived(fitting.filter((row) => (!health || row.health === health) && (!only || row.id.toLowerCase() === only.toLowerCase())));
   const open = $derived(router.place.query.getAll("open"));
 
   let task = $state.raw<Task | null>(null);
@@ -93,6 +95,9 @@
       <HealthFilter healths={fitting.map((row) => row.health)} />
       <TextFilter label={t("searchInstances")} />
     </div>
+    {#if only && shown.length < rows.length}
+      <p class="row faint">{t("only", { id: only })}<button class="button" onclick={() => router.filter("instance", "")}>{t("showAll", { n: rows.length })}</button></p>
+    {/if}
     {#if shown.length}
       <div class="card">
         <LongList items={shown} id={(row) => row.id} label={t("instances")} rowPx={58} isOpen={(row) => open.includes(row.id)}>

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { guard, writeDenial } from "../../lib/access/guard";
   import { path, send } from "../../lib/api";
   import { router } from "../../lib/router.svelte";
   import { changedAt } from "../../lib/times";
@@ -54,7 +55,7 @@
     <dd><code>{session.ID}</code></dd>
   </dl>
   {#snippet actions()}
-    <button class="button danger" onclick={() => (isEnding = true)}><Icon name="trash" size={16} />{t("end")}</button>
+    <button class="button danger" {@attach guard(writeDenial("session", session.Node))} onclick={() => (isEnding = true)}><Icon name="trash" size={16} />{t("end")}</button>
   {/snippet}
 </Dialog>
 <Confirm bind:open={isEnding} title={t("ask", { name: nameOf(session) })} action={t("end")} done={t("ended")} run={end}>

@@ -1,8 +1,11 @@
 /** Removal and maintenance of nodes and instances, with their explanations. */
 
+import { writeDenial } from "../../lib/access/guard";
 import type { Action } from "../../lib/actions.svelte";
+import { agent } from "../../lib/agent.svelte";
 import { send } from "../../lib/api";
 import { agentOf, healthOf, isOfServers, maintenance, type Check, type Service } from "../../lib/catalog";
+import { router } from "../../lib/router.svelte";
 import type { IconName } from "../Icon.svelte";
 import { originsOf } from "./origins";
 import { t } from "./words";
@@ -34,6 +37,18 @@ export function tasksFor(subject: Subject): Task[] {
 export const nameOf = ({ node, service }: Subject): string => service?.ID ?? node;
 
 const hasAgent = ({ checks }: Subject) => agentOf(checks) !== "none";
+
+/** Returns the right that the token lacks for a task, or "". */
+export function denialOf(task: Task): string {
+  const ofNode = writeDenial("node", task.node);
+  if (task.service) {
+    // Without an agent, the right to the node is enough to remove anything on it.
+    const isRemoval = task.what !== "begin" && !hasAgent(task);
+    return isRemoval && !ofNode ? "" : writeDenial("service", task.service.Service);
+  }
+  const leavesGossip = task.what === "remove" && hasAgent(task) && router.place.datacenter === agent.datacenter;
+  return ofNode || (leavesGossip ? writeDenial("operator") : "");
+}
 
 const values = (task: Task) => ({
   id: nameOf(task),
@@ -76,5 +91,6 @@ export function actionsFor(subject: Subject, ask: (task: Task) => void): Action[
     title: `${t(task.what)}: ${nameOf(task)}${task.service ? ` (${task.node})` : ""}`,
     icon: ICONS[task.what],
     run: () => ask(task),
+    denial: denialOf(task),
   }));
 }
