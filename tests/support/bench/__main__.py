@@ -136,7 +136,9 @@ def _measure(options: argparse.Namespace) -> Results:
             closing(Fleet(ours, bench)) as our_fleet,
             closing(Fleet(timeline.without_timeline(ours), bench)) as other_fleet,
         ):
-            results.timeline |= run_scene(timeline.SCENE, more, our_fleet, other_fleet, profiles)
+            for name, row in run_scene(timeline.SCENE, more, our_fleet, other_fleet, profiles):
+                results.timeline[name] = row
+                _write(results, options.out)
         if results.timeline:
             print("", tables.timeline_text(results.timeline), sep="\n")
         if scale.NAME in rounds:

@@ -21,7 +21,7 @@ from support.bench.sides import Side
 ROUNDS_MIN = 5
 
 #: Odd, so that each check gets the two statuses in turn.
-_INSTANCES = 5001
+_INSTANCES = 1001
 
 
 def without_timeline(program: Program) -> Program:

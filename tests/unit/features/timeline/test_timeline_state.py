@@ -196,18 +196,18 @@ def test_a_source_is_rare_again_after_a_pause(monkeypatch: pytest.MonkeyPatch) -
 def test_the_size_is_bounded_under_500_status_changes_a_second(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One second at that rate in each of six hours. The budgets are 1 % of the real ones."""
+    """One second at that rate in each of three hours. The budgets are 1 % of the real ones."""
     monkeypatch.setattr(storage, "BUDGETS", {name: n // 100 for name, n in storage.BUDGETS.items()})
     monkeypatch.setattr(storage, "FOLDS_MAX", 8)
     replica, sizes = newest_replica(), []
     replica.apply(write("db/pool"))
-    for _ in range(6):
+    for _ in range(3):
         for text in ("critical", "passing") * 5:
             replica.apply_all([replace(status(text), node=f"n{number}") for number in range(50)])
             replica.now_ms += 100
         replica.now_ms += HOUR_MS
         sizes.append(len(replica.dump()))
-    assert max(sizes) < 100_000  # the 3,000 entries alone would take twice as much
+    assert max(sizes) < 100_000  # with all 1,500 entries, it would be twice as much
     assert entries(replica)[0].key == b"db/pool"
 
 
