@@ -18,6 +18,13 @@ PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 SERF_CHECK_ID = "serfHealth"
 #: The servers' own service; the leader maintains it in the catalog.
 SERVERS_SERVICE_ID = "consul"
+#: The ids of the checks that stand for maintenance.
+NODE_MAINTENANCE_ID = "_node_maintenance"
+SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
+
+
+def is_maintenance_id(check_id: str) -> bool:
+    return check_id == NODE_MAINTENANCE_ID or check_id.startswith(SERVICE_MAINTENANCE_PREFIX)
 
 
 class Locality(msgspec.Struct, frozen=True, gc=False):

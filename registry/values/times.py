@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Final
 
 #: Go's text for a time that is not set.
@@ -10,6 +10,11 @@ NO_TIME: Final = "0001-01-01T00:00:00Z"
 
 #: The last millisecond of the year 9999.
 _LAST_MS: Final = 253_402_300_799_999
+
+
+def time_of(time_ms: int) -> datetime:
+    """Return the time in UTC, limited to the years 1970 to 9999."""
+    return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=min(max(time_ms, 0), _LAST_MS))
 
 
 def time_text(time_ms: int, zone_s: int = 0, rest_ns: int = 0, *, digits_min: int = 0) -> str:

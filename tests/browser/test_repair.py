@@ -65,12 +65,12 @@ def test_maintenance_can_be_started_and_ended(page: Page, register: Callable[...
     instance.get_by_role("button", name="Start maintenance").click()
     page.get_by_role("textbox", name="Reason").fill("new disk")
     page.get_by_role("dialog").get_by_role("button", name="Start maintenance").click()
-    expect(instance).to_contain_text("Critical")
+    expect(instance.locator(".badge").first).to_have_text("Maintenance")
     expect(instance).to_contain_text("new disk")
 
     instance.get_by_role("button", name="End maintenance").click()
     page.get_by_role("dialog").get_by_role("button", name="End maintenance").click()
-    expect(instance).not_to_contain_text("Critical")
+    expect(instance).not_to_contain_text("Maintenance")
 
 
 def test_an_instance_is_removed_from_the_catalog_and_its_agent(

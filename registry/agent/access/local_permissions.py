@@ -7,14 +7,14 @@ by all clients, so a registration also needs the permission for each record that
 from __future__ import annotations
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permission, Permissions
-from registry.agent.local.maintenance import is_maintenance_id, maintenance_id
+from registry.agent.local.maintenance import maintenance_id
 from registry.agent.local.preparing import service_checks
 from registry.agent.local.records import LocalCheck
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import Decision, PermissionDenied, Rejected
 from registry.values.acl import HIDDEN
-from registry.values.catalog import SERF_CHECK_ID
+from registry.values.catalog import SERF_CHECK_ID, is_maintenance_id
 from registry.values.quote import quote
 
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from registry.config.definitions import CheckDefinition
+from registry.values.catalog import NODE_MAINTENANCE_ID, SERVICE_MAINTENANCE_PREFIX
 
 #: The type of these checks.
 MAINTENANCE = "maintenance"
-NODE_MAINTENANCE_ID = "_node_maintenance"
-SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
 
 DEFAULT_REASON = (
     "Maintenance mode is enabled for this {}, but no reason was provided. "
@@ -29,7 +28,3 @@ def maintenance_check(service_id: str, reason: str) -> CheckDefinition:
         service_id=service_id,
         status="critical",
     )
-
-
-def is_maintenance_id(check_id: str) -> bool:
-    return check_id == NODE_MAINTENANCE_ID or check_id.startswith(SERVICE_MAINTENANCE_PREFIX)

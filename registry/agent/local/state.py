@@ -24,7 +24,6 @@ from registry.agent.local.change_queue import ChangeQueue, LocalChange
 from registry.agent.local.check_states import CheckState, CheckStates
 from registry.agent.local.maintenance import (
     MAINTENANCE,
-    is_maintenance_id,
     maintenance_check,
     maintenance_id,
 )
@@ -63,7 +62,7 @@ from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult
 from registry.redaction import redact_urls
 from registry.state.topics import TopicHub, Waiter
-from registry.values.catalog import CRITICAL, PASSING, Check, fold
+from registry.values.catalog import CRITICAL, PASSING, Check, fold, is_maintenance_id
 from registry.values.durations import SECOND
 from registry.values.limits import shortened
 from registry.values.quote import quote

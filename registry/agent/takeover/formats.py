@@ -14,7 +14,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
-from registry.agent.local.maintenance import MAINTENANCE, is_maintenance_id, maintenance_check
+from registry.agent.local.maintenance import MAINTENANCE, maintenance_check
 from registry.agent.local.persistence import StoredCheck, StoredService
 from registry.agent.local.preparing import complete_service, stand_in
 from registry.agent.local.records import UNUSABLE
@@ -25,6 +25,7 @@ from registry.config.definitions import CheckDefinition
 from registry.errors import ConfigError
 from registry.hooks import CheckType
 from registry.values.absent_features import is_absent, is_empty
+from registry.values.catalog import is_maintenance_id
 
 #: Consul's folders. It had managed proxies until 1.5.
 SERVICES, CHECKS, STATES, PROXIES = "services", "checks", "checks/state", "proxies"

@@ -5,10 +5,8 @@ from __future__ import annotations
 from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as
 from registry.cli.output import print_json
 from registry.client import key_path
+from registry.values.catalog import is_maintenance_id
 from registry.values.goflags import Flag, switch
-
-NODE_CHECK = "_node_maintenance"
-SERVICE_CHECK_PREFIX = "_service_maintenance:"
 
 
 @command(
@@ -66,7 +64,7 @@ def _show(call: Invocation) -> None:
     found = [
         {"Node": node, "ServiceID": check["ServiceID"], "Reason": check["Notes"]}
         for check_id, check in sorted(checks.items())
-        if check_id == NODE_CHECK or check_id.startswith(SERVICE_CHECK_PREFIX)
+        if is_maintenance_id(check_id)
     ]
     if call.wants_json:
         print_json(found)

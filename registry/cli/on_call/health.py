@@ -6,9 +6,10 @@ from collections.abc import Sequence
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import capacity, screen
-from registry.cli.on_call.capacity import STYLES, InstanceState, ServiceState
+from registry.cli.on_call.capacity import STYLES, capacity_text, check_text, service_row
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.errors import closest_name, did_you_mean
+from registry.values.capacity import InstanceState, ServiceState
 
 
 @command("health [options] [SERVICE]", FORMAT, flags_anywhere=True)
@@ -40,7 +41,7 @@ def health(call: Invocation) -> int:
         if name:
             _print_instances(services[0], instances)
         else:
-            screen.say_table([each.row() for each in services])
+            screen.say_table(list(map(service_row, services)))
         reader.warn_of_limits()
     return OUTAGE if name and not services[0].healthy else exit_status(services)
 
@@ -68,13 +69,13 @@ def no_instances_text(reader: Reader, name: str) -> str:
 
 
 def _print_instances(service: ServiceState, instances: Sequence[InstanceState]) -> None:
-    screen.say(f"{service.name}: {service.capacity()}", screen.BOLD)
+    screen.say(f"{service.name}: {capacity_text(service)}", screen.BOLD)
     rows = []
     for each in instances:
         notable = [check for check in each.checks if check.is_notable]
         cells = [each.id, each.node, each.address, each.status, screen.since(each.since)]
-        rows.append((STYLES[each.status], [*cells, notable[0].describe() if notable else ""]))
+        rows.append((STYLES[each.status], [*cells, check_text(notable[0]) if notable else ""]))
         for check in notable[1:]:
-            cells = ["", "", "", check.status, screen.since(check.since), check.describe()]
+            cells = ["", "", "", check.status, screen.since(check.since), check_text(check)]
             rows.append((STYLES[check.status], cells))
     screen.say_table(rows, "  ")

@@ -11,8 +11,9 @@ from datetime import datetime
 from typing import Any
 
 from registry.cli.commands.cluster import STATUS_NAMES
-from registry.cli.on_call.capacity import Fact, Histories
+from registry.cli.on_call.capacity import Histories
 from registry.cli.on_call.reading import Reader
+from registry.values.capacity import Fact
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID
 
 ALIVE, UNHEALTHY, UNKNOWN = "alive", "unhealthy", "unknown"

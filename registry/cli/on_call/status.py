@@ -10,11 +10,12 @@ import msgspec
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.on_call import capacity, screen
-from registry.cli.on_call.capacity import MAINTENANCE, CheckState, Fact, Histories, ServiceState
+from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
 from registry.cli.on_call.health import exit_status, no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
 from registry.client import ApiError
+from registry.values.capacity import CheckState, Fact, ServiceState, Triage, deciding_first, triage
 from registry.values.certificate_expiry import Expiry
 from registry.values.goflags import switch
 
@@ -30,7 +31,7 @@ class Certificate(Fact, frozen=True):
     text: str
 
 
-class Report(Fact, frozen=True):
+class Report(Triage, frozen=True):
     """`leader` is a name or an address, and "" if there is none. `problems` are those of the
     servers, with the next step. `services` is the number of all; None if they cannot be read.
     """
@@ -39,11 +40,7 @@ class Report(Fact, frozen=True):
     servers: list[ServerState]
     problems: list[str]
     services: int | None
-    failing_services: list[ServiceState]
-    failing_nodes: list[CheckState]
     certificates: list[Certificate]
-    services_in_maintenance: list[ServiceState]
-    nodes_in_maintenance: list[CheckState]
 
     def exit_status(self) -> int:
         of_services = exit_status(self.failing_services)
@@ -63,8 +60,9 @@ class Report(Fact, frozen=True):
 )
 def status(call: Invocation) -> int:
     """Shows the agent's datacenter on one screen: the leader and the servers, failing services by
-    their lost capacity, failing nodes, certificates that expire, and planned maintenance. Without
-    a leader, it shows stale data and says so. It judges only what the token may read.
+    their lost capacity, failing nodes, certificates that expire, planned maintenance, and what has
+    recovered in the last hour. Without a leader, it shows stale data and says so. It judges only
+    what the token may read.
 
     The exit status is 0 if nothing fails; maintenance is no failure. It is 2 for an outage: there
     is no leader, a service has no healthy instance, or a certificate has expired. It is 3 for other
@@ -88,27 +86,22 @@ def _read_report(reader: Reader) -> Report:
         reader.find_leader()
     servers = read_servers(reader, histories)
     return Report(
+        **msgspec.structs.asdict(triage(services or (), nodes)),
         leader=next((each.title for each in servers if each.leader), reader.leader),
         servers=servers,
         problems=_engine_problems(reader) + _server_problems(reader, servers),
         services=None if services is None else len(services),
-        failing_services=[each for each in services or () if each.is_failing],
-        failing_nodes=[each for each in nodes if each.status != MAINTENANCE],
         certificates=_read_certificates(reader),
-        services_in_maintenance=[
-            each for each in services or () if each.maintenance and not each.is_failing
-        ],
-        nodes_in_maintenance=[each for each in nodes if each.status == MAINTENANCE],
     )
 
 
 def _read_catalog(reader: Reader) -> tuple[list[ServiceState] | None, list[CheckState], Histories]:
-    """Return the services, and the deciding check of each node that does not pass."""
+    """Return the services, and the deciding check of each node."""
     if reader.failure:
         return None, [], {}
     try:
         entries = capacity.read_instances(reader)
-        of_nodes = {"filter": 'ServiceID == "" and Status != "passing"'}
+        of_nodes = {"filter": 'ServiceID == ""'}
         checks = reader.get("/v1/health/state/any", of_nodes).json() or ()
     except ApiError as error:
         if not error.is_transient:
@@ -122,8 +115,7 @@ def _read_catalog(reader: Reader) -> tuple[list[ServiceState] | None, list[Check
     by_node = defaultdict(list)
     for check in checks:
         by_node[check["Node"]].append(capacity.check_state(check, histories))
-    nodes = [capacity.deciding_first(each)[0] for each in by_node.values()]
-    nodes.sort(key=lambda each: (capacity.URGENCY[each.status], each.node))
+    nodes = [deciding_first(each)[0] for each in by_node.values()]
     services = capacity.service_states(capacity.instance_states(entries, histories))
     return None if is_hidden else services, nodes, histories
 
@@ -183,12 +175,18 @@ def _print_report(report: Report, rows_max: int | None) -> None:
         (screen.RED if each.has_expired else screen.YELLOW, [each.text])
         for each in report.certificates
     ]
+    recovered = [_recovery_row(each.node, each) for each in report.recovered_nodes] + [
+        _recovery_row(each.name, each.recovery)
+        for each in report.recovered_services
+        if each.recovery
+    ]
     for title, rows in (
-        ("Failing services", [each.row() for each in report.failing_services]),
+        ("Failing services", list(map(service_row, report.failing_services))),
         ("Failing nodes", list(map(_node_row, report.failing_nodes))),
         ("Certificates", certificates),
         ("Nodes in maintenance", list(map(_node_row, report.nodes_in_maintenance))),
-        ("Services in maintenance", [each.row() for each in report.services_in_maintenance]),
+        ("Services in maintenance", list(map(service_row, report.services_in_maintenance))),
+        ("Recovered in the last hour", recovered),
     ):
         _print_section(title, rows, rows_max)
 
@@ -210,8 +208,13 @@ def _print_servers(servers: Sequence[ServerState]) -> None:
 
 
 def _node_row(check: CheckState) -> _Row:
-    cells = [check.node, check.status, screen.since(check.since), check.describe()]
+    cells = [check.node, check.status, screen.since(check.since), check_text(check)]
     return capacity.STYLES[check.status], cells
+
+
+def _recovery_row(name: str, check: CheckState) -> _Row:
+    downtime = f"was critical for {screen.span(check.downtime_s)} in the last day"
+    return "", [name, screen.since(check.since), f"{check.node}: {check_title(check)} {downtime}"]
 
 
 def _print_section(title: str, rows: Sequence[_Row], rows_max: int | None) -> None:

@@ -10,10 +10,11 @@ import msgspec
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import capacity, screen
-from registry.cli.on_call.capacity import MAINTENANCE, Fact, Histories, InstanceState
+from registry.cli.on_call.capacity import Histories, check_text
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.client import ApiError, key_path
+from registry.values.capacity import MAINTENANCE, Fact, InstanceState
 from registry.values.catalog import PASSING
 from registry.values.goflags import Flag
 
@@ -150,6 +151,6 @@ def _print(rows: Sequence[Explanation], dns: Any, query: str) -> None:
         ]
         for check in instance.checks:
             if check.is_notable:
-                text = ", ".join(filter(None, (screen.since(check.since), check.describe())))
+                text = ", ".join(filter(None, (screen.since(check.since), check_text(check))))
                 lines.append((capacity.STYLES[check.status], [check.status, text]))
         screen.say_table(lines, "  ")

@@ -7,6 +7,7 @@ The UI itself is in `registry/ui`. It also uses the ordinary API and `/v1/stream
     endpoints/      what the UI requests beyond the API
     state/          the tables, commands and queries of these endpoints
     action_runner   on each agent: executes what operators requested in the UI of another one
+    health_cache    on each server: the health of all services and nodes, with its history
     search_cache    on each server: the text of the keys, while users search it
     summary_cache   on each server: the summaries of all services
 

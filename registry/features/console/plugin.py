@@ -27,21 +27,22 @@ def registry_state(schema: Schema) -> None:
     from registry.features.console.state import (
         agent_actions,
         catalog_search,
-        flapping,
+        health,
         overview,
         search,
         times,
     )
 
-    schema.add(agent_actions, catalog_search, flapping, overview, search, times)
+    schema.add(agent_actions, catalog_search, health, overview, search, times)
 
 
 @hookimpl
 def registry_query_caches(config: AgentConfig, machine: StateMachine) -> Iterator[QueryCache]:
+    from registry.features.console.health_cache import NodeHealthCache, ServiceHealthCache
     from registry.features.console.search_cache import SearchCache
     from registry.features.console.summary_cache import SummaryCache
 
-    yield SearchCache(machine)
+    yield from (SearchCache(machine), ServiceHealthCache(machine), NodeHealthCache(machine))
     # A development agent starts empty.
     yield SummaryCache(machine, warms_up=config.ui_config.enabled and not config.dev_mode)
 
@@ -58,10 +59,17 @@ def registry_sync_steps(
 @hookimpl
 def registry_endpoints(agent: AgentFacade) -> Iterator[Routes]:
     from registry.features.console import panels
-    from registry.features.console.endpoints import actions, catalog, leader, overview, search
+    from registry.features.console.endpoints import (
+        actions,
+        catalog,
+        health,
+        leader,
+        overview,
+        search,
+    )
 
     yield from (actions.routes, catalog.routes, overview.routes, search.routes, panels.routes)
-    yield leader.routes
+    yield from (health.routes, leader.routes)
     if serves_ui(agent.config):
         yield panels.pages_of(agent.config)
     agent.plugins.ui_panels()  # load the panels now instead of during the first page request

@@ -9,12 +9,11 @@ import dns.exception
 import dns.name
 from dns.rdatatype import RdataType
 
-from registry.agent.local.maintenance import is_maintenance_id
 from registry.features.dns import records
 from registry.features.dns.names import Lookup, LookupKind, domain_name, labels_of, parse, zone_of
 from registry.features.dns.rules import Rules
 from registry.state.catalog.lookup import has_tags
-from registry.values.catalog import CRITICAL, InstanceHealth
+from registry.values.catalog import CRITICAL, InstanceHealth, is_maintenance_id
 
 _HOST_LABEL = re.compile(r"[A-Za-z0-9-]+")
 

@@ -104,6 +104,8 @@ class CheckHistoryObject(View, frozen=True, omit_defaults=True):
     flapping: bool
     since: str = ""
     availability: float | None = None
+    downtime_s: int = 0
+    recovered: bool = False
 
 
 _time_text = partial(time_text, digits_min=3)
@@ -277,11 +279,15 @@ async def feed(request: ApiRequest, after: int | None) -> AsyncIterator[tuple[in
 
 
 def _history_view(record: CheckRecord) -> CheckHistoryObject:
+    past = record.past
     return CheckHistoryObject.of(
         record,
         service=record.service_name,
-        flapping=record.is_flapping,
-        since="" if record.since_ms is None else _time_text(record.since_ms),
+        flapping=past.flapping,
+        since=_time_text(round(past.since.timestamp() * 1000)) if past.since else "",
+        availability=past.availability,
+        downtime_s=past.downtime_s,
+        recovered=past.recovered,
     )
 
 
@@ -289,8 +295,9 @@ def _history_view(record: CheckRecord) -> CheckHistoryObject:
 async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
     """List checks with the time of their last change of status, and their availability.
 
-    `Availability` is the share of the last day in which the check was not critical. `Changes`
-    counts those of the last hour, up to 50. `Flapping` means four changes or more in ten minutes.
+    `Availability` is the share of the last day in which the check was not critical, and
+    `DowntimeS` the rest. `Changes` counts those of the last hour, up to 50. `Flapping` means four
+    changes or more in ten minutes, and `Recovered` that it passes again since less than an hour.
     The checks of a service include those of its nodes. It never blocks.
     """
     service, node, state = _SERVICE.of(request), _NODE.of(request), _STATE.of(request) or ""

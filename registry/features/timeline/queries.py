@@ -30,6 +30,7 @@ from registry.state.level import HISTORY_LEVEL, state_level
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR
+from registry.values.capacity import CheckPast
 from registry.values.catalog import Check
 
 FIRST: Final[Position] = (0, 0)
@@ -155,17 +156,15 @@ def _may_read(permissions: Permissions, entry: Entry) -> bool:
 
 
 class CheckRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """A check with its history. `since_ms` and `availability` are None if it has none yet."""
+    """A check with its history."""
 
     node: str
     check_id: str
     service_id: str
     service_name: str
     status: str
-    since_ms: int | None
-    availability: float | None
+    past: CheckPast
     changes: int  # in the last hour
-    is_flapping: bool
 
 
 class CheckRecords(Listing, tag="timeline-checks", frozen=True, kw_only=True):
@@ -217,10 +216,8 @@ class CheckRecords(Listing, tag="timeline-checks", frozen=True, kw_only=True):
             service_id=check.service_id,
             service_name=check.service_name,
             status=check.status,
-            since_ms=history.since_ms if history else None,
-            availability=history.availability(check.status, now_ms) if history else None,
+            past=history.past(check.status, now_ms) if history else CheckPast(),
             changes=len(history.changes_within(HOUR_MS, now_ms)) if history else 0,
-            is_flapping=bool(history and history.is_flapping(now_ms)),
         )
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from registry.agent.local.maintenance import is_maintenance_id
 from registry.features.timeline.storage import Author, Entry, Source, Writer
 from registry.state.access import servers_only
 from registry.state.acl.tables import find_token
@@ -17,7 +16,7 @@ from registry.state.catalog.records import fold, get_node
 from registry.state.kv import KvEntry
 from registry.state.level import HISTORY_LEVEL, has_level
 from registry.state.sessions import find_session
-from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service
+from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service, is_maintenance_id
 from registry.values.session import Session
 
 #: Longer outputs and keys are cut, in characters and bytes. Other texts are cut at half of this.

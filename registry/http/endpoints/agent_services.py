@@ -21,7 +21,6 @@ from msgspec import UNSET, UnsetType
 from registry.acl.filtering import FilteringPermissions
 from registry.agent.access.local_permissions import LocalPermissions
 from registry.agent.access.revocation import until_permissions_change
-from registry.agent.local.maintenance import is_maintenance_id
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
 from registry.config.definition_bodies import transformed
@@ -63,7 +62,7 @@ from registry.http.schemas.definition_schemas import service_schema
 from registry.http.schemas.mesh_settings import proxy_view
 from registry.http.schemas.views import View
 from registry.http.targets import blocking_ms
-from registry.values.catalog import CRITICAL, PASSING, WARNING, fold
+from registry.values.catalog import CRITICAL, PASSING, WARNING, fold, is_maintenance_id
 from registry.values.limits import printable
 from registry.values.watch_views import NO_DEFINITION
 

@@ -1,7 +1,6 @@
 """The history of each check: since when it has its status, its downtime, and its last changes.
 
     catalog.check-history   node, check id -> CheckHistory
-    catalog.flapping        node, check id -> Pointer      it was flapping at its last change
 
 A history has a bounded size and is deleted with its check. A check from before `HISTORY_LEVEL` gets
 one when its status changes.
@@ -9,17 +8,19 @@ one when its status changes.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
 from typing import Final
 
 import msgspec
 
 from registry.state.base import Transaction
-from registry.state.catalog.records import Pointer, fold, get_check
+from registry.state.catalog.records import Pointer, fold
 from registry.state.level import HISTORY_LEVEL, has_level
 from registry.state.tables import Table
 from registry.storage.store import Reader
-from registry.values.catalog import CRITICAL, Check
+from registry.values.capacity import CheckPast
+from registry.values.catalog import CRITICAL, PASSING, Check
+from registry.values.times import time_of
 
 HOUR_MS: Final = 3_600_000
 #: Availability covers the current hour and this many before it.
@@ -49,12 +50,21 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
         last = self.changes_ms[-FLAPPING_CHANGES_MIN:]
         return len(last) == FLAPPING_CHANGES_MIN and last[0] > now_ms - FLAPPING_WINDOW_MS
 
-    def availability(self, status: str, now_ms: int) -> float:
-        """The share of the last day in which a check that now has `status` was not critical."""
+    def past(self, status: str, now_ms: int) -> CheckPast:
+        """The past of a check that has `status` at `now_ms`."""
         known_ms = now_ms - max(self.first_ms, (now_ms // HOUR_MS - _HOURS) * HOUR_MS)
-        if known_ms <= 0:
-            return float(status != CRITICAL)
-        return max(0.0, 1 - sum(self._downtime(status, now_ms).values()) / known_ms)
+        down_ms = sum(self._downtime(status, now_ms).values())
+        # A new check is critical until its first result. That change is no recovery.
+        has_failed = down_ms > 0 and len(self.changes_ms) > 1
+        return CheckPast(
+            since=time_of(self.since_ms),
+            availability=(
+                max(0.0, 1 - down_ms / known_ms) if known_ms > 0 else float(status != CRITICAL)
+            ),
+            downtime_s=math.ceil(down_ms / 1000),
+            flapping=self.is_flapping(now_ms),
+            recovered=status == PASSING and has_failed and self.since_ms > now_ms - HOUR_MS,
+        )
 
     def ended(self, status: str, now_ms: int) -> CheckHistory:
         """The history after a change from `status` to another."""
@@ -73,6 +83,7 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
 
 
 _HISTORIES: Final = Table("catalog.check-history", CheckHistory)
+#: No longer written or read. Stores and snapshots may still have rows.
 _FLAPPING: Final = Table("catalog.flapping", Pointer)
 
 
@@ -80,11 +91,9 @@ def history_of(reader: Reader, check: Check) -> CheckHistory | None:
     return _HISTORIES.get(reader, fold(check.node), fold(check.check_id))
 
 
-def flapping_checks(reader: Reader, now_ms: int) -> Iterator[tuple[Check, CheckHistory]]:
-    for pointer in _FLAPPING.scan(reader):
-        check = get_check(reader, pointer.node, pointer.id)
-        if check and (history := history_of(reader, check)) and history.is_flapping(now_ms):
-            yield check, history
+def past_of(reader: Reader, check: Check, now_ms: int) -> CheckPast:
+    history = history_of(reader, check)
+    return history.past(check.status, now_ms) if history else CheckPast()
 
 
 def after_command(tx: Transaction) -> None:
@@ -105,10 +114,4 @@ def _update(tx: Transaction, old: Check | None, new: Check | None) -> None:
         _HISTORIES.put(tx, CheckHistory(now_ms, now_ms), *key)
     elif old.status != new.status:
         before = _HISTORIES.get(tx, *key) or CheckHistory(now_ms, now_ms)
-        history = before.ended(old.status, now_ms)
-        _HISTORIES.put(tx, history, *key)
-        was_flapping = before.is_flapping(before.since_ms)
-        if history.is_flapping(now_ms) and not was_flapping:
-            _FLAPPING.put(tx, Pointer(*key), *key)
-        elif was_flapping and not history.is_flapping(now_ms):
-            _FLAPPING.delete(tx, *key)
+        _HISTORIES.put(tx, before.ended(old.status, now_ms), *key)

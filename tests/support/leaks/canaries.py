@@ -85,7 +85,7 @@ _REGISTRATION = {
     "NodeMeta": {"m": "<node_meta>"},
     "Service": {"Service": "<service>", "ID": "<instance>", "Tags": ["<tag>"]},
     "Checks": [
-        {"Name": "<node_check>", "Status": "passing"},
+        {"Name": "<node_check>", "Status": "warning"},
         {"Name": "<check>", "Status": "warning", "ServiceID": "<instance>", "Output": "<output>"},
     ],
 }

@@ -148,6 +148,19 @@ def test_status_ranks_by_lost_capacity_and_keeps_maintenance_apart(run: RunComma
     assert (facts["FailingServices"][0]["Healthy"], facts["Stale"]) == (0, False)
 
 
+def test_status_and_the_web_ui_agree(run: RunCommand, site: Site) -> None:
+    def without_durations(value: Any) -> Any:
+        if isinstance(value, dict):
+            names = value.keys() - {"Availability", "DowntimeS"}
+            return {name: without_durations(value[name]) for name in names}
+        return list(map(without_durations, value)) if isinstance(value, list) else value
+
+    facts = json.loads(run("status", "-format=json").out)
+    shown = site.root.get("/v1/internal/ui/health/triage").json()
+    assert len(shown["FailingServices"]) == 4
+    assert without_durations(shown) == without_durations({name: facts[name] for name in shown})
+
+
 @pytest.mark.parametrize(
     ("words", "status"),
     [([], 2), (["payments"], 2), (["batch"], 2), (["API"], 3), (["cache"], 3), (["secret"], 0)],

@@ -23,7 +23,7 @@ import pytest
 from registry.features.acl.state import explaining, legacy, login, policies, tokens
 from registry.features.console.state.agent_actions import ActionsOfNode
 from registry.features.console.state.catalog_search import CatalogSearch
-from registry.features.console.state.flapping import FlappingChecks
+from registry.features.console.state.health import NodeStates, ServiceStates
 from registry.features.console.state.overview import KvCount, LockWaits
 from registry.features.console.state.search import KvSearch
 from registry.features.console.state.times import ChangeTimes
@@ -211,7 +211,8 @@ NEVER_BLOCKING = {
     ChangedAfter,
     ChangeTimes,
     CheckRecords,
-    FlappingChecks,
+    NodeStates,
+    ServiceStates,
     LockWaits,
 }
 #: Queries without an index. They do not block.

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from typing import TypedDict
 
 import msgspec
 from msgspec import UnsetType
 
 from registry import __version__
-from registry.features.console.state.flapping import FlappingChecks
 from registry.features.console.state.overview import COUNTED_MAX, KvCount, LockWaits
 from registry.features.console.state.times import ChangeTimes
 from registry.http import subjects
@@ -43,17 +41,7 @@ _KEY_PLUGINS = {"history", "appconfig"}
 _SESSION = Parameter("session", "The ID of the session.")
 
 
-class FlappingObject(View, frozen=True):
-    node: str
-    check_id: str
-    name: str
-    service_name: str
-    changes: int
-    since_ms: int
-
-
 class OverviewObject(View, frozen=True):
-    flapping: list[FlappingObject]
     waits_for_restart: tuple[str, ...]
 
 
@@ -181,18 +169,15 @@ async def lock_waits(request: ApiRequest) -> ApiResponse:
 async def overview(request: ApiRequest) -> OverviewObject:
     """List problems that no other page shows.
 
-    `Flapping`: checks whose status has changed four times or more in the last ten minutes.
     `WaitsForRestart`: settings that have changed in this agent's configuration files since it
     started, and that need a restart.
     """
-    request.declare(subjects.of_paths("/v1/health/state/any"))
-    query = FlappingChecks(now_ms=time.time_ns() // 1_000_000)
-    found = await request.agent.read(query, request.options)
+    request.declare(subjects.of_paths("/v1/agent/self"))
     agent = request.agent
     pending = agent.pending_restart
     if pending and not (await agent.permissions()).allows("agent", agent.node_name, "read"):
         pending = ()
-    return OverviewObject(list(map(FlappingObject.of, found.value)), pending)
+    return OverviewObject(pending)
 
 
 _OTHER_DATACENTER = ErrorResponse(400, "Bad request: ask an agent of that datacenter")

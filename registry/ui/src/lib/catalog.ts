@@ -45,14 +45,19 @@ export interface Node {
   Checks: Check[];
 }
 
-const GOSSIP_CHECK = "serfHealth";
+export const GOSSIP_CHECK = "serfHealth";
 const NODE_MAINTENANCE = "_node_maintenance";
 const SERVICE_MAINTENANCE = "_service_maintenance:";
 const SEGMENT = "consul-network-segment";
 const REPORTED_VERSION = "consul-version";
 const SERVER_SERVICE = "consul";
 
-export const healthOf = (checks: readonly Check[]): Health => worst(checks.map((each) => each.Status));
+export const isMaintenance = ({ CheckID, Status }: Check): boolean =>
+  Status === "critical" && (CheckID === NODE_MAINTENANCE || CheckID.startsWith(SERVICE_MAINTENANCE));
+
+/** Maintenance is no failure, whatever the other checks say. */
+export const healthOf = (checks: readonly Check[]): Health =>
+  checks.some(isMaintenance) ? "maintenance" : worst(checks.map((each) => each.Status));
 
 /** Returns the node's gossip check, or undefined if the node has no agent. */
 export const gossip = (checks: readonly Check[]): Check | undefined =>

@@ -2,15 +2,15 @@
 
 import { words } from "./words";
 
-export type Health = "critical" | "warning" | "passing" | "none";
+export type Health = "critical" | "warning" | "maintenance" | "passing" | "none";
 
 const t = words(
-  { critical: "Critical", warning: "Warning", passing: "Passing", none: "No checks" },
-  { critical: "严重", warning: "警告", passing: "正常", none: "无检查" },
+  { critical: "Critical", warning: "Warning", maintenance: "Maintenance", passing: "Passing", none: "No checks" },
+  { critical: "严重", warning: "警告", maintenance: "维护中", passing: "正常", none: "无检查" },
 );
 
 /** Worst first. */
-export const HEALTHS: readonly Health[] = ["critical", "warning", "passing", "none"];
+export const HEALTHS: readonly Health[] = ["critical", "warning", "maintenance", "passing", "none"];
 
 export const healthName = (health: Health): string => t(health);
 

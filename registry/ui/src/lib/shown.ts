@@ -26,6 +26,16 @@ export function ago(time: number | Date, now = Date.now()): string {
   return "";
 }
 
+/** "11 minutes": a whole number of the largest unit that fits twice. */
+export function duration(seconds: number): string {
+  let value = Math.max(0, seconds);
+  for (const [size, unit] of STEPS) {
+    if (value < 2 * size) return Math.floor(value).toLocaleString(language, { style: "unit", unit, unitDisplay: "long" });
+    value /= size;
+  }
+  return "";
+}
+
 export function bytes(count: number): string {
   if (count < 1024) return `${count.toLocaleString(language)} B`;
   const power = Math.min(Math.floor(Math.log2(count) / 10), 4);

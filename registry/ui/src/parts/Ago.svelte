@@ -11,14 +11,17 @@
 </script>
 
 <script lang="ts">
-  import { ago } from "../lib/shown";
+  import { ago, duration } from "../lib/shown";
   import { changedAt } from "../lib/times";
-  import { language } from "../lib/words";
+  import { language, words } from "../lib/words";
 
-  /** How long ago something changed: by its `ModifyIndex`, or at a time. Nothing if unknown. */
-  const { index = 0, at = changedAt(index) }: { index?: number; at?: Date | null } = $props();
+  /** How long ago something changed: by its `ModifyIndex`, or at a time. Nothing if unknown.
+   * With `isLasting`, how long the state since then has lasted. */
+  const { index = 0, at = changedAt(index), isLasting = false }: { index?: number; at?: Date | null; isLasting?: boolean } = $props();
 
-  const text = $derived((ticks(), at && ago(at)));
+  const t = words({ lasting: "for {time}" }, { lasting: "已持续 {time}" });
+  const lasting = (since: Date) => t("lasting", { time: duration((Date.now() - Number(since)) / 1000) });
+  const text = $derived((ticks(), at && (isLasting ? lasting(at) : ago(at))));
 </script>
 
 {#if at}<time datetime={at.toISOString()} title={at.toLocaleString(language)}>{text}</time>{/if}

@@ -20,5 +20,6 @@
   i { min-width: 0.4rem; background: var(--faint); }
   .critical { background: var(--bad); }
   .warning { background: var(--warn); }
+  .maintenance { background: var(--accent); }
   .passing { background: var(--good); }
 </style>

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from registry.agent.local.anti_entropy import HINT_INTERVAL_S, AntiEntropy
-from registry.agent.local.maintenance import NODE_MAINTENANCE_ID, SERVICE_MAINTENANCE_PREFIX
 from registry.agent.local.state import LocalState
 from registry.errors import StorageError
 from registry.features.console.action_runner import ActionRunner
@@ -26,6 +25,7 @@ from registry.features.console.state.agent_actions import (
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.queries import ServiceNodes
 from registry.testing.consensus import InstantBackend
+from registry.values.catalog import NODE_MAINTENANCE_ID, SERVICE_MAINTENANCE_PREFIX
 from support.local_agent import make_local, make_sync, running, service, ttl
 from support.manual_clock import ManualClock
 

@@ -13,7 +13,6 @@ from registry.state.topics import kv_topic
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
 from support.servers import cluster_of
-from support.state import newest_replica
 from support.waiting import until
 
 
@@ -27,22 +26,11 @@ async def test_times_show_when_a_key_was_changed(serve: Any) -> None:
     assert 0 <= time.time() * 1000 - ms < 60_000
 
 
-async def test_the_overview_has_flapping_checks_and_pending_restarts(serve: Any) -> None:
-    backend = InstantBackend(newest_replica().machine)
-    server: HttpServer = await serve(backend=backend, pending_restart=("ports.http",))
+async def test_the_overview_has_pending_restarts(serve: Any) -> None:
+    server: HttpServer = await serve(backend=InstantBackend(), pending_restart=("ports.http",))
     async with plain_client(f"http://127.0.0.1:{server.port}") as client:
-        for number in range(6):
-            status = ("passing", "critical")[number % 2]
-            check = {"Name": "Web", "CheckID": "web", "Status": status}
-            body = {"Node": "n", "Address": "10.0.0.1", "Check": check}
-            await client.put("/v1/catalog/register", json=body)
         found = (await client.get("/v1/internal/ui/overview")).json()
-    (flapping,) = found["Flapping"]
-    assert time.time() * 1000 - flapping.pop("SinceMs") < 60_000
-    assert flapping == {
-        "Node": "n", "CheckID": "web", "Name": "Web", "ServiceName": "", "Changes": 5,
-    }  # fmt: skip
-    assert found["WaitsForRestart"] == ["ports.http"]
+    assert found == {"WaitsForRestart": ["ports.http"]}
 
 
 async def test_requests_that_wait_for_a_lock_are_counted(serve: Any) -> None:

@@ -31,6 +31,7 @@ from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.storage.store import Store
 from registry.values.acl import ANONYMOUS_ACCESSOR, Token
 from registry.values.catalog import SERF_CHECK_ID, Check, Service
+from registry.values.times import time_of
 from support.state import Replica, newest_replica
 
 
@@ -91,7 +92,7 @@ def test_nothing_is_recorded_before_all_servers_have_the_level() -> None:
     replica.apply_all([write("a"), status("passing"), status("critical")])
     assert b"timeline" not in replica.dump()
     assert b"history" not in replica.dump()
-    assert replica.ask(CheckRecords(now_ms=replica.now_ms))[0].since_ms is None
+    assert replica.ask(CheckRecords(now_ms=replica.now_ms))[0].past.since is None
     assert not replica.ask(ReadTimeline()).is_recording
     assert actions(replica, RaiseLevel(to=HISTORY_LEVEL), write("b")) == ["key written"]
     assert replica.ask(ReadTimeline()).is_recording
@@ -282,7 +283,7 @@ def test_old_entries_are_removed_and_the_time_of_a_status_stays() -> None:
     replica.apply(write("a"))
     assert [each.kind for each in entries(replica)] == ["key"]
     (record,) = replica.ask(CheckRecords(now_ms=replica.now_ms))
-    assert (record.since_ms, record.availability, record.changes) == (began, 0.0, 0)
+    assert (record.past.since, record.past.availability, record.changes) == (time_of(began), 0.0, 0)
 
 
 def test_availability_is_the_share_of_the_last_day() -> None:
@@ -291,7 +292,7 @@ def test_availability_is_the_share_of_the_last_day() -> None:
         replica.apply(status(text))
         replica.now_ms += hours * HOUR_MS
     asked = (CheckRecords(now_ms=replica.now_ms + hours * HOUR_MS) for hours in (0, 24))
-    assert [replica.ask(query)[0].availability for query in asked] == [0.75, 1.0]
+    assert [replica.ask(query)[0].past.availability for query in asked] == [0.75, 1.0]
 
 
 def test_a_folded_folder_is_hidden_if_a_key_in_it_is() -> None:

@@ -91,6 +91,9 @@ URLS: dict[str, tuple[str, ...]] = {
 
 #: Endpoints that validate `?index=` but never block.
 NEVER_WAIT = {
+    "/v1/internal/ui/health/nodes",
+    "/v1/internal/ui/health/services",
+    "/v1/internal/ui/health/triage",
     "/v1/internal/ui/times",
     "/v1/operator/autopilot/configuration",
     "/v1/operator/autopilot/health",

@@ -1,15 +1,16 @@
 <script lang="ts">
+  import type { Histories } from "../../lib/capacity";
   import { agentOf, gossip, metaOf, type Node } from "../../lib/catalog";
   import { language } from "../../lib/words";
-  import Ago from "../../parts/Ago.svelte";
   import AgentState from "../../parts/catalog/AgentState.svelte";
   import Pairs from "../../parts/catalog/Pairs.svelte";
+  import Since from "../../parts/catalog/Since.svelte";
   import Copy from "../../parts/Copy.svelte";
   import { tripsToServers } from "./trips";
   import { t } from "./words";
 
   /** The properties of a node and its round-trip times. */
-  const { node }: { node: Node } = $props();
+  const { node, histories }: { node: Node; histories: Histories } = $props();
 
   const name = $derived(node.Node);
   const agent = $derived(agentOf(node.Checks));
@@ -23,7 +24,7 @@
     <dl>
       <dt>{t("address")}</dt><dd><Copy text={node.Address} label={node.Address} /></dd>
       <dt>{t("agent")}</dt>
-      <dd><AgentState {agent} /> {#if agent === "silent"}<span class="faint small"><Ago index={gossip(node.Checks)?.ModifyIndex ?? 0} /></span>{/if}</dd>
+      <dd><AgentState {agent} /> {#if agent === "silent"}<span class="faint small"><Since past={histories.ofCheck(gossip(node.Checks))} /></span>{/if}</dd>
       {#if node.ID}<dt>{t("id")}</dt><dd><Copy text={node.ID} label={node.ID} /></dd>{/if}
     </dl>
     {#if Object.keys(metaOf(node)).length}

@@ -1,11 +1,14 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { offer } from "../../lib/actions.svelte";
+  import { Histories } from "../../lib/capacity";
   import { healthOf, isServer, ownChecks, type Node } from "../../lib/catalog";
   import { router } from "../../lib/router.svelte";
+  import Availability from "../../parts/catalog/Availability.svelte";
   import CheckList from "../../parts/catalog/CheckList.svelte";
   import Repair from "../../parts/catalog/Repair.svelte";
   import { actionsFor, type Subject, type Task } from "../../parts/catalog/repair";
+  import Since from "../../parts/catalog/Since.svelte";
   import TaskButtons from "../../parts/catalog/TaskButtons.svelte";
   import Favourite from "../../parts/Favourite.svelte";
   import HealthBadge from "../../parts/HealthBadge.svelte";
@@ -23,11 +26,11 @@
 
   // The component is created again for each node.
   const topic = untrack(() => `node:${name}`);
-  const { found, sessions, locks } = followWithTimeline<{ found: Node; sessions: Session[]; locks: Locks }>({
-    found: topic,
-    sessions: "sessions",
-    locks: "locks",
-  });
+  const histories = new Histories({ node: untrack(() => name) });
+  const { found, sessions, locks } = followWithTimeline<{ found: Node; sessions: Session[]; locks: Locks }>(
+    { found: topic, sessions: "sessions", locks: "locks" },
+    { onConnect: histories.reload, onChange: (changed) => changed === topic && histories.reload() },
+  );
   const timeline = catalogFeed(() => ({ node: name }));
 
   const node = $derived(found.values[0]);
@@ -44,7 +47,10 @@
 <div class="head">
   <h1>{name}</h1>
   {#if node}
+    {@const past = histories.ofInstance(ownChecks(node))}
     <HealthBadge health={healthOf(ownChecks(node))} />
+    <span class="faint"><Since {past} /></span>
+    <Availability share={past.Availability} isLabelled />
     {#if isServer(node)}<span class="faint">{t("server")}</span>{/if}
   {/if}
   <Favourite address={router.to("nodes", name)} title={name} />
@@ -55,13 +61,13 @@
     <div class="stack">
       <section class="card">
         <header><h2>{t("checks")}</h2></header>
-        <div class="inside"><CheckList checks={ownChecks(node)} /></div>
+        <div class="inside"><CheckList checks={ownChecks(node)} {histories} /></div>
       </section>
-      <ServicesHere {node} />
+      <ServicesHere {node} {histories} />
       <Section feed={timeline} />
     </div>
     <div class="stack">
-      <About {node} />
+      <About {node} {histories} />
       <SessionsHere sessions={sessions.items.get(name.toLowerCase()) ?? []} locks={(id) => locks.items.get(id)} />
     </div>
   </div>

@@ -1,12 +1,17 @@
 <script lang="ts">
+  import { get } from "../../lib/api";
+  import type { CheckState } from "../../lib/capacity";
   import { agentOf, healthOf, metaOf, type Agent, type Node } from "../../lib/catalog";
   import { searchable, textFilter } from "../../lib/filter";
   import { HEALTHS, type Health } from "../../lib/health";
   import { chosenOrder, inOrder, type Column } from "../../lib/order";
+  import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
   import { follow } from "../../lib/stream.svelte";
   import AgentState from "../../parts/catalog/AgentState.svelte";
+  import Flapping from "../../parts/catalog/Flapping.svelte";
+  import Since from "../../parts/catalog/Since.svelte";
   import HealthBadge from "../../parts/HealthBadge.svelte";
   import HealthFilter from "../../parts/HealthFilter.svelte";
   import LongList from "../../parts/LongList.svelte";
@@ -34,7 +39,9 @@
     text: string;
   }
 
-  const { nodes } = follow<{ nodes: Summary }>({ nodes: "node-summaries" });
+  const notable = new Reloaded(() => get<CheckState[]>("/v1/internal/ui/health/nodes"));
+  const states = $derived(new Map(notable.value?.map((each) => [each.Node.toLowerCase(), each])));
+  const { nodes } = follow<{ nodes: Summary }>({ nodes: "node-summaries" }, { onConnect: notable.reload, onChange: notable.reload });
 
   function rowOf(node: Summary): Row {
     const meta = Object.entries(metaOf(node)).map(([name, value]) => `${name}=${value}`).join(" · ");
@@ -87,9 +94,10 @@
       </div>
       <LongList items={shown} id={(row) => row.node.Node} label={t("title")}>
         {#snippet row(row)}
+          {@const past = states.get(row.node.Node.toLowerCase())}
           <a class={["line", nodes.changed.has(row.node.Node.toLowerCase()) && "changed"]} href={router.to("nodes", row.node.Node)}>
-            <HealthBadge health={row.health} />
-            <span class="name"><strong class="cut">{row.node.Node}</strong>{#if row.isServer}<small>{t("server")}</small>{/if}</span>
+            <span class="health"><HealthBadge health={row.health} />{#if past?.Status === row.health}<span class="wide faint small"><Since {past} /></span>{/if}</span>
+            <span class="name"><strong class="cut">{row.node.Node}</strong>{#if row.isServer}<small>{t("server")}</small>{/if}<Flapping {past} /></span>
             <span class="wide mono cut">{row.node.Address}</span>
             <span class="wide faint small cut">{row.meta}</span>
             <span class="wide small"><AgentState agent={row.agent} /></span>
@@ -106,15 +114,15 @@
 </div>
 
 <style>
-  .line { display: grid; grid-template-columns: 7.5rem minmax(8rem, 1.2fr) minmax(0, 0.8fr) minmax(0, 1fr) 6.5rem 8rem; gap: 1rem; align-items: center; width: 100%; height: 100%; padding: 0 1rem; color: var(--text); }
+  .line { display: grid; grid-template-columns: 15rem minmax(8rem, 1.2fr) minmax(0, 0.8fr) minmax(0, 1fr) 6.5rem 8rem; gap: 1rem; align-items: center; width: 100%; height: 100%; padding: 0 1rem; color: var(--text); }
   .line:hover { text-decoration: none; }
   .titles { height: auto; border-bottom: 1px solid var(--line); }
   .title { color: var(--faint); font-weight: 600; font-size: 0.88em; }
-  .name { display: flex; gap: 0.6rem; align-items: center; min-width: 0; }
+  .name, .health { display: flex; gap: 0.6rem; align-items: center; min-width: 0; }
   .name small { padding: 0.02rem 0.45rem; border-radius: 5px; background: var(--accent-bg); color: var(--accent); font-weight: 600; }
   .failing { margin-right: 0.6rem; color: var(--bad); }
   @media (max-width: 60rem) {
-    .line { grid-template-columns: 6.2rem minmax(0, 1fr) max-content; gap: 0.6rem; padding: 0 0.75rem; }
+    .line { grid-template-columns: 7.2rem minmax(0, 1fr) max-content; gap: 0.6rem; padding: 0 0.75rem; }
     .wide { display: none; }
   }
 </style>

@@ -10,24 +10,35 @@
   import Servers from "./Servers.svelte";
   import { Now } from "./state.svelte";
   import TroubleList from "./TroubleList.svelte";
-  import { troubles } from "./troubles";
+  import { planned, recovered, troubles } from "./troubles";
   import { t } from "./words";
 
   /** Current problems and totals. */
   const now = new Now();
   const found = $derived(troubles(now));
+  const triage = $derived(now.triage.value);
+  const lists = $derived(
+    [
+      { title: t("troubles"), found, step: 25 },
+      { title: t("recovered"), found: triage ? recovered(triage) : [], step: 5 },
+      { title: t("planned"), found: triage ? planned(triage) : [], step: 5 },
+    ].filter((each) => each.found.length),
+  );
+  const paused = $derived(triage?.ServicesInMaintenance.filter((each) => !each.Healthy).length ?? 0);
   const isFiltered = $derived(["service", "node", "key"].some((each) => readable(each) !== "all"));
   const isEmpty = $derived(!isFiltered && now.summary !== null && now.summary.Services <= 1 && !now.summary.Keys);
 </script>
 
 <div class="stack">
-  <Headline {found} isPartial={isFiltered || now.areServersHidden} isKnown={now.isReady || found.length > 0} />
+  <Headline {found} {paused} isPartial={isFiltered || now.areServersHidden} isKnown={now.isReady || found.length > 0} />
   {#if now.summary}<Counts summary={now.summary} found={now.isReady ? found : null} />{/if}
   {#if isEmpty && !found.length}
     <div class="card"><Notice icon="services" title={t("firstSteps")}>{t("firstStepsAbout")}</Notice></div>
   {/if}
-  <div class={["parts", found.length > 0 && "troubled"]}>
-    {#if found.length}<TroubleList {found} />{/if}
+  <div class={["parts", lists.length > 0 && "troubled"]}>
+    {#if lists.length}
+      <div class="stack">{#each lists as list (list.title)}<TroubleList {...list} />{/each}</div>
+    {/if}
     <div class="side">
       {#if !isEmpty}<Recent />{/if}
       {#if now.servers}<Servers servers={now.servers} log={now.log} />{/if}

@@ -4,28 +4,31 @@
   import type { Trouble } from "./troubles";
   import { t } from "./words";
 
-  const { found }: { found: Trouble[] } = $props();
+  /** `step` rows are shown at first, and with each click for more. */
+  const { title, found, step = 25 }: { title: string; found: Trouble[]; step?: number } = $props();
 
-  /** The maximum number of checks shown per problem. */
+  /** The maximum number of lines shown per problem. */
   const LINES_MAX = 3;
-  const STEP = 25;
-  let shown = $state(STEP);
+  let steps = $state(1);
+  const shown = $derived(steps * step);
 </script>
 
-<section class="card">
-  <header><h2>{t("troubles")}</h2></header>
+<section class="card" aria-label={title}>
+  <header><h2>{title}</h2></header>
   <ul>
     {#each found.slice(0, shown) as trouble (trouble.id)}
       <li>
         <a href={trouble.address}>
           <span class={["sign", trouble.tone]}><Icon name={trouble.icon} size={16} /></span>
           <span class="what">
-            <span class="title"><strong>{trouble.title}</strong><span class={["about", trouble.tone]}>{trouble.about}</span></span>
+            <span class="title">
+              <strong>{trouble.title}</strong>
+              <span class={["about", trouble.tone]}>{trouble.about}</span>
+              {#each trouble.notes ?? [] as note (note)}<span class="faint small">{note}</span>{/each}
+              {#if trouble.since}<span class="push faint small"><Ago at={new Date(trouble.since)} isLasting={trouble.tone !== "passing"} /></span>{/if}
+            </span>
             {#each trouble.lines.slice(0, LINES_MAX) as line (line.id)}
-              <span class="line">
-                <span class="text">{#if line.name}<b>{line.name}</b>{/if}<span title={line.text}>{line.text}</span></span>
-                {#if line.index}<Ago index={line.index} />{/if}
-              </span>
+              <span class="line">{#if line.name}<b>{line.name}</b>{/if}<span title={line.text}>{line.text}</span></span>
             {/each}
             {#if trouble.lines.length > LINES_MAX}<span class="faint">{t("more", { n: trouble.lines.length - LINES_MAX })}</span>{/if}
           </span>
@@ -35,7 +38,7 @@
     {/each}
   </ul>
   {#if found.length > shown}
-    <button class="button bare" onclick={() => (shown += STEP)}>{t("more", { n: found.length - shown })}</button>
+    <button class="button bare" onclick={() => steps++}>{t("more", { n: found.length - shown })}</button>
   {/if}
 </section>
 
@@ -47,21 +50,23 @@
   .sign { display: grid; place-items: center; align-self: start; flex: none; width: 2rem; height: 2rem; border-radius: 8px; }
   .critical { color: var(--bad); }
   .warning { color: var(--warn); }
+  .maintenance { color: var(--accent); }
+  .passing { color: var(--good); }
+  .sign.maintenance { background: var(--accent-bg); }
+  .sign.passing { background: var(--good-bg); }
   .sign.critical { background: var(--bad-bg); }
   .sign.warning { background: var(--warn-bg); }
   .what { flex: 1; display: grid; grid-template-columns: minmax(0, 1fr); min-width: 0; }
   .title { display: flex; flex-wrap: wrap; gap: 0 0.6rem; align-items: baseline; overflow-wrap: anywhere; }
   .about { font-size: 0.92em; font-weight: 550; }
-  .line { display: flex; gap: 1rem; justify-content: space-between; color: var(--faint); font-size: 0.92em; }
-  .text { display: flex; gap: 0.6rem; min-width: 0; white-space: nowrap; }
-  .text b { flex: none; max-width: 45%; overflow: hidden; text-overflow: ellipsis; font-weight: 550; }
-  .text span { overflow: hidden; text-overflow: ellipsis; }
+  .line { display: flex; gap: 0.6rem; min-width: 0; white-space: nowrap; color: var(--faint); font-size: 0.92em; }
+  .line b { flex: none; max-width: 45%; overflow: hidden; text-overflow: ellipsis; font-weight: 550; }
+  .line span { overflow: hidden; text-overflow: ellipsis; }
   .button { width: 100%; }
   @media (max-width: 40rem) {
     a { padding: 0.7rem 0.75rem; }
-    .line { display: grid; gap: 0; }
-    .text { display: grid; gap: 0; }
-    .text b { max-width: none; }
-    .line + .line { margin-top: 0.3rem; }
+    .push { margin-left: 0; }
+    .line { flex-wrap: wrap; row-gap: 0; }
+    .line b { max-width: 100%; }
   }
 </style>

@@ -1,23 +1,13 @@
-/** The data of the overview: failing checks from the stream, and totals reloaded after changes. */
+/** The data of the overview: failures and totals, loaded again when the stream reports changes. */
 
 import { untrack } from "svelte";
-import { SvelteMap } from "svelte/reactivity";
-import { ApiError, get, isDenied, path } from "../../lib/api";
+import { ApiError, get, isDenied } from "../../lib/api";
+import type { Triage } from "../../lib/capacity";
 import { connection } from "../../lib/connection.svelte";
-import { grouped } from "../../lib/groups";
 import { leader } from "../../lib/leader.svelte";
 import { askEngine, type Condition, type LogStatus } from "../../lib/log";
+import { Reloaded } from "../../lib/reloaded.svelte";
 import { followWithTimeline } from "../timeline/feed.svelte";
-
-export interface Check {
-  Node: string;
-  CheckID: string;
-  Name: string;
-  Status: string;
-  Output: string;
-  ServiceName: string;
-  ModifyIndex: number;
-}
 
 export interface Summary {
   Nodes: number;
@@ -44,16 +34,8 @@ export interface Servers {
   Log?: LogStatus;
 }
 
-/** Flapping checks and settings that need a restart. */
+/** Settings that need a restart. */
 export interface Noticed {
-  Flapping: {
-    Node: string;
-    CheckID: string;
-    Name: string;
-    ServiceName: string;
-    Changes: number;
-    SinceMs: number;
-  }[];
   WaitsForRestart: string[];
 }
 
@@ -67,12 +49,8 @@ export interface Expiry {
 /** The minimum interval between requests for the totals. */
 const PAUSE_MS = 2000;
 
-const isFailing = (check: Check) => check.Status === "critical" || check.Status === "warning";
-
 export class Now {
-  /** The failing checks of each node. */
-  readonly failing = new SvelteMap<string, Check[]>();
-  isReady = $state(false);
+  readonly triage = new Reloaded(() => get<Triage>("/v1/internal/ui/health/triage"));
   areServersHidden = $state(false);
   summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
@@ -83,8 +61,6 @@ export class Now {
   /** The error text while the servers do not answer. */
   outage = $state("");
 
-  /** Nodes that the stream updated during a load. The load must not overwrite them. */
-  #fresh = new Set<string>();
   #isOpen = true;
   #timer: ReturnType<typeof setTimeout> | undefined;
 
@@ -93,16 +69,17 @@ export class Now {
       { checks: "checks", keys: "names:" },
       {
         index: "now",
-        onConnect: () => void this.#load(),
-        onReset: () => void Promise.all([this.#load(), this.#count()]),
-        onChange: (topic, name, value) => {
-          if (topic === "checks") this.#take(name, (value as Check[] | null) ?? []);
+        onConnect: this.triage.reload,
+        onReset: () => {
+          this.triage.reload();
+          void this.#count();
+        },
+        onChange: (topic) => {
+          if (topic === "checks") this.triage.reload();
           this.#timer ??= setTimeout(() => void this.#count(), PAUSE_MS);
         },
       },
     );
-    // Do not wait for the stream: it takes time to connect, and needs a leader.
-    void this.#load();
     const isLeaderless = $derived(leader.outage !== null);
     $effect(() => {
       void [connection.condition, isLeaderless];
@@ -114,26 +91,8 @@ export class Now {
     });
   }
 
-  #take(node: string, checks: Check[]): void {
-    this.#fresh.add(node);
-    const failing = checks.filter(isFailing);
-    if (failing.length) this.failing.set(node, failing);
-    else this.failing.delete(node);
-  }
-
-  async #load(): Promise<void> {
-    this.#fresh.clear();
-    const ask = (state: string) => get<Check[]>(path("/v1/health/state", state));
-    const found = await Promise.all([ask("critical"), ask("warning")]).catch(() => null);
-    if (!found) return; // the stream reports the error
-    const byNode = grouped(found.flatMap(({ value }) => value), (check) => check.Node.toLowerCase());
-    for (const node of [...this.failing.keys(), ...byNode.keys()]) {
-      if (this.#fresh.has(node)) continue;
-      const checks = byNode.get(node);
-      if (checks) this.failing.set(node, checks);
-      else this.failing.delete(node);
-    }
-    this.isReady = true;
+  get isReady(): boolean {
+    return this.triage.value !== undefined;
   }
 
   async #count(): Promise<void> {

@@ -1,45 +1,62 @@
-/** Lists all problems, most urgent first, each with a link to its page. */
+/** Lists problems, most urgent first, recoveries and maintenance, each with a link to its page. */
 
+import type { CheckState, ServiceState, Triage } from "../../lib/capacity";
+import { GOSSIP_CHECK } from "../../lib/catalog";
 import { grouped } from "../../lib/groups";
-import { worst } from "../../lib/health";
 import { downAbout, logText, warningsOf } from "../../lib/log";
 import { router } from "../../lib/router.svelte";
-import { collator } from "../../lib/shown";
+import { duration } from "../../lib/shown";
+import { t as catalogText } from "../../parts/catalog/words";
 import type { IconName } from "../../parts/Icon.svelte";
-import type { Check, Now } from "./state.svelte";
+import type { Now } from "./state.svelte";
 import { t } from "./words";
 
 export interface Trouble {
   id: string;
-  tone: "critical" | "warning";
+  tone: "critical" | "warning" | "maintenance" | "passing";
   icon: IconName;
   title: string;
   about: string;
   address: string;
-  lines: { id: string; name: string; text: string; index: number }[];
+  /** Further facts, after `about`. */
+  notes?: string[];
+  /** The last change of its status. */
+  since?: string | null | undefined;
+  lines: { id: string; name: string; text: string }[];
 }
 
-/** The check that tells whether a node's agent answers. */
-const ALIVE = "serfHealth";
-
-const MINUTE_MS = 60_000;
-const DAY_MS = 24 * 60 * MINUTE_MS;
+const DAY_MS = 24 * 60 * 60_000;
 
 export function troubles(now: Now): Trouble[] {
-  const checks = [...now.failing.values()].flat();
-  const isGone = (check: Check) => check.CheckID === ALIVE && check.Status === "critical";
   const servers = fromServers(now);
-  const isNamed = (check: Check) => servers.some((trouble) => trouble.title === check.Node);
+  const isNamed = (check: CheckState) => isGone(check) && servers.some((trouble) => trouble.title === check.Node);
+  const { FailingServices = [], FailingNodes = [] } = now.triage.value ?? {};
+  const failing = [...FailingServices.map(ofService), ...FailingNodes.filter((each) => !isNamed(each)).map(ofNode)];
   const expiries = certificates(now);
   return [
     ...expiries.filter((each) => each.tone === "critical"),
     ...servers,
-    ...checks.filter((check) => isGone(check) && !isNamed(check)).map(goneNode),
-    ...fromChecks(checks.filter((check) => !isGone(check))),
+    ...failing.filter((each) => each.tone === "critical"),
+    ...(servers.length ? [] : unknownHealth(now)),
+    ...failing.filter((each) => each.tone !== "critical").map((each): Trouble => ({ ...each, tone: "warning" })),
     ...expiries.filter((each) => each.tone === "warning"),
     ...unsafeEngine(now),
-    ...flapping(now),
     ...waiting(now),
+  ];
+}
+
+export const planned = (triage: Triage): Trouble[] => [...triage.ServicesInMaintenance.map(ofService), ...triage.NodesInMaintenance.map(ofNode)];
+
+export function recovered({ RecoveredNodes, RecoveredServices }: Triage): Trouble[] {
+  const withRecovery = (trouble: Trouble, check: CheckState): Trouble => ({
+    ...trouble,
+    tone: "passing",
+    since: check.Since,
+    lines: [{ id: "", name: trouble.icon === "nodes" ? check.Name : check.Node, text: catalogText("downtime", { time: duration(check.DowntimeS) }) }],
+  });
+  return [
+    ...RecoveredNodes.map((each) => withRecovery(ofNode(each), each)),
+    ...RecoveredServices.map((each) => withRecovery(ofService(each), each.Recovery!)),
   ];
 }
 
@@ -71,49 +88,56 @@ function unsafeEngine({ servers, log }: Now): Trouble[] {
   return [{ id: "engine-set-up", tone: "warning", icon: "cluster", title, about: "", address: router.to("cluster"), lines }];
 }
 
-const plainLine = (text: string) => ({ id: text, name: "", text, index: 0 });
+const plainLine = (text: string) => ({ id: text, name: "", text });
 
 const contact = (duration: string): string =>
   duration.startsWith("-") ? t("serverNever") : t("serverAbout", { contact: duration });
 
-function goneNode(check: Check): Trouble {
+const isGone = (check: CheckState) => check.CheckID === GOSSIP_CHECK && check.Status === "critical";
+
+function ofNode(check: CheckState): Trouble {
+  const isFailing = check.Status === "critical" || check.Status === "warning";
   return {
     id: `node:${check.Node}`,
-    tone: "critical",
+    tone: check.Status as Trouble["tone"],
     icon: "nodes",
     title: check.Node,
-    about: t("gone"),
+    about: isGone(check) ? t("gone") : isFailing ? t("failingNode") : t("node"),
+    notes: check.Flapping ? [catalogText("flapping")] : [],
+    since: check.Since,
     address: router.to("nodes", check.Node),
-    lines: [line(check, "")],
+    lines: isGone(check) ? [] : [{ ...line(check), name: check.Status === "maintenance" ? "" : check.Name }],
   };
 }
 
-function fromChecks(checks: Check[]): Trouble[] {
-  const groups = grouped(checks, (check) =>
-    check.ServiceName ? `services/${check.ServiceName}` : `nodes/${check.Node}`,
-  );
-  const found = [...groups.values()].map((group): Trouble => {
-    const { ServiceName: service, Node: node } = group[0]!;
-    group.sort((a, b) => Number(b.Status === "critical") - Number(a.Status === "critical") || b.ModifyIndex - a.ModifyIndex);
-    return {
-      id: service ? `service:${service}` : `checks:${node}`,
-      tone: worst(group.map((each) => each.Status)) as "critical" | "warning",
-      icon: service ? "services" : "nodes",
-      title: service || node,
-      about: t("failing", { n: group.length }),
-      address: service ? router.to("services", service) : router.to("nodes", node),
-      lines: group.map((check) => line(check, service ? check.Node : check.Name)),
-    };
-  });
-  return found.sort(
-    (a, b) => Number(b.tone === "critical") - Number(a.tone === "critical") || collator.compare(a.title, b.title),
-  );
+function ofService(service: ServiceState): Trouble {
+  return {
+    id: `service:${service.Name}`,
+    tone: service.Status as Trouble["tone"],
+    icon: "services",
+    title: service.Name,
+    about: catalogText("capacity", { healthy: service.Healthy, n: service.Instances }),
+    notes: [
+      ...(service.Warning ? [t("withWarning", { n: service.Warning })] : []),
+      ...(service.Maintenance ? [t("inMaintenance", { n: service.Maintenance })] : []),
+      ...(service.Flapping ? [catalogText("flapping")] : []),
+    ],
+    since: service.Since,
+    address: router.to("services", service.Name),
+    lines: service.Cause ? [line(service.Cause)] : [],
+  };
 }
 
-function line(check: Check, name: string): Trouble["lines"][number] {
+function line(check: CheckState): Trouble["lines"][number] {
   const first = check.Output.split("\n").find((text) => text.trim());
-  const id = `${check.Node}/${check.CheckID}`;
-  return { id, name, text: first?.trim() ?? t("noOutput"), index: check.ModifyIndex };
+  return { id: "", name: check.Node, text: isGone(check) ? t("gone") : (first?.trim() ?? t("noOutput")) };
+}
+
+/** The page must not look calm only because it cannot read the checks. */
+function unknownHealth({ triage }: Now): Trouble[] {
+  if (!triage.problem) return [];
+  const lines = [plainLine(triage.problem)];
+  return [{ id: "unknown", tone: "warning", icon: "warning", title: t("unknown"), about: "", address: router.to("services"), lines }];
 }
 
 /** One problem for each date, because many agents share an authority. */
@@ -130,22 +154,7 @@ function certificates({ expiries }: Now): Trouble[] {
       title: t(isAuthority ? "authority" : "certificate"),
       about: leftMs <= 0 ? t("expired") : days ? t("expires", { n: days }) : t("expiresToday"),
       address: router.to("nodes", node),
-      lines: group.map((each) => ({ id: each.Node, name: each.Node, text, index: 0 })),
-    };
-  });
-}
-
-function flapping({ noticed }: Now): Trouble[] {
-  return (noticed?.Flapping ?? []).map((each) => {
-    const minutes = Math.max(1, Math.round((Date.now() - each.SinceMs) / MINUTE_MS));
-    return {
-      id: `flapping:${each.Node}/${each.CheckID}`,
-      tone: "warning",
-      icon: "pulse",
-      title: each.ServiceName || each.Node,
-      about: t("flapping"),
-      address: each.ServiceName ? router.to("services", each.ServiceName) : router.to("nodes", each.Node),
-      lines: [{ id: "", name: each.Name, text: t("flappingAbout", { n: each.Changes, minutes }), index: 0 }],
+      lines: group.map((each) => ({ id: each.Node, name: each.Node, text })),
     };
   });
 }
@@ -158,6 +167,6 @@ function waiting({ noticed }: Now): Trouble[] {
     title: key,
     about: t("restart"),
     address: router.to("kv", `${key}/edit`),
-    lines: [{ id: "", name: "", text: t("restartAbout"), index: 0 }],
+    lines: [{ id: "", name: "", text: t("restartAbout") }],
   }));
 }

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import type { Histories } from "../../lib/capacity";
   import { router } from "../../lib/router.svelte";
   import CheckList from "../../parts/catalog/CheckList.svelte";
   import Origin from "../../parts/catalog/Origin.svelte";
@@ -11,7 +12,7 @@
   import { t } from "./words";
 
   /** The checks, properties, origin and actions of an instance. */
-  const { row, ask }: { row: Row; ask: (task: Task) => void } = $props();
+  const { row, histories, ask }: { row: Row; histories: Histories; ask: (task: Task) => void } = $props();
 
   const { Node, Service, Checks } = $derived(row.instance);
   const own = $derived(Checks.filter((each) => each.ServiceID));
@@ -23,8 +24,8 @@
 
 <div class="details">
   <div class="stack">
-    <section><h2>{t("checks")}</h2><CheckList checks={own} /></section>
-    {#if ofNode.length}<section><h2>{t("nodeChecks")}</h2><CheckList checks={ofNode} /></section>{/if}
+    <section><h2>{t("checks")}</h2><CheckList checks={own} {histories} /></section>
+    {#if ofNode.length}<section><h2>{t("nodeChecks")}</h2><CheckList checks={ofNode} {histories} /></section>{/if}
   </div>
   <div class="stack">
     <section>
@@ -43,7 +44,7 @@
     {/if}
     <section>
       <h2>{t("why")}</h2>
-      {#await origins then found}<Origin {node} checks={Checks} origin={found[Service.ID]} />{/await}
+      {#await origins then found}<Origin {node} checks={Checks} {histories} origin={found[Service.ID]} />{/await}
     </section>
     <div class="row"><TaskButtons subject={{ node, service: Service, checks: Checks }} {ask} /></div>
   </div>

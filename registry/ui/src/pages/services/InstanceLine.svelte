@@ -1,13 +1,16 @@
 <script lang="ts">
+  import type { Past } from "../../lib/capacity";
   import { maintenance, worstFirst } from "../../lib/catalog";
   import { router } from "../../lib/router.svelte";
-  import Ago from "../../parts/Ago.svelte";
+  import Availability from "../../parts/catalog/Availability.svelte";
+  import Flapping from "../../parts/catalog/Flapping.svelte";
+  import Since from "../../parts/catalog/Since.svelte";
   import HealthBadge from "../../parts/HealthBadge.svelte";
   import Icon from "../../parts/Icon.svelte";
   import type { Row } from "./instance";
   import { t } from "./words";
 
-  const { row, isOpen, isChanged, toggle }: { row: Row; isOpen: boolean; isChanged: boolean; toggle: () => void } = $props();
+  const { row, past, isOpen, isChanged, toggle }: { row: Row; past: Past; isOpen: boolean; isChanged: boolean; toggle: () => void } = $props();
 
   const { Node, Service, Checks } = $derived(row.instance);
   const paused = $derived(maintenance(Checks, Service.ID) ?? maintenance(Checks));
@@ -36,12 +39,12 @@
     <span class="cut mono">{row.endpoint}</span>
     <span class="cut faint small">{(Service.Tags ?? []).join(" · ")}</span>
   </span>
-  <span class={["cut about small", isFailing ? row.health : "faint"]} title={about}>{about}</span>
-  <span class="faint small when"><Ago index={row.index} /></span>
+  <span class="about small"><Flapping {past} /><span class={["cut", isFailing ? row.health : "faint"]} title={about}>{about}</span></span>
+  <span class="two small when"><span class="faint"><Since {past} /></span><Availability share={past.Availability} isLabelled /></span>
 </div>
 
 <style>
-  .line { position: relative; display: grid; grid-template-columns: 1rem 6.5rem minmax(0, 1fr) minmax(0, 1fr) minmax(0, 1.6fr) 8rem; gap: 0.9rem; align-items: center; width: 100%; height: 100%; padding: 0 1rem; }
+  .line { position: relative; display: grid; grid-template-columns: 1rem 7.5rem minmax(0, 1fr) minmax(0, 1fr) minmax(0, 1.6fr) 8.5rem; gap: 0.9rem; align-items: center; width: 100%; height: 100%; padding: 0 1rem; }
   button { display: flex; padding: 0; border: 0; background: none; color: var(--faint); cursor: pointer; }
   /* The whole row unfolds it, apart from the link. */
   button::after { content: ""; position: absolute; inset: 0; }
@@ -54,13 +57,14 @@
   a:hover { color: var(--accent); }
   .critical { color: var(--bad); }
   .warning { color: var(--warn); }
+  .about { display: flex; gap: 0.6rem; align-items: center; min-width: 0; }
   .when { text-align: right; }
   @media (max-width: 60rem) {
-    .line { grid-template-columns: 1rem 6rem minmax(0, 1fr) minmax(0, 1fr); }
-    .about, .when { display: none; }
+    .line { grid-template-columns: 1rem 7.2rem minmax(0, 1fr) minmax(0, 1fr) 8.5rem; }
+    .about { display: none; }
   }
   @media (max-width: 40rem) {
-    .line { grid-template-columns: 1rem 6rem minmax(0, 1fr); gap: 0.6rem; padding: 0 0.75rem; }
-    .where { display: none; }
+    .line { grid-template-columns: 1rem max-content minmax(0, 1fr) max-content; gap: 0.6rem; padding: 0 0.75rem; }
+    .where, .when > :global(:nth-child(2)) { display: none; }
   }
 </style>

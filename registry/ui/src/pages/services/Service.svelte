@@ -1,6 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { offer } from "../../lib/actions.svelte";
+  import { Histories } from "../../lib/capacity";
   import type { Instance } from "../../lib/catalog";
   import { copy } from "../../lib/clipboard";
   import { textFilter } from "../../lib/filter";
@@ -10,9 +11,13 @@
   import { collator } from "../../lib/shown";
   import { attempt } from "../../lib/toasts.svelte";
   import Denied from "../../parts/access/Denied.svelte";
+  import Availability from "../../parts/catalog/Availability.svelte";
+  import Flapping from "../../parts/catalog/Flapping.svelte";
   import Kind from "../../parts/catalog/Kind.svelte";
   import Repair from "../../parts/catalog/Repair.svelte";
   import { actionsFor, type Task } from "../../parts/catalog/repair";
+  import Since from "../../parts/catalog/Since.svelte";
+  import { t as catalogText } from "../../parts/catalog/words";
   import Favourite from "../../parts/Favourite.svelte";
   import HealthBadge from "../../parts/HealthBadge.svelte";
   import HealthBar from "../../parts/HealthBar.svelte";
@@ -23,7 +28,7 @@
   import TextFilter from "../../parts/TextFilter.svelte";
   import { followWithTimeline } from "../timeline/feed.svelte";
   import Section, { catalogFeed } from "../timeline/Section.svelte";
-  import { idOf, lastChange, rowOf } from "./instance";
+  import { idOf, lastChange, pastOfAll, rowOf } from "./instance";
   import InstanceDetails from "./InstanceDetails.svelte";
   import InstanceLine from "./InstanceLine.svelte";
   import Reach, { curlLine, dnsName } from "./Reach.svelte";
@@ -34,7 +39,8 @@
   const marks = new Marks();
   // The component is created again for each service.
   const topic = untrack(() => `service:${name}`);
-  const { service } = followWithTimeline<{ service: Instance[] }>({ service: topic }, { onChange: mark });
+  const histories = new Histories({ service: untrack(() => name) });
+  const { service } = followWithTimeline<{ service: Instance[] }>({ service: topic }, { onConnect: histories.reload, onChange: mark });
   const timeline = catalogFeed(() => ({ service: name }));
 
   const rows = $derived(
@@ -43,6 +49,8 @@
       .sort((a, b) => HEALTHS.indexOf(a.health) - HEALTHS.indexOf(b.health) || collator.compare(a.id, b.id)),
   );
   const first = $derived(rows[0]?.instance.Service);
+  const past = $derived(pastOfAll(rows, histories));
+  const healthy = $derived(rows.filter((row) => row.health !== "critical" && row.health !== "maintenance").length);
   const fitting = $derived.by(() => {
     const fits = textFilter();
     return rows.filter((row) => fits(row.text));
@@ -71,6 +79,7 @@
   ]);
 
   function mark(_topic: string, _key: string, value: unknown): void {
+    histories.reload();
     const instances = (value as Instance[] | null) ?? [];
     marks.look(new Map(instances.map((each) => [idOf(each), lastChange(each)])));
   }
@@ -90,6 +99,12 @@
 <div class="stack">
   <Denied />
   {#if rows.length}
+    <p class="row facts">
+      <strong>{catalogText("capacity", { healthy, n: rows.length })}</strong>
+      <span class="faint"><Since {past} /></span>
+      <Flapping {past} />
+      <span class="push"><Availability share={past.Availability} isLabelled /></span>
+    </p>
     <HealthBar healths={rows.map((row) => row.health)} />
     <div class="row">
       <HealthFilter healths={fitting.map((row) => row.health)} />
@@ -102,9 +117,9 @@
       <div class="card">
         <LongList items={shown} id={(row) => row.id} label={t("instances")} rowPx={58} isOpen={(row) => open.includes(row.id)}>
           {#snippet row(row)}
-            <InstanceLine {row} isOpen={open.includes(row.id)} isChanged={marks.has(row.id)} toggle={() => toggle(row.id)} />
+            <InstanceLine {row} past={histories.ofInstance(row.instance.Checks)} isOpen={open.includes(row.id)} isChanged={marks.has(row.id)} toggle={() => toggle(row.id)} />
           {/snippet}
-          {#snippet inside(row)}<InstanceDetails {row} {ask} />{/snippet}
+          {#snippet inside(row)}<InstanceDetails {row} {histories} {ask} />{/snippet}
         </LongList>
       </div>
     {:else}
@@ -117,3 +132,7 @@
   {#if service.ready}<Section feed={timeline} />{/if}
 </div>
 <Repair bind:task />
+
+<style>
+  .facts { margin-bottom: -0.6rem; }
+</style>

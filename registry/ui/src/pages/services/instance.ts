@@ -1,3 +1,4 @@
+import type { Histories, Past } from "../../lib/capacity";
 import { metaOf, endpoint, healthOf, type Instance } from "../../lib/catalog";
 import { searchable } from "../../lib/filter";
 import type { Health } from "../../lib/health";
@@ -8,8 +9,6 @@ export interface Row {
   instance: Instance;
   health: Health;
   endpoint: string;
-  /** The index of the instance's last change. */
-  index: number;
   text: string;
 }
 
@@ -25,10 +24,21 @@ export function rowOf(instance: Instance): Row {
     instance,
     health: healthOf(Checks),
     endpoint: address,
-    index: lastChange(instance),
     text: searchable([Node.Node, Service.ID, address, ...(Service.Tags ?? []), ...meta, ...checks]),
   };
 }
 
 export const lastChange = ({ Service, Checks }: Instance): number =>
   Math.max(Service.ModifyIndex, ...Checks.map((each) => each.ModifyIndex));
+
+/** The past of a service, whose worst row is the first: the latest change among such rows, and the average availability. */
+export function pastOfAll(rows: readonly Row[], histories: Histories): Past {
+  const pasts = rows.map((row) => ({ ...histories.ofInstance(row.instance.Checks), health: row.health }));
+  const times = pasts.filter((each) => each.health === rows[0]?.health).map((each) => each.Since ?? "");
+  const shares = pasts.flatMap((each) => each.Availability ?? []);
+  return {
+    Since: times.sort().at(-1) || null,
+    Availability: shares.length ? shares.reduce((sum, each) => sum + each) / shares.length : null,
+    Flapping: pasts.some((each) => each.Flapping && each.health !== "maintenance"),
+  };
+}

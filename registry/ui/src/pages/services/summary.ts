@@ -1,3 +1,4 @@
+import type { ServiceState } from "../../lib/capacity";
 import { type Health } from "../../lib/health";
 
 /** A service as `/v1/internal/ui/services` sums it up. */
@@ -13,8 +14,9 @@ export interface Summary {
   ChecksCritical: number;
 }
 
-export function healthOf(summary: Summary): Health {
-  if (summary.ChecksCritical) return "critical";
+/** The summary is the more recent of the two, but it counts maintenance as a critical check. */
+export function healthOf(summary: Summary, state: ServiceState | undefined): Health {
+  if (summary.ChecksCritical) return state?.Maintenance ? state.Status : "critical";
   if (summary.ChecksWarning) return "warning";
   return summary.ChecksPassing ? "passing" : "none";
 }

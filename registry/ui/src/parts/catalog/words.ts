@@ -2,6 +2,13 @@ import { words } from "../../lib/words";
 
 export const t = words(
   {
+    capacity: "{healthy} of {n} healthy",
+    available: "{percent} available",
+    availabilityAbout: "The share of the last 24 hours without a critical check. For a service, the average of its instances.",
+    downtime: "Critical for {time} in the last 24 hours",
+    statusChanges: "{n} {n|change|changes} in the last hour",
+    flapping: "Flapping",
+    flappingAbout: "The status has changed four times or more in ten minutes.",
     noChecks: "No checks, so it always counts as healthy.",
     noOutput: "No output yet",
     every: "every {interval}",
@@ -49,6 +56,13 @@ export const t = words(
     ended: "The maintenance of {what} has ended",
   },
   {
+    capacity: "{n} 个中 {healthy} 个健康",
+    available: "可用率 {percent}",
+    availabilityAbout: "过去 24 小时内没有严重检查的时间占比。服务取其实例的平均值。",
+    downtime: "过去 24 小时内严重状态共 {time}",
+    statusChanges: "过去一小时内变化 {n} 次",
+    flapping: "反复变化",
+    flappingAbout: "状态在十分钟内变化了四次或更多。",
     noChecks: "没有检查，始终视为健康。",
     noOutput: "暂无输出",
     every: "每 {interval}",

@@ -1,0 +1,70 @@
+"""The health of all services and nodes, cached between requests.
+
+A row is judged again when its service or node changes. Time also changes it: flapping ends, and
+availability moves. So each minute starts a new list.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any, Final
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.features.console.state.health import NodeStates, ServiceStates
+from registry.server.reading.long_reads import LongReader
+from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
+from registry.state.access.catalog import reads_whole_catalog
+from registry.state.catalog.health import AllHealth
+from registry.state.catalog.records import fold, node_checks_topic, service_topic
+from registry.state.machine import StateMachine
+from registry.values.capacity import CheckState, ServiceState
+
+#: How long a row is used whose service or node has not changed.
+AGE_MAX_MS: Final = 60_000
+
+_Query = ServiceStates | NodeStates
+
+
+class _HealthCache(PagedCache):
+    def __init__(self, machine: StateMachine) -> None:
+        super().__init__(machine)
+        self._reading = asyncio.Lock()
+        self._began_ms = 0
+
+    def covers(self, query: _Query, permissions: Permissions) -> bool:
+        return not query.name and reads_whole_catalog(permissions)
+
+    async def find(self, query: _Query, permissions: Permissions) -> tuple[int, Any]:
+        """A reader waits for the work of an earlier one."""
+        async with self._reading:
+            # The time is that of the asking agent, whose clock may be ahead or behind.
+            if abs(query.now_ms - self._began_ms) >= AGE_MAX_MS:
+                self._began_ms = query.now_ms
+                self._lists.clear()
+            return await super().find(query, permissions)
+
+    def rows(self, query: _Query, reader: LongReader, name: str | None) -> Iterable[NamedRow]:
+        rows: Iterable[ServiceState | CheckState]
+        rows = reader.through(msgspec.structs.replace(query, name=name or "").rows(reader))
+        for row in rows:
+            found = fold(row.name if isinstance(row, ServiceState) else row.node)
+            if name in (None, found):  # the query takes the name "" for all
+                yield found, msgspec.msgpack.encode(row)
+
+    def answer(
+        self, query: _Query, permissions: Permissions, reader: LongReader, pages: list[CachedPage]
+    ) -> tuple[int, SharedPages]:
+        return AllHealth().index(reader), SharedPages(self.kind, pages)
+
+
+class ServiceHealthCache(_HealthCache):
+    kind = ServiceStates
+    followed = (service_topic(""),)
+
+
+class NodeHealthCache(_HealthCache):
+    kind = NodeStates
+    followed = (node_checks_topic(""),)

@@ -1,0 +1,88 @@
+/** The past of checks, and services and nodes as the agent judges them (`registry/values/capacity.py`). */
+
+import { get } from "./api";
+import { isMaintenance, worstFirst, type Check } from "./catalog";
+import type { Health } from "./health";
+import { Reloaded } from "./reloaded.svelte";
+
+export interface Past {
+  /** The last change of the status. */
+  Since?: string | null;
+  /** The share of the last day that was not critical. */
+  Availability?: number | null;
+  Flapping: boolean;
+}
+
+/** `Output` is the reason if the check stands for maintenance. */
+export interface CheckState extends Past {
+  Node: string;
+  CheckID: string;
+  Name: string;
+  IsOfNode: boolean;
+  Status: Health;
+  Output: string;
+  DowntimeS: number;
+}
+
+export interface ServiceState extends Past {
+  Name: string;
+  Status: Health;
+  Instances: number;
+  Healthy: number;
+  Warning: number;
+  Critical: number;
+  Maintenance: number;
+  Cause: CheckState | null;
+  Recovery: CheckState | null;
+}
+
+export interface Triage {
+  FailingServices: ServiceState[];
+  FailingNodes: CheckState[];
+  RecoveredServices: ServiceState[];
+  RecoveredNodes: CheckState[];
+  ServicesInMaintenance: ServiceState[];
+  NodesInMaintenance: CheckState[];
+}
+
+interface History extends Past {
+  Node: string;
+  CheckID: string;
+  Status: string;
+  /** In the last hour. */
+  Changes: number;
+  DowntimeS?: number;
+}
+
+const keyOf = (check: { Node: string; CheckID: string }) => JSON.stringify([check.Node, check.CheckID]).toLowerCase();
+
+/** The histories of the checks of a service or a node. Call `reload` when a check changes. */
+export class Histories extends Reloaded<Map<string, History>> {
+  constructor(subject: { service: string } | { node: string }) {
+    super(async () => {
+      const { value } = await get<History[]>("/v1/timeline/checks", subject);
+      return { value: new Map(value.map((each) => [keyOf(each), each])) };
+    });
+  }
+
+  ofCheck(check: Check | undefined): History | undefined {
+    const found = check && this.value?.get(keyOf(check));
+    // The stream is faster: the history may still be that of the previous status.
+    return found && (found.Status === check.Status ? found : { ...found, Since: null });
+  }
+
+  /** An instance fails since its first worst check does, and passes since its last check does. */
+  ofInstance(checks: readonly Check[]): Past {
+    const planned = checks.filter(isMaintenance);
+    const status = worstFirst(checks)[0]?.Status;
+    const deciding = planned.length ? planned : checks.filter((each) => each.Status === status);
+    const times = deciding.map((each) => this.ofCheck(each)?.Since ?? "").sort();
+    const found = checks.flatMap((each) => (isMaintenance(each) ? [] : (this.ofCheck(each) ?? [])));
+    const shares = found.flatMap((each) => each.Availability ?? []);
+    return {
+      Since: times.at(status === "passing" ? -1 : 0) || null,
+      Availability: shares.length ? Math.min(...shares) : null,
+      Flapping: found.some((each) => each.Flapping),
+    };
+  }
+}

@@ -1,0 +1,220 @@
+"""Judges checks, instances, nodes and services, and ranks services by their lost capacity.
+
+The web UI and the command line share these rules. An instance is healthy if no check of it or of
+its node is critical, as in DNS by default. An instance in maintenance is not healthy, but it is no
+failure, whatever its other checks say.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+from statistics import fmean
+from typing import Final
+
+import msgspec
+
+from registry.values.api_names import api_name
+from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, is_maintenance_id
+
+MAINTENANCE: Final = "maintenance"
+
+#: The rank of each status, the most urgent first.
+URGENCY: Final = {CRITICAL: 0, WARNING: 1, MAINTENANCE: 2, PASSING: 3}
+
+
+class Fact(msgspec.Struct, frozen=True, rename=api_name):
+    """A part of a report, with the names of its JSON. Times are None if they are unknown."""
+
+
+class CheckPast(Fact, frozen=True):
+    """What the history of a check says at some moment. The defaults stand for no history.
+
+    `since` is the last change of the status. `availability` is the share of the last day in which
+    the check was not critical, and `downtime_s` the rest. `recovered`: it passes again, since less
+    than an hour.
+    """
+
+    since: datetime | None = None
+    availability: float | None = None
+    downtime_s: int = 0
+    flapping: bool = False
+    recovered: bool = False
+
+
+class CheckState(CheckPast, frozen=True, kw_only=True):
+    """`output` is the reason if this check stands for maintenance."""
+
+    node: str
+    check_id: str
+    name: str
+    is_of_node: bool
+    status: str
+    output: str
+
+    @property
+    def is_notable(self) -> bool:
+        return self.status != PASSING or self.flapping
+
+
+class InstanceState(Fact, frozen=True):
+    """The check that decides the status is the first."""
+
+    service: str
+    id: str
+    node: str
+    address: str
+    status: str
+    since: datetime | None
+    checks: list[CheckState]
+
+
+class ServiceState(Fact, frozen=True):
+    """`healthy` includes `warning`. `since` is the latest change among the instances with the
+    service's status, and `cause` is the check of that instance. `availability` is the average of
+    the instances, each with that of its worst check. `recovery` is the check that recovered last.
+    """
+
+    name: str
+    status: str
+    instances: int
+    healthy: int
+    warning: int
+    critical: int
+    maintenance: int
+    flapping: bool
+    since: datetime | None
+    availability: float | None
+    cause: CheckState | None
+    recovery: CheckState | None
+
+    @property
+    def is_failing(self) -> bool:
+        return self.status in (CRITICAL, WARNING) or self.flapping
+
+
+class Triage(Fact, frozen=True):
+    """The services and nodes to look at. A node is shown by the check that decides its status.
+
+    Failures are ordered by urgency, and recoveries by time, the latest first.
+    """
+
+    failing_services: list[ServiceState]
+    failing_nodes: list[CheckState]
+    recovered_services: list[ServiceState]
+    recovered_nodes: list[CheckState]
+    services_in_maintenance: list[ServiceState]
+    nodes_in_maintenance: list[CheckState]
+
+
+def check_state(check: Check, past: CheckPast) -> CheckState:
+    status, output = check.status, check.output
+    if status == CRITICAL and is_maintenance_id(check.check_id):
+        status, output, past = MAINTENANCE, check.notes, CheckPast(past.since)
+    elif status not in (PASSING, CRITICAL):
+        status = WARNING  # the catalog accepts any text, and queries treat it like a warning
+    return CheckState(
+        *msgspec.structs.astuple(past),
+        node=check.node,
+        check_id=check.check_id,
+        name=check.name or check.check_id,
+        is_of_node=not check.service_id,
+        status=status,
+        output=output,
+    )
+
+
+def deciding_first(checks: Iterable[CheckState]) -> list[CheckState]:
+    """Sort the checks of an instance or node: maintenance, then the worst, then the oldest."""
+    return sorted(
+        checks,
+        key=lambda each: (
+            each.status != MAINTENANCE,
+            URGENCY[each.status],
+            not each.is_notable,
+            not each.recovered,
+            _seconds(each.since),
+        ),
+    )
+
+
+def instance_state(
+    service: str, service_id: str, node: str, address: str, checks: Iterable[CheckState]
+) -> InstanceState:
+    """`checks` are those of the instance and of its node."""
+    checks = deciding_first(checks)
+    status, since = (checks[0].status, checks[0].since) if checks else (PASSING, None)
+    if status == PASSING:  # it passes since its last check does
+        since = max((each.since for each in checks), key=_seconds, default=None)
+    return InstanceState(service, service_id, node, address, status, since, checks)
+
+
+def service_state(instances: Sequence[InstanceState]) -> ServiceState:
+    counts = Counter(each.status for each in instances)
+    status = min(counts, key=URGENCY.__getitem__)
+    in_use = [check for each in instances if each.status != MAINTENANCE for check in each.checks]
+    flapping = next((check for check in in_use if check.flapping), None)
+    recovered = (check for check in in_use if check.recovered)
+    worst = (each for each in instances if each.status == status)
+    latest = max(worst, key=lambda each: _seconds(each.since))
+    shares = [share for each in instances if (share := _availability(each)) is not None]
+    return ServiceState(
+        name=instances[0].service,
+        status=status,
+        instances=len(instances),
+        healthy=counts[PASSING] + counts[WARNING],
+        warning=counts[WARNING],
+        critical=counts[CRITICAL],
+        maintenance=counts[MAINTENANCE],
+        flapping=flapping is not None,
+        since=latest.since,
+        availability=fmean(shares) if shares else None,
+        cause=flapping if status == PASSING else latest.checks[0],
+        recovery=max(recovered, key=lambda each: _seconds(each.since), default=None),
+    )
+
+
+def ranked(services: Iterable[ServiceState]) -> list[ServiceState]:
+    """Failures by the share and then the number of lost instances, maintenance, the rest."""
+    return sorted(
+        services,
+        key=lambda each: (
+            not each.is_failing,
+            URGENCY[each.status],
+            each.healthy / each.instances,
+            -each.critical,
+            each.name,
+        ),
+    )
+
+
+def triage(services: Iterable[ServiceState], nodes: Iterable[CheckState]) -> Triage:
+    """`nodes` has the deciding check of each node."""
+    services = ranked(each for each in services if each.cause or each.recovery)
+    nodes = sorted(nodes, key=lambda each: (URGENCY[each.status], each.node))
+    others = [each for each in services if not each.is_failing]
+    return Triage(
+        failing_services=[each for each in services if each.is_failing],
+        failing_nodes=[each for each in nodes if each.is_notable and each.status != MAINTENANCE],
+        recovered_services=sorted(
+            (each for each in others if each.recovery),
+            key=lambda each: -_seconds(each.recovery.since if each.recovery else None),
+        ),
+        recovered_nodes=sorted(
+            (each for each in nodes if each.recovered and not each.is_notable),
+            key=lambda each: -_seconds(each.since),
+        ),
+        services_in_maintenance=[each for each in others if each.maintenance],
+        nodes_in_maintenance=[each for each in nodes if each.status == MAINTENANCE],
+    )
+
+
+def _availability(instance: InstanceState) -> float | None:
+    shares = (each.availability for each in instance.checks)
+    return min((share for share in shares if share is not None), default=None)
+
+
+def _seconds(time: datetime | None) -> float:
+    """An unknown time counts as long ago."""
+    return time.timestamp() if time else 0

@@ -1,0 +1,153 @@
+"""The pages say what is most urgent, since when, and what has failed for a moment."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from playwright.sync_api import Locator, Page, expect
+
+from browser.test_pages import PHONE, WIDE, assert_accessible
+from registry.server import proposals
+from registry.testing.agent_thread import AgentThread, agent_thread
+
+MINUTE = 60
+
+
+class Site:
+    """An agent whose leader stamps a time in the past."""
+
+    def __init__(self, agent: AgentThread) -> None:
+        self.agent = agent
+        self.now_s = int(time.time())
+        #: How long before `now_s` the next writes happen.
+        self.ago_s = 0
+
+    def time_ns(self) -> int:
+        return (self.now_s - self.ago_s) * 10**9
+
+    def register(self, node: str, **parts: Any) -> None:
+        body = {"Node": node, "Address": "10.0.0.1", **parts}
+        self.agent.client.put("/v1/catalog/register", json_body=body)
+
+    def report(self, service: str, node: str, status: str, output: str = "") -> None:
+        check = {"CheckID": service, "Name": "probe", "ServiceID": service, "Status": status}
+        instance = {"Service": service, "Port": 8080}
+        self.register(node, Service=instance, Check=check | {"Output": output})
+
+
+@pytest.fixture
+def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    with agent_thread(arguments=("-dev", "-ui")) as agent:
+        site = Site(agent)
+        clock = SimpleNamespace(time_ns=site.time_ns, perf_counter=time.perf_counter)
+        monkeypatch.setattr(proposals, "time", clock)
+        yield site
+
+
+@pytest.fixture
+def page(site: Site, open_window: Callable[..., Page]) -> Page:
+    page = open_window(site.agent, viewport=WIDE)
+    page.clock.set_fixed_time(site.now_s)
+    return page
+
+
+def rows(page: Page, title: str) -> Locator:
+    return page.get_by_role("region", name=title).get_by_role("listitem")
+
+
+def test_a_new_output_does_not_change_since_when_a_check_fails(page: Page, site: Site) -> None:
+    for minutes, status, output in (60, "passing", ""), (11, "critical", "refused"):
+        site.ago_s = minutes * MINUTE
+        site.report("payments", "n1", status, output)
+    site.ago_s = 3 * MINUTE
+    page.goto("overview")
+    expect(rows(page, "Most urgent first")).to_contain_text("refused")
+
+    site.report("payments", "n1", "critical", "timed out")
+
+    expect(rows(page, "Most urgent first")).to_contain_text("timed out")
+    expect(rows(page, "Most urgent first")).to_contain_text("for 11 minutes")
+    for address in "services", "services/payments", "nodes/n1":
+        page.goto(address)
+        row = page.get_by_role("listitem").filter(has_text="Critical").filter(has_text="payments")
+        expect(row.first).to_contain_text("for 11 minutes")
+
+
+def test_a_failure_of_30_seconds_is_found_afterwards(page: Page, site: Site) -> None:
+    for site.ago_s, status in (50 * MINUTE, "passing"), (5 * MINUTE + 30, "critical"):
+        site.report("payments", "n1", status)
+    page.goto("overview")
+    expect(rows(page, "Most urgent first")).to_contain_text("0 of 1 healthy")
+
+    site.ago_s = 5 * MINUTE
+    site.report("payments", "n1", "passing")
+
+    expect(page.get_by_role("heading", level=1)).to_have_text("All is well")
+    recovered = rows(page, "Recovered in the last hour")
+    expect(recovered).to_contain_text("5 minutes ago")
+    expect(recovered).to_contain_text("Critical for 30 seconds")
+    recovered.get_by_role("link").click()
+    expect(page.get_by_role("main").locator(".facts")).to_contain_text(
+        re.compile(r"1 of 1 healthy\s+for 5 minutes\s+99(\.\d+)?% available")
+    )
+    page.get_by_role("button", name="Details of payments").click()
+    expect(page.get_by_text("2 changes in the last hour")).to_be_visible()
+
+
+def test_the_overview_ranks_by_lost_capacity_and_keeps_maintenance_apart(
+    page: Page, site: Site, take_picture: Callable[[Page, str], None]
+) -> None:
+    site.ago_s = 40 * MINUTE
+    for service, nodes in {
+        "api": "n1 n2 n3 n4",
+        "archive": "planned",
+        "billing": "n1 planned",
+        "cart": "n1 n2",
+        "mail": "n1",
+        "payments": "n1 dead",
+        "search": "n1 n2 n3 n4",
+        "users": "n3",
+    }.items():
+        for node in nodes.split():
+            site.report(service, node, "passing")
+    site.register("planned", Check={"Name": "_node_maintenance", "Notes": "new kernel"})
+    for site.ago_s, status in (500, "critical"), (400, "passing"):
+        site.report("users", "n3", status)
+    for site.ago_s, status in zip((90, 80, 70, 60), ("critical", "passing") * 2, strict=True):
+        site.report("mail", "n1", status, "queue is empty")
+    site.register("dead", Check={"Name": "disk", "Status": "critical", "Output": "disk is full"})
+    for service in "api", "billing", "cart", "payments", "search":
+        site.report(service, "n1", "critical", "connection refused")
+    site.report("search", "n2", "critical", "connection refused")
+
+    page.goto("overview")
+
+    expect(rows(page, "Most urgent first").locator(".title")).to_contain_text(
+        [
+            "payments 0 of 2 healthy",
+            "billing 0 of 2 healthy 1 in maintenance",
+            "search 2 of 4 healthy",
+            "cart 1 of 2 healthy",
+            "api 3 of 4 healthy",
+            "dead A check of the node fails",
+            "mail 1 of 1 healthy Flapping",
+        ]
+    )
+    expect(rows(page, "Most urgent first")).to_have_count(7)
+    expect(rows(page, "Planned maintenance")).to_contain_text(["archive 0 of 1", "new kernel"])
+    expect(page.get_by_text("1 service is entirely in maintenance")).to_be_visible()
+    for scheme, size in ("light", WIDE), ("dark", PHONE):
+        page.emulate_media(color_scheme=scheme)
+        page.set_viewport_size(size)
+        take_picture(page, f"incident-{scheme}")
+        assert_accessible(page, {"runOnly": ["color-contrast"]})
+
+    page.goto("services")
+    services = page.get_by_role("list", name="Services").get_by_role("listitem")
+    expect(services.nth(5)).to_contain_text(re.compile(r"Maintenance.*archive", re.DOTALL))
+    expect(services.filter(has_text="Flapping")).to_contain_text("mail")
