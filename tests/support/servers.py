@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from registry.agent.client_backend import ClientBackend
@@ -235,6 +235,21 @@ async def cluster_of(
             for member in cluster.alive:
                 assert member.task is not None
                 member.task.cancel()
+
+
+@asynccontextmanager
+async def steady_cluster_of(count: int) -> AsyncIterator[LocalCluster]:
+    """Like `cluster_of`, but s1 stays the leader even if the process stalls again and again."""
+    raft = RaftSettings(election_timeout_ms=60_000, stickiness_ms_max=300)
+    async with cluster_of(count, raft=raft, hold_timeout_s=LONG_HOLD_S) as cluster:
+        driver = cluster.members[0].driver
+        await asyncio.sleep(0)  # let it start
+        async with asyncio.timeout(30):
+            while not driver.is_leader:  # requests for votes are lost until it has connected
+                driver.campaign()
+                with suppress(AssertionError):
+                    await until(lambda: driver.is_leader, seconds=0.1)
+        yield cluster
 
 
 @asynccontextmanager

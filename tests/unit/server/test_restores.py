@@ -19,7 +19,7 @@ from registry.state.kv import ENTRIES, KvCas, KvGet, KvSet
 from registry.state.machine import encode_command
 from registry.storage.store import Batch
 from registry.values.catalog import Check
-from support.servers import LocalServer, cluster_of
+from support.servers import LocalServer, cluster_of, steady_cluster_of
 from support.state import Replica, checksum
 from support.waiting import until
 
@@ -50,7 +50,7 @@ async def test_a_client_with_an_old_index_receives_all_later_changes() -> None:
     dump = lost.dump()
     lost.apply_all([KvSet(key=b"a", value=b"%d" % at) for at in range(500)])
     remembered = lost.index_of(KEY)
-    async with cluster_of(3) as cluster, asyncio.timeout(30):
+    async with steady_cluster_of(3) as cluster, asyncio.timeout(30):
         leader, follower = await cluster.leader(), await cluster.follower()
         await leader.server.write(KvSet(key=b"a", value=b"of the new cluster"))
         watching = [
@@ -80,7 +80,7 @@ async def test_a_follower_that_still_restores_does_not_answer_from_the_replaced_
 ) -> None:
     """After a switch from Consul that state is empty, so DNS would deny every service."""
     has_begun, may_end = threading.Event(), threading.Event()
-    async with cluster_of(3) as cluster, asyncio.timeout(30):
+    async with steady_cluster_of(3) as cluster, asyncio.timeout(30):
         leader, follower = await cluster.leader(), await cluster.follower()
         prepare = follower.server.machine.restores._prepare
 
@@ -134,7 +134,7 @@ async def test_the_leader_refuses_a_dump_with_an_unreadable_row() -> None:
 
 async def test_all_servers_refuse_a_committed_switch_to_invalid_data() -> None:
     """However the command came into the log, the servers continue."""
-    async with cluster_of(3) as cluster, asyncio.timeout(30):
+    async with steady_cluster_of(3) as cluster, asyncio.timeout(30):
         leader = await cluster.leader()
         await leader.server.write(StagePiece(number=0, data=b"what is no dump at all"))
         progress = restore_progress(leader.store)
@@ -166,7 +166,7 @@ async def test_the_pieces_of_an_abandoned_restore_are_dropped(
 
 
 async def test_all_servers_have_the_same_state_after_a_restore_and_more_writes() -> None:
-    async with cluster_of(3) as cluster, asyncio.timeout(30):
+    async with steady_cluster_of(3) as cluster, asyncio.timeout(30):
         leader = await cluster.leader()
         assert await restore(leader, backup().dump()) is None
         writes = [leader.server.write(KvSet(key=b"b%d" % at)) for at in range(200)]
