@@ -14,7 +14,7 @@ from playwright.sync_api import Page, expect
 #: The address of each page, and a text that only its content has.
 PAGES = {
     "overview": ("overview", "payments"),
-    "timeline": ("timeline", "Lock acquired"),
+    "timeline": ("timeline?since=24h&service=payments&prefix=locks/", "Lock acquired"),
     "services": ("services", "payments"),
     "service": ("services/payments?open=ams-app-01/payments-1", "connection refused"),
     "nodes": ("nodes", "fra-app-01"),
