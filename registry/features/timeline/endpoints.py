@@ -15,6 +15,7 @@ from registry.features.timeline.queries import (
     LAST,
     CheckRecord,
     CheckRecords,
+    IsRecording,
     ReadTimeline,
     TimelinePage,
 )
@@ -260,7 +261,8 @@ async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
     request.declare(subjects.of_key(query.prefix) if query.prefix else ())
     meta = await ask(request, query)
     page: TimelinePage = meta.value
-    found = TimelineObject(_views(request, page), page.has_more, page.is_recording)
+    is_recording = bool(page.entries) or (await ask(request, IsRecording(), at_once=True)).value
+    found = TimelineObject(_views(request, page), page.has_more, is_recording)
     return read_response(query, meta, found)
 
 

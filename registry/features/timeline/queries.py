@@ -36,13 +36,25 @@ from registry.values.catalog import Check
 FIRST: Final[Position] = (0, 0)
 LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)
 
+#: The most entries of one read, whatever limit another agent sends.
+_READ_MAX: Final = 100_000
+
 _KEY_KINDS: Final = ("key", "lock")
 
 
 class TimelinePage(msgspec.Struct, frozen=True):
     entries: list[Entry]  # oldest first
     has_more: bool
-    is_recording: bool  # false until the state has the feature level
+
+
+class IsRecording(Query, tag="timeline-recording", frozen=True, kw_only=True):
+    """Whether the state has the feature level of the timeline. It does not block."""
+
+    authorize = any_token
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, bool]:
+        return 0, state_level(reader) >= HISTORY_LEVEL
 
 
 class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
@@ -79,13 +91,12 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TimelinePage]:
         shown = (_shown(permissions, entry) for entry in self._in_order(reader))
-        found = list(islice(filter(None, shown), self.limit + 1))
+        found = list(islice(filter(None, shown), min(max(self.limit, 0), _READ_MAX) + 1))
         entries = found[: self.limit]
         if self.after is None:
             entries.reverse()
         index = entries[-1].index if entries else 0
-        is_recording = state_level(reader) >= HISTORY_LEVEL
-        return index, TimelinePage(entries, len(found) > self.limit, is_recording)
+        return index, TimelinePage(entries, len(found) > self.limit)
 
     def _has_kind(self, kind: str) -> bool:
         if self.kinds and kind not in self.kinds:

@@ -55,6 +55,7 @@ async def test_an_incident_has_its_authors_and_survives_a_restore(http: httpx.As
     found = await entries(http, "since=10m&service=pay&prefix=db/")
     _, written, failed, maintenance = found
     assert await entries(http, "service=pay&prefix=") == found
+    assert (await http.get("/v1/timeline?service=none")).json()["Recording"]
     assert written not in await entries(http, "service=pay")
     author = {"Description": "ann", "AccessorID": ann["AccessorID"], "Address": "127.0.0.1"}
     assert (written["Key"], written["Reason"]) == ("db/pool", "smaller")

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.acl.rules import parse_rules
 from registry.features.timeline import storage
-from registry.features.timeline.queries import FIRST, CheckRecords, ReadTimeline
+from registry.features.timeline.queries import FIRST, CheckRecords, IsRecording, ReadTimeline
 from registry.features.timeline.recording import (
     FOLDER_LIMIT,
     OUTPUT_MAX,
@@ -93,9 +93,9 @@ def test_nothing_is_recorded_before_all_servers_have_the_level() -> None:
     assert b"timeline" not in replica.dump()
     assert b"history" not in replica.dump()
     assert replica.ask(CheckRecords(now_ms=replica.now_ms))[0].past.since is None
-    assert not replica.ask(ReadTimeline()).is_recording
+    assert not replica.ask(IsRecording())
     assert actions(replica, RaiseLevel(to=HISTORY_LEVEL), write("b")) == ["key written"]
-    assert replica.ask(ReadTimeline()).is_recording
+    assert replica.ask(IsRecording())
 
 
 @pytest.mark.parametrize(
