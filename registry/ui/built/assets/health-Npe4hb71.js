@@ -1,1 +1,0 @@
-import{M as e}from"./index-BXjKiqXZ.js";var t=e({critical:`Critical`,warning:`Warning`,passing:`Passing`,none:`No checks`},{critical:`严重`,warning:`警告`,passing:`正常`,none:`无检查`}),n=[`critical`,`warning`,`passing`,`none`],r=e=>t(e);function i(e){let t=`none`;for(let r of e){let e=n.indexOf(r);e>=0&&e<n.indexOf(t)&&(t=r)}return t}export{r as n,i as r,n as t};
