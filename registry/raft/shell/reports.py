@@ -139,8 +139,10 @@ class EngineHealth:
         core.wants_relay = bool(self.error) and self._refusals.keys() <= {_LEFT_BEHIND}
 
     def segment_ended(self) -> None:
+        """Drop all findings: they concern a log that this server no longer follows."""
         self.succeeded()
-        self.resume_serving(_LEFT_BEHIND)
+        for cause in list(self._refusals):
+            self.resume_serving(cause)
         self.description = EngineDescription()
 
     def stop_serving(self, cause: str, reason: str) -> None:

@@ -151,7 +151,7 @@ async def test_migrations_fail_no_write(count: int) -> None:
 
 
 async def test_late_reports_of_an_engine_do_not_outlast_it() -> None:
-    """Else a leader on Raft would never again end a session or mark an agent as failed."""
+    """Else a server on Raft would never again answer, end a session or mark an agent as failed."""
     run, ended = EngineCalls.run, asyncio.Event()
 
     async def run_with_a_last_report(calls: EngineCalls) -> None:
@@ -160,6 +160,7 @@ async def test_late_reports_of_an_engine_do_not_outlast_it() -> None:
         finally:
             calls._parts.may_judge.clear()
             calls._health.failed(EngineUnavailable("one", "too late"))
+            calls._health.stop_serving("binding", "an older disk")
             ended.set()
 
     with patch.object(EngineCalls, "run", run_with_a_last_report):
@@ -170,7 +171,7 @@ async def test_late_reports_of_an_engine_do_not_outlast_it() -> None:
             await ended.wait()
             driver = (await cluster.leader()).driver
             await until(driver.may_judge.is_set)
-            assert not driver.engine_health.error
+            assert not driver.engine_health.condition.problem
 
 
 @pytest.mark.parametrize("engines", [("one",), ("one", ""), ("one", "two")])
