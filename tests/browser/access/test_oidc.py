@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from urllib.parse import parse_qs, urlencode, urlsplit
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, Route, expect
 
 from browser.access.users import client_of, press
 from registry.client import Client
@@ -19,10 +20,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(INSTALL_SECONDS + 300)]
 PAGE = "services?filter=pay"
 
 
+def callback_of(agent: AgentProcess) -> str:
+    return f"http://{agent.http_address}/ui/oidc/callback"
+
+
 @pytest.fixture(scope="module")
 def issuer(agent: AgentProcess) -> Iterator[str]:
     """Members of the group `ada-team` may sign in, and read the catalog."""
-    admin, redirect = client_of(agent), f"http://{agent.http_address}/ui/oidc/callback"
+    admin, redirect = client_of(agent), callback_of(agent)
     with running_provider(redirect) as issuer:
         config = {
             "OIDCDiscoveryURL": issuer,
@@ -76,7 +81,9 @@ def test_a_login_returns_to_its_page_and_the_sign_out_deletes_its_token(
     wait_until(lambda: page.evaluate("true") and not logins(), "the end of the token")
 
 
-def test_refusals_are_shown(page: Page) -> None:
+def test_refusals_are_shown(
+    page: Page, agent: AgentProcess, issuer: str, problems: list[str]
+) -> None:
     alert = page.get_by_role("alert")
     press(page, "Sign in with Example ID")
     page.get_by_role("link", name="Cancel").click()
@@ -86,6 +93,18 @@ def test_refusals_are_shown(page: Page) -> None:
     sign_in_at_provider(page, "bob")
     expect(alert).to_contain_text("Permission denied")
 
+    # A hostile provider has sent the tab on to an honest one, which answers with its own name.
+    def mix_up(route: Route) -> None:
+        (state,) = parse_qs(urlsplit(route.request.url).query)["state"]
+        answer = urlencode({"state": state, "code": "honest", "iss": "https://honest.example"})
+        route.fulfill(status=303, headers={"Location": f"{callback_of(agent)}?{answer}"})
+
+    page.route(f"{issuer}/auth?*", mix_up)
+    press(page, "Sign in with Example ID")
+    expect(alert).to_contain_text("the Issuer of the code is not the OIDCDiscoveryURL")
+
     page.goto("../oidc/callback?state=of-another&code=of-another")
     expect(alert).to_contain_text("This tab has not started that sign-in")
     expect(page).to_have_url(re.compile("/ui/dc1/overview$"))
+    # As in Consul, a refused login has the status 500, which browsers log.
+    problems[:] = [each for each in problems if not each.endswith("/v1/acl/oidc/callback")]

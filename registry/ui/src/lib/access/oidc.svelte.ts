@@ -77,5 +77,6 @@ async function redeem(answer: URLSearchParams, pending: Pending | null): Promise
   const error = [answer.get("error"), answer.get("error_description")].filter(Boolean).join(": ");
   if (error) throw new Error(t("refused", { error }));
   const { AuthMethod, ClientNonce, State } = pending;
-  return post("callback", { AuthMethod, ClientNonce, State, Code: answer.get("code") ?? "" });
+  // With `Issuer`, the server does not send one provider's code to another (RFC 9207).
+  return post("callback", { AuthMethod, ClientNonce, State, Code: answer.get("code") ?? "", Issuer: answer.get("iss") ?? "" });
 }
