@@ -1,5 +1,6 @@
 /** The past of checks, and services and nodes as the agent judges them (`registry/values/capacity.py`). */
 
+import { agent } from "./agent.svelte";
 import { get } from "./api";
 import { isMaintenance, worstFirst, type Check } from "./catalog";
 import type { Health } from "./health";
@@ -60,6 +61,7 @@ const keyOf = (check: { Node: string; CheckID: string }) => JSON.stringify([chec
 export class Histories extends Reloaded<Map<string, History>> {
   constructor(subject: { service: string } | { node: string }) {
     super(async () => {
+      if (agent.timeline === "off") return { value: new Map() };
       const { value } = await get<History[]>("/v1/timeline/checks", subject);
       return { value: new Map(value.map((each) => [keyOf(each), each])) };
     });

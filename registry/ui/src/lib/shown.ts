@@ -36,6 +36,13 @@ export function duration(seconds: number): string {
   return "";
 }
 
+export const clock = (ms: number): string => new Date(ms).toLocaleTimeString(language, { hourCycle: "h23" });
+
+export const day = (ms: number): string => new Date(ms).toLocaleDateString(language, { month: "short", day: "numeric" });
+
+/** The time of day, with the date unless it is today. */
+export const moment = (ms: number): string => (day(ms) === day(Date.now()) ? clock(ms) : `${day(ms)} ${clock(ms)}`);
+
 export function bytes(count: number): string {
   if (count < 1024) return `${count.toLocaleString(language)} B`;
   const power = Math.min(Math.floor(Math.log2(count) / 10), 4);

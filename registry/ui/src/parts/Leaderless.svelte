@@ -2,8 +2,9 @@
   import { agent } from "../lib/agent.svelte";
   import { checkLeader } from "../lib/api";
   import type { Outage } from "../lib/leader.svelte";
+  import { logText } from "../lib/log";
   import { router } from "../lib/router.svelte";
-  import { ago } from "../lib/shown";
+  import { ago, moment } from "../lib/shown";
   import { language, words } from "../lib/words";
   import Notice from "./Notice.svelte";
 
@@ -14,7 +15,6 @@
     {
       quorum: "The cluster has no leader",
       engine: "The cluster has no leader: the log engine {engine} is unavailable",
-      takeover: "The server waits to take over its log in {engine}",
       refusal: "The server has stopped answering",
       "no-server": "No server answers this agent",
       stale: "You see stale data from {time} ({ago}).",
@@ -41,7 +41,6 @@
     {
       quorum: "集群没有领导者",
       engine: "集群没有领导者：日志引擎 {engine} 不可用",
-      takeover: "服务器正在等待接管 {engine} 中的日志",
       refusal: "服务器已停止响应",
       "no-server": "没有服务器响应此代理",
       stale: "当前显示的是 {time}（{ago}）的旧数据。",
@@ -75,6 +74,8 @@
     return () => clearInterval(timer);
   });
 
+  const engine = $derived({ engine: outage.Engine });
+  const title = $derived(outage.Cause === "takeover" ? logText("waits", engine) : t(outage.Cause, engine));
   const titleOf = ({ Name, Address }: Outage["Servers"][number]) => Name || Address;
   const servers = $derived(outage.Servers.toSorted((a, b) => titleOf(a).localeCompare(titleOf(b))));
   const missing = $derived(servers.filter(({ Status }) => Status !== "alive" && Status !== "unknown"));
@@ -83,10 +84,10 @@
 </script>
 
 <section aria-label={t("quorum")}>
-  <Notice kind="warn" icon="cluster" title={t(outage.Cause, { engine: outage.Engine })}>
+  <Notice kind="warn" icon="cluster" {title}>
     <!-- Screen readers must not repeat the banner as the age grows. -->
     <p aria-live="off">
-      {#if since}{t("stale", { time: since.toLocaleTimeString(language), ago: ago(since) })}
+      {#if since}{t("stale", { time: moment(Number(since)), ago: ago(since) })}
       {:else}{t(outage.Cause === "quorum" ? "restarted" : "noData")}{/if}
       {t("effect")}
     </p>

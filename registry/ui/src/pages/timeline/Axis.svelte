@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { clock } from "./durations";
+  import { clock } from "../../lib/shown";
   import { actionOf, subjectOf, timeOf, type Row } from "./entries";
   import { ticksOf, type Lane } from "./lanes";
   import { t } from "./words";
@@ -18,11 +18,14 @@
   } = $props();
 
   const TICK_PX = 75;
+  /** A label this close to the cursor would overlap with the cursor's. */
+  const COVERED_PX = 58;
 
   let width = $state(0);
   const ticks = $derived(ticksOf(fromMs, toMs, Math.max(2, width / TICK_PX)));
   const share = (ms: number) => Math.min(1, Math.max(0, (ms - fromMs) / (toMs - fromMs)));
   const at = (ms: number) => `${100 * share(ms)}%`;
+  const isCovered = (ms: number) => !!pointed && Math.abs(share(ms) - share(timeOf(pointed.last))) * width < COVERED_PX;
 </script>
 
 <div class="axis" role="img" aria-label={t("axis")}>
@@ -30,7 +33,7 @@
     {#each lanes as { name }}<span class="cut" title={name}>{name}</span>{/each}
   </div>
   <div class="plot" bind:clientWidth={width}>
-    {#each ticks as { ms, label } (ms)}<i class="tick" style:left={at(ms)}><span>{label}</span></i>{/each}
+    {#each ticks as { ms, label } (ms)}<i class="tick" style:left={at(ms)}><span hidden={isCovered(ms)}>{label}</span></i>{/each}
     {#each lanes as { spans, marks }}
       <div class="lane">
         {#each spans as span}

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { router } from "../../lib/router.svelte";
-  import { moment } from "./durations";
+  import { moment } from "../../lib/shown";
   import { actionOf, placeOf, subjectOf, toneOf, type Entry } from "./entries";
   import { t, translated } from "./words";
 
@@ -8,8 +8,9 @@
   const { entry, isBrief = false }: { entry: Entry; isBrief?: boolean } = $props();
 
   const subject = $derived(subjectOf(entry));
-  const parts = $derived([entry.ServiceID, entry.Name || entry.CheckID].filter((each) => each && each !== subject.name));
-  const { Description, AccessorID, Address } = $derived(entry.Author ?? {});
+  const parts = $derived(subject.address ? [entry.ServiceID, entry.Name || entry.CheckID].filter((each) => each && each !== subject.name) : []);
+  const { Description, AccessorID } = $derived(entry.Author ?? {});
+  const place = $derived(placeOf(entry.Author));
 </script>
 
 <p>
@@ -29,7 +30,7 @@
   <p class="faint small">
     {#if Description}<span>{t("by")} <b>{Description}</b></span>{/if}
     {#if AccessorID && !(isBrief && Description)}<span title={AccessorID}>{t("token", { id: AccessorID.slice(0, 8) })}</span>{/if}
-    {#if Address && !(isBrief && (Description || AccessorID))}<span>{t("from", { address: placeOf(entry.Author) })}</span>{/if}
+    {#if place && !(isBrief && (Description || AccessorID))}<span>{t("from", { address: place })}</span>{/if}
     {#if entry.Reason}<q>{entry.Reason}</q>{/if}
   </p>
 {/if}

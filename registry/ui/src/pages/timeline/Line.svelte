@@ -1,7 +1,8 @@
 <script lang="ts">
+  import { clock, moment } from "../../lib/shown";
   import Ago from "../../parts/Ago.svelte";
   import Details from "./Details.svelte";
-  import { clock, duration, moment } from "./durations";
+  import { duration } from "./durations";
   import { nameOf, namesOf, subjectOf, summaryOf, timeOf, type Row } from "./entries";
   import Sign from "./Sign.svelte";
   import { t } from "./words";

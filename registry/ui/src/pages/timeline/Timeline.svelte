@@ -1,9 +1,9 @@
 <script lang="ts">
   import { agent } from "../../lib/agent.svelte";
   import { router } from "../../lib/router.svelte";
+  import { moment } from "../../lib/shown";
   import Denied from "../../parts/access/Denied.svelte";
   import Icon from "../../parts/Icon.svelte";
-  import { moment } from "./durations";
   import { GROUPS } from "./entries";
   import { Feed, followWithTimeline } from "./feed.svelte";
   import { chosenRange, parameter, type Filter } from "./filter";

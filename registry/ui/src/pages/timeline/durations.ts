@@ -1,6 +1,5 @@
-/** Formats the times of the timeline, which are exact to the second. */
+/** Formats the durations of the timeline, which are exact to the second. */
 
-import { language } from "../../lib/words";
 import { t } from "./words";
 
 export const MINUTE_MS = 60_000;
@@ -20,10 +19,3 @@ export function duration(ms: number): string {
   const first = parts.findIndex(([, n]) => n);
   return parts.slice(first, first + 2).flatMap(([unit, n]) => (n ? [t(unit, { n })] : [])).join(" ");
 }
-
-export const clock = (ms: number): string => new Date(ms).toLocaleTimeString(language, { hourCycle: "h23" });
-
-export const day = (ms: number): string => new Date(ms).toLocaleDateString(language, { month: "short", day: "numeric" });
-
-/** The time of day, with the date unless it is today. */
-export const moment = (ms: number): string => (day(ms) === day(Date.now()) ? clock(ms) : `${day(ms)} ${clock(ms)}`);

@@ -91,11 +91,13 @@ export function subjectOf(entry: Entry): { name: string; address?: string } {
   if (Key) return { name: Key, address: router.to("kv", Key) };
   if (Service) return { name: Service, address: router.to("services", Service) };
   if (Node) return { name: Node, address: router.to("nodes", Node) };
-  return { name: entry.Name ?? "" };
+  // The name of a token has its whole accessor. The start is enough, as for authors.
+  return { name: (entry.Name ?? "").replace(/^(token \w{8})[\w-]{28}/, "$1") };
 }
 
 /** The address of an author, as its agent sees it: "127.0.0.1 via web-01". */
-export const placeOf = ({ Address = "", Node }: Author = {}): string => (Address && Node ? t("via", { address: Address, node: Node }) : Address);
+export const placeOf = ({ Address = "", Node = "" }: Author = {}): string =>
+  Address && Node ? t("via", { address: Address, node: Node }) : Address || Node;
 
 export const nameOf = (author: Author | undefined): string => author?.Description || author?.AccessorID?.slice(0, 8) || placeOf(author);
 
@@ -149,6 +151,6 @@ const NAMED_MAX = 3;
 /** The first names of what a burst has changed, failures first: "web, db, cache, …". */
 export function namesOf(entries: Entry[]): string {
   const ranked = entries.toSorted((a, b) => TONES.indexOf(toneOf(a)) - TONES.indexOf(toneOf(b)));
-  const names = [...new Set(ranked.map((entry) => entry.Key || entry.Service || entry.Node || entry.Name))];
+  const names = [...new Set(ranked.map((entry) => subjectOf(entry).name))];
   return [...names.slice(0, NAMED_MAX), ...(names.length > NAMED_MAX ? ["…"] : [])].join(", ");
 }

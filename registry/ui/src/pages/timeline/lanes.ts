@@ -1,7 +1,8 @@
 /** Lays out the axis: a lane for each failing service or node, and one for each group of changes. */
 
 import { grouped } from "../../lib/groups";
-import { clock, day, DAY_MS, MINUTE_MS } from "./durations";
+import { clock, day } from "../../lib/shown";
+import { DAY_MS, MINUTE_MS } from "./durations";
 import { groupOf, GROUPS, strongest, timeOf, toneOf, type Entry, type Row, type Tone } from "./entries";
 import type { Failing } from "./feed.svelte";
 import { t, translated } from "./words";
