@@ -144,7 +144,7 @@ def test_the_overview_ranks_by_lost_capacity_and_keeps_maintenance_apart(
     for scheme, size in ("light", WIDE), ("dark", PHONE):
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size(size)
-        take_picture(page, f"incident-{scheme}")
+        take_picture(page, f"triage-{scheme}")
         assert_accessible(page, {"runOnly": ["color-contrast"]})
 
     page.goto("services")

@@ -142,7 +142,7 @@ def test_long_texts_leave_all_columns_of_the_history_panel_in_view(
     write(agent, key, "v" * 80)
     history = partial(agent.client.get, f"/v1/history/{key}")
     wait_until(lambda: history().json()["Versions"], "the history has the version")
-    page.set_viewport_size({"width": 1200, "height": 1000})
+    page.set_viewport_size({"width": 1200, "height": 4000})  # the panel is below the lists
     page.goto("")
     panel = page.frame_locator('iframe[title*="Latest changes"]')
     expect(panel.get_by_text("kkkk")).to_be_visible()

@@ -230,9 +230,10 @@ def test_an_incident_outlasts_its_leader_and_a_restore(
         maria.put("/v1/kv/db/pool", {"reason": "save connections"}, body=b"5")
         check = {"TTL": "5s", "Status": "passing"}
         admin.put("/v1/agent/service/register", json_body={"Name": "payments", "Check": check})
-        wait_until(lambda: bool(entries(admin, kind="check")), "the end of the TTL")
+        expect(lines(page).first).to_contain_text("TTL expired", timeout=60_000)
         maria.put("/v1/kv/db/pool", {"reason": "put back"}, body=b"50")
-        times = [each["Time"] for each in reversed(entries(admin, kind="check,key"))]
+        found = admin.get("/v1/timeline", {"kind": "check,key"}).json()["Entries"]
+        times = [each["Time"] for each in reversed(found)]
         gap = datetime.fromisoformat(times[1]) - datetime.fromisoformat(times[2])
         assert gap.total_seconds() > 4.9
 
@@ -258,7 +259,7 @@ def test_an_incident_outlasts_its_leader_and_a_restore(
             return sum(each["Voter"] for each in servers)
 
         wait_until(lambda: voters() == 3, "three voters", seconds=60)
-        (old := cluster.leader()).kill()
+        (old := cluster.leader()).stop()  # it hands over; after a kill, an election takes seconds
         wait_until(
             lambda: any(each["Node"] != old.name for each in entries(admin, kind="leader")[-1:]),
             "a new leader",

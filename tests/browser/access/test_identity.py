@@ -145,13 +145,13 @@ def test_an_open_page_follows_the_permissions_of_its_token(page: Page, admin: Cl
     admin.kv_put("live/a", b"first")
     main = open_as(page, "kv/live/a", token["SecretID"])
     expect(main).to_contain_text("first")
-    admin.kv_put("live/a", b"second")
-    expect(main).to_contain_text("second")
+    admin.kv_put("live/a", b"edited value")
+    expect(main).to_contain_text("edited value")
 
     narrower = {"Name": "watcher", "Rules": 'key "live/b" { policy = "read" }'}
     admin.put(f"/v1/acl/policy/{token['Policies'][0]['ID']}", json_body=narrower)
     expect(main).to_contain_text("Permission denied")
-    expect(main).not_to_contain_text("second")
+    expect(main).not_to_contain_text("edited value")
 
     admin.delete(f"/v1/acl/token/{token['AccessorID']}")
     expect(main).to_contain_text("You were signed out")

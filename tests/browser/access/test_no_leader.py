@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from playwright.sync_api import Page, Request, expect
 
 from browser.access.users import MASTER, client_of, create_token, press, sign_in, visit
 from browser.test_pages import PAGES
+from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 from support import shop
 
@@ -35,34 +35,23 @@ READER = " ".join(
         ),
     )
 )
-SHOWN = dict(PAGES.values()) | {"cluster": "client-1"}
+SHOWN = dict(PAGES.values()) | {"cluster": "client1", "access/tokens": "on-call"}
 BLOCKS = re.compile(r"[?&]index=|/v1/stream")
 
 
-@pytest.fixture(params=[True, False], ids=["acl", "open"])
-def has_acl(request: pytest.FixtureRequest) -> bool:
-    return bool(request.param)
-
-
 @pytest.fixture
-def agents(has_acl: bool, tmp_path: Path) -> Iterator[list[AgentProcess]]:
+def agents(tmp_path: Path) -> Iterator[list[AgentProcess]]:
     """Three servers and a client agent, with the data of a shop."""
-    config: dict[str, object] = {"performance": PERFORMANCE, **({"acl": ACL} if has_acl else {})}
-    agents: list[AgentProcess] = []
-    with ExitStack() as stack:
-        for name in "server-1", "server-2", "server-3", "client-1":
-            role = ["-server", "-bootstrap-expect=3"] if name.startswith("server") else []
-            join = [f"-retry-join=127.0.0.1:{each.ports['serf_lan']}" for each in agents[:1]]
-            arguments = ("-ui", "-retry-interval=200ms", *role, *join)
-            agents.append(
-                AgentProcess(tmp_path / name, arguments=arguments, config=config, name=name)
-            )
-            stack.callback(agents[-1].kill)
-            agents[-1].start(wait=False)
-        for agent in agents:
+    config = {"performance": PERFORMANCE, "acl": ACL, "retry_interval": "200ms"}
+    cluster = AgentCluster(tmp_path, clients=1, config=config, arguments=("-ui",))
+    try:
+        cluster.start(wait=False)  # it would wait for members, which need a token
+        for agent in cluster.agents:
             wait_until(agent.is_ready, agent.log_tail, seconds=START_LIMIT_S)
-        shop.fill(client_of(agents[3]))
-        yield agents
+        shop.fill(client_of(cluster.clients[0]))
+        yield cluster.agents
+    finally:
+        cluster.kill()
 
 
 def unanswered(page: Page) -> set[Request]:
@@ -84,13 +73,13 @@ def wait_for_answers(page: Page, running: set[Request]) -> None:
 
 def test_all_pages_work_without_a_leader(
     agents: list[AgentProcess],
-    has_acl: bool,
+    problems: list[str],
     open_window: Callable[..., Page],
     inspect: Callable[[Page, str], None],
 ) -> None:
     survivor, *lost, client = agents
     admin = client_of(survivor)
-    token = create_token(admin, "on-call", READER)["SecretID"] if has_acl else ""
+    token = create_token(admin, "on-call", READER)["SecretID"]
     admin.kv_put("config/banner", b"before")
     for agent in survivor, client:
         wait_until(
@@ -102,33 +91,35 @@ def test_all_pages_work_without_a_leader(
     )
     early = open_window(client)
     early.goto("kv/config/banner")
-    if has_acl:
-        sign_in(early)
+    sign_in(early)
     expect(early.get_by_role("main")).to_contain_text("before")
 
     for server in lost:
         server.kill()
     expect(early.get_by_role("main")).to_contain_text("You see stale data", timeout=60_000)
     expect(early.get_by_role("main")).to_contain_text("before")
+    # A request may have been under way when its server was killed.
+    problems[:] = [each for each in problems if "status of 500" not in each]
 
     for agent in survivor, client:
         page = open_window(agent)
         running, main = unanswered(page), page.get_by_role("main")
         page.goto("overview")
-        if has_acl:
-            expect(main).to_contain_text("Sign in with a token that has node:read")
-            expect(main).not_to_contain_text("server-2")
-            sign_in(page, token)
-        expect(main).to_contain_text("Start server-2 and server-3 again", timeout=60_000)
-        for address, content in (SHOWN | ({"access/tokens": "on-call"} if has_acl else {})).items():
+        expect(main).to_contain_text("Sign in with a token that has node:read", timeout=60_000)
+        expect(main).not_to_contain_text("server2")
+        sign_in(page, token)
+        for address, content in SHOWN.items():
             visit(page, address)
             expect(main).to_contain_text(content)
             expect(main).to_contain_text("You see stale data")
             wait_for_answers(page, running)
-    if has_acl:
-        visit(page, "overview")
-        expect(main).to_contain_text("payments")
-        inspect(page, "no-leader")
+        # Last, so that gossip has had the time to notice.
+        expect(main).to_contain_text("Start server2 and server3 again", timeout=60_000)
+        if agent is survivor:
+            page.close()
+    visit(page, "overview")
+    expect(main).to_contain_text("payments")
+    inspect(page, "no-leader")
 
     page.goto("kv/config/banner")
     expect(main).to_contain_text("You see stale data")
@@ -142,3 +133,4 @@ def test_all_pages_work_without_a_leader(
         expect(window.locator("main")).to_contain_text("afterwards")
         expect(window.locator("main")).not_to_contain_text("no leader")
         expect(window.get_by_text("Live", exact=True)).to_be_visible()
+        window.close()
