@@ -347,6 +347,7 @@ class AntiEntropy:
             await self._write_all(self._removals())
         if not self._local.removed_services and not self._local.removed_checks:
             self._local.removal_tokens.clear()
+            self._local.removal_origins.clear()
         if not self._node_in_sync:
             # First and alone: the other writes can then skip the node and run concurrently.
             await self._register_node()
@@ -396,6 +397,7 @@ class AntiEntropy:
         """After a denial, a full sync finds the record and removes it with the agent token."""
         try:
             with self._unless_denied(kind, name):
+                command = replace(command, origin=self._local.removal_origins.get((kind, name)))
                 await self._write(command, self._local.removal_tokens.get((kind, name)))
                 logger.info("Deregistered %s: %s=%s", kind, kind, name)
         except Rejected as error:
@@ -432,33 +434,37 @@ class AntiEntropy:
         command = replace(self._node, service=record, checks=sent, skip_node_update=True)
         if service is not None:
             service_id = service.definition.id
+            command = replace(command, origin=service.origin)
             with self._unless_denied("service", service_id):
                 await self._write_checks(command, self._local.token_of(service))
                 self._denied.discard(("service", service_id))
                 level = logging.DEBUG if service.is_repeated else logging.INFO
                 logger.log(level, "Synced service: service=%s", service_id)
                 service.is_repeated = False
+            service.origin = None
             if self._local.unsynced_services.get(service_id) is service:
                 del self._local.unsynced_services[service_id]
         else:
             await self._register_checks(command, checks)
         for check, written in zip(checks, sent, strict=True):
+            check.origin = None
             is_current = self._local.unsynced_checks.get(check.check_id) is check
             if is_current and _same_check(check, written):
                 del self._local.unsynced_checks[check.check_id]
 
     async def _register_checks(self, command: Register, checks: list[LocalCheck]) -> None:
-        """Write checks of one service or of the node, with one write for each token."""
+        """Write checks of one service or of the node, with one write for each token and author."""
         service_id = checks[0].service_id
         owner = self._local.services.get(service_id)
-        by_token: dict[str | None, list[Check]] = {}
+        by_sender: dict[tuple[str | None, WriteOrigin | None], list[Check]] = {}
         for check, record in zip(checks, command.checks, strict=True):
             token = self._local.token_of(check) or (owner.definition.token if owner else None)
-            by_token.setdefault(token, []).append(record)
-        for token, records in by_token.items():
+            by_sender.setdefault((token, check.origin), []).append(record)
+        for (token, origin), records in by_sender.items():
+            part = replace(command, checks=tuple(records), origin=origin)
             try:
                 with self._unless_denied("check", records[0].check_id):
-                    await self._write_checks(replace(command, checks=tuple(records)), token)
+                    await self._write_checks(part, token)
             except Rejected:  # expected if the catalog lacks the service because of a denial
                 if ("service", service_id) not in self._denied:
                     raise
@@ -478,7 +484,7 @@ class AntiEntropy:
             backend = backend.acting_as(token)
         if self._is_stopped:
             raise Unavailable(STOPPED)
-        command = replace(command, origin=WriteOrigin(agent=self._node.node))
+        command = replace(command, origin=command.origin or WriteOrigin(agent=self._node.node))
         try:
             async with asyncio.timeout(None) as write:
                 self._in_flight.add(write)

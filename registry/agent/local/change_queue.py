@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from registry.agent.local.persistence import Persistence, StoredCheck, StoredService, encode_change
 from registry.agent.local.record_file import EncodedRecords
 from registry.agent.local.records import LocalCheck
+from registry.state.base import WriteOrigin
 from registry.values.catalog import fold
 
 #: Changes in one group. They are planned in one iteration of the loop, and installed in another.
@@ -33,6 +34,7 @@ class LocalChange:
     removed_service: str = ""
     removed_checks: Sequence[str] = ()
     token: str = ""  # for the removals from the catalog
+    origin: WriteOrigin | None = None  # the author of the change in the catalog; None: the agent
     is_stored: bool = True  # False: the new records only delete the stored ones that they replace
 
     def encoded(self) -> EncodedRecords:

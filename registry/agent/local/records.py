@@ -10,6 +10,7 @@ import msgspec
 from registry.agent.clock import ScheduledCall
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.hooks import CheckRunner, SourcedService
+from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL
 
 #: The source of a record.
@@ -42,6 +43,8 @@ class LocalService:
     listing: Listing | None = None  # only from a plugin
     #: It was registered again without a change, so its next sync is no news for the log.
     is_repeated: bool = False
+    #: The request that registered it, until the catalog has it.
+    origin: WriteOrigin | None = None
 
 
 @dataclass(slots=True)
@@ -75,6 +78,8 @@ class LocalCheck:
     awaits_state: bool = False
     #: Whether it has had a result since the agent started; before, its status is only assumed.
     has_result: bool = False
+    #: The request that registered it, until the catalog has it.
+    origin: WriteOrigin | None = None
     #: A hash of what the check tests. Its times, thresholds and texts do not count.
     probe: int = field(init=False)
 

@@ -61,6 +61,7 @@ from registry.config.values import AgentConfig
 from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult
 from registry.redaction import redact_urls
+from registry.state.base import WriteOrigin
 from registry.state.topics import TopicHub, Waiter
 from registry.values.catalog import CRITICAL, PASSING, Check, fold, is_maintenance_id
 from registry.values.durations import SECOND
@@ -104,6 +105,8 @@ class LocalState:
 
     Registrations pass a `ChangeQueue`. One that is rejected or cannot be stored has no effect. The
     methods that change the records do not await, so other tasks never see a partial change.
+    The `origin` of a change is its author in the catalog. It is not stored: after a restart, the
+    agent is the author.
     """
 
     def __init__(
@@ -138,6 +141,8 @@ class LocalState:
         self.removed_checks: dict[str, str] = {}  # with the id of their service
         #: The tokens for these removals, by ("service", id) or ("check", id).
         self.removal_tokens: dict[tuple[str, str], str] = {}
+        #: The requests that asked for them, by the same keys.
+        self.removal_origins: dict[tuple[str, str], WriteOrigin | None] = {}
         #: Rises with each change that the catalog needs.
         self.version = 0
         self.sync_wanted = Wakeup(self.clock)
@@ -284,6 +289,7 @@ class LocalState:
         replace_checks: bool = False,
         is_stored: bool = True,
         authorize: _Authorize = _allow,
+        origin: WriteOrigin | None = None,
     ) -> None:
         """Register a service with its checks, or update the one with the same id.
 
@@ -304,7 +310,11 @@ class LocalState:
             stored = StoredService(service=service, client=client)
             checks = list(map(self._prepare, given))
             return LocalChange(
-                service=stored, checks=checks, removed_checks=stale, is_stored=is_stored
+                service=stored,
+                checks=checks,
+                removed_checks=stale,
+                is_stored=is_stored,
+                origin=origin,
             )
 
         await self._changes.submit(
@@ -327,7 +337,11 @@ class LocalState:
         await self._changes.submit(plan, definition.id, check_id)
 
     async def remove_service(
-        self, service_id: str, token: str = "", authorize: _Authorize = _allow
+        self,
+        service_id: str,
+        token: str = "",
+        authorize: _Authorize = _allow,
+        origin: WriteOrigin | None = None,
     ) -> bool:
         """Remove a service and its checks. Returns False if there is none. Raises `Rejected`."""
 
@@ -337,13 +351,20 @@ class LocalState:
                 raise Rejected("ServiceID missing")
             if (known := self.service_ids.of(service_id)) in self.services:
                 checks = [check.check_id for check in self.checks_of(known)]
-                return LocalChange(removed_service=known, removed_checks=checks, token=token)
+                return LocalChange(
+                    removed_service=known, removed_checks=checks, token=token, origin=origin
+                )
             logger.warning("Failed to deregister service, it is not there: service=%s", service_id)
             return None
 
         return await self._changes.submit(plan, service_id)
 
-    async def add_check(self, definition: CheckDefinition, authorize: _Authorize = _allow) -> None:
+    async def add_check(
+        self,
+        definition: CheckDefinition,
+        authorize: _Authorize = _allow,
+        origin: WriteOrigin | None = None,
+    ) -> None:
         """Register a check of the node or of an existing service. Raises like `add_service`."""
 
         def plan() -> LocalChange:
@@ -351,7 +372,7 @@ class LocalState:
             _, (given,) = self._respelled([], [definition])
             check = self._prepare(given)
             self.validate_owner(check.service_id)
-            return LocalChange(checks=[check])
+            return LocalChange(checks=[check], origin=origin)
 
         await self._changes.submit(plan, definition.service_id, definition.id or definition.name)
 
@@ -383,7 +404,11 @@ class LocalState:
             raise Rejected(f"ServiceID {quote(service_id)} does not exist")
 
     async def remove_check(
-        self, check_id: str, token: str = "", authorize: _Authorize = _allow
+        self,
+        check_id: str,
+        token: str = "",
+        authorize: _Authorize = _allow,
+        origin: WriteOrigin | None = None,
     ) -> bool:
         """Remove a check. Returns False if there is none. Raises `Rejected`."""
 
@@ -391,13 +416,17 @@ class LocalState:
             authorize()
             if not check_id:
                 raise Rejected("CheckID missing")
-            return self._check_removal(check_id, token)
+            return self._check_removal(check_id, token, origin)
 
         return await self._changes.submit(plan, "", check_id)
 
-    def _check_removal(self, check_id: str, token: str) -> LocalChange | None:
+    def _check_removal(
+        self, check_id: str, token: str, origin: WriteOrigin | None
+    ) -> LocalChange | None:
         check = self.check(check_id)
-        return LocalChange(removed_checks=[check.check_id], token=token) if check else None
+        if check is None:
+            return None
+        return LocalChange(removed_checks=[check.check_id], token=token, origin=origin)
 
     async def enter_maintenance(
         self,
@@ -405,6 +434,7 @@ class LocalState:
         reason: str = "",
         token: str = "",
         authorize: _Authorize = _allow,
+        origin: WriteOrigin | None = None,
     ) -> None:
         """Take a service, or the node if `service_id` is "", out of service by a check that is
         always critical.
@@ -418,13 +448,17 @@ class LocalState:
             authorize()
             self._validate_maintenance(service_id)
             check = LocalCheck(definition, MAINTENANCE, FROM_API)
-            return None if self.check(definition.id) else LocalChange(checks=[check])
+            return None if self.check(definition.id) else LocalChange(checks=[check], origin=origin)
 
         if await self._changes.submit(plan, service_id, definition.id):
             _log_maintenance("entered", service_id)
 
     async def leave_maintenance(
-        self, service_id: str = "", token: str = "", authorize: _Authorize = _allow
+        self,
+        service_id: str = "",
+        token: str = "",
+        authorize: _Authorize = _allow,
+        origin: WriteOrigin | None = None,
     ) -> None:
         """End the maintenance mode of a service or of the node. Raises `NotFound`."""
         service_id = self.service_ids.of(service_id)
@@ -432,7 +466,7 @@ class LocalState:
         def plan() -> LocalChange | None:
             authorize()
             self._validate_maintenance(service_id)
-            return self._check_removal(maintenance_id(service_id), token)
+            return self._check_removal(maintenance_id(service_id), token, origin)
 
         if await self._changes.submit(plan, service_id, maintenance_id(service_id)):
             _log_maintenance("left", service_id)
@@ -492,13 +526,15 @@ class LocalState:
 
     def _install(self, change: LocalChange) -> None:
         if change.removed_service:
-            self._drop_service(change.removed_service, change.token)  # with its checks
+            self._drop_service(change.removed_service, change.token, change.origin)
             return
         for check_id in change.removed_checks:
-            self._drop_check(check_id, change.token)
+            self._drop_check(check_id, change.token, change.origin)
         if change.service is not None:
             self._put_stored(change.service)
+            self.services[change.service.service.id].origin = change.origin
         for check in change.checks:
+            check.origin = change.origin
             self._put_check(check)
 
     def _put_stored(self, stored: StoredService) -> None:
@@ -616,19 +652,24 @@ class LocalState:
         )
         self._scheduler.start(check.check_id, job)
 
-    def _drop_service(self, service_id: str, token: str = "") -> None:
+    def _drop_service(
+        self, service_id: str, token: str = "", origin: WriteOrigin | None = None
+    ) -> None:
         """Remove a service and its checks."""
         for check in self.checks_of(service_id):
             self._drop_check(check.check_id)
         service = self.services.pop(service_id)
         self.service_ids.remove(service_id)
         self.removal_tokens["service", service_id] = token or self.token_of(service)
+        self.removal_origins["service", service_id] = origin
         self._checks_by_service.pop(service_id, None)
         self.unsynced_services.pop(service_id, None)
         self.removed_services.add(service_id)
         self._changed("service", service_id)
 
-    def _drop_check(self, check_id: str, token: str = "") -> None:
+    def _drop_check(
+        self, check_id: str, token: str = "", origin: WriteOrigin | None = None
+    ) -> None:
         check = self.checks.pop(check_id)
         self.check_ids.remove(check_id)
         self._unlist(check)
@@ -636,6 +677,7 @@ class LocalState:
         self._states.note(check_id)
         self.unsynced_checks.pop(check_id, None)
         self.removal_tokens["check", check_id] = token or self.token_of(check)
+        self.removal_origins["check", check_id] = origin
         self.removed_checks[check_id] = check.service_id
         self._changed("checks", check.service_id)
 

@@ -19,6 +19,7 @@ from registry.http.endpoints.agent_services import (
     agent_check_view,
     local_permissions,
     read_definition,
+    sync_origin,
     sync_token,
 )
 from registry.http.operations import (
@@ -86,7 +87,9 @@ async def register(request: ApiRequest) -> None:
     definition = read_definition(request, await read_json(request), read_check, validate_check)
     local, permissions = request.agent.local, await local_permissions(request)
     authorize = partial(permissions.validate_new_check, definition)
-    await local.add_check(replace(definition, token=sync_token(request)), authorize)
+    await local.add_check(
+        replace(definition, token=sync_token(request)), authorize, sync_origin(request)
+    )
     await request.agent.sync_local()
 
 
@@ -101,7 +104,7 @@ async def deregister(request: ApiRequest) -> None:
     """Deregister a check; succeeds if it does not exist."""
     local, permissions = request.agent.local, await local_permissions(request)
     authorize = partial(permissions.validate_check_change, request.argument)
-    await local.remove_check(request.argument, sync_token(request), authorize)
+    await local.remove_check(request.argument, sync_token(request), authorize, sync_origin(request))
     await request.agent.sync_local()
 
 

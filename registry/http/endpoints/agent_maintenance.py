@@ -7,6 +7,7 @@ from registry.http.endpoints.agent_services import (
     UNKNOWN_SERVICE,
     WRITE_EACH,
     local_permissions,
+    sync_origin,
     sync_token,
 )
 from registry.http.operations import (
@@ -48,14 +49,14 @@ async def service_maintenance(request: ApiRequest) -> None:
 
 async def _switch(request: ApiRequest, service_id: str) -> None:
     local, enable, token = request.agent.local, ENABLE.of(request), sync_token(request)
-    permissions = await local_permissions(request)
+    permissions, origin = await local_permissions(request), sync_origin(request)
 
     def authorize() -> None:
         if service_id:
             permissions.validate_service(service_id, "write")
 
     if enable:
-        await local.enter_maintenance(service_id, _REASON.of(request), token, authorize)
+        await local.enter_maintenance(service_id, _REASON.of(request), token, authorize, origin)
     else:
-        await local.leave_maintenance(service_id, token, authorize)
+        await local.leave_maintenance(service_id, token, authorize, origin)
     await request.agent.sync_local()

@@ -61,7 +61,8 @@ from registry.http.schemas.catalog_views import (
 from registry.http.schemas.definition_schemas import service_schema
 from registry.http.schemas.mesh_settings import proxy_view
 from registry.http.schemas.views import View
-from registry.http.targets import blocking_ms
+from registry.http.targets import blocking_ms, origin_of
+from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold, is_maintenance_id
 from registry.values.limits import printable
 from registry.values.watch_views import NO_DEFINITION
@@ -200,6 +201,15 @@ def sync_token(request: ApiRequest) -> str:
         return ""
     token = agent.token or "anonymous"
     return "" if token == agent.tokens.default else token
+
+
+def sync_origin(request: ApiRequest) -> WriteOrigin | None:
+    """Return the author that the catalog records for a local change; None stands for the agent.
+
+    A change by the default token may be synced with another token, which did not ask for it.
+    """
+    has_default_token = request.agent.config.acl.enabled and not sync_token(request)
+    return None if has_default_token else origin_of(request, "")
 
 
 # Reading
@@ -400,7 +410,13 @@ async def register(request: ApiRequest) -> None:
     replace = _REPLACE.of(request)
     local, client = request.agent.local, _remote_client(request.client[0])
     authorize = partial((await local_permissions(request)).validate_new_service, definition)
-    await local.add_service(definition, client=client, replace_checks=replace, authorize=authorize)
+    await local.add_service(
+        definition,
+        client=client,
+        replace_checks=replace,
+        authorize=authorize,
+        origin=sync_origin(request),
+    )
     for warning in warning_lines(map(of_warning, service_warnings(definition))):
         logger.warning("%s", warning)
     await request.agent.sync_local()
@@ -461,5 +477,7 @@ async def deregister(request: ApiRequest) -> None:
     """Deregister a service and its checks; succeeds if it does not exist."""
     local, permissions = request.agent.local, await local_permissions(request)
     authorize = partial(permissions.validate_service, request.argument, "write")
-    await local.remove_service(request.argument, sync_token(request), authorize)
+    await local.remove_service(
+        request.argument, sync_token(request), authorize, sync_origin(request)
+    )
     await request.agent.sync_local()

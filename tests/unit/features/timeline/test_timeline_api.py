@@ -78,6 +78,30 @@ async def test_an_incident_has_its_authors_and_survives_a_restore(http: httpx.As
     assert await entries(http, f"service=pay&prefix=db/&until={maintenance['Time']}") == found
 
 
+async def test_a_change_through_an_agent_has_its_caller_as_the_author(
+    http: httpx.AsyncClient,
+) -> None:
+    rules = 'service "pay" { policy = "write" } node_prefix "" { policy = "write" }'
+    ann, bob = [(await token_with(http, name, rules))["SecretID"] for name in ("ann", "bob")]
+    service = {"Name": "pay", "Check": {"CheckID": "c", "TTL": "1h", "Status": "passing"}}
+    await http.put(f"/v1/agent/service/register?token={ann}", json=service)
+    await http.put("/v1/agent/check/fail/c")
+    await until(lambda: entries(http, "kind=check"))
+    for path in ("service/maintenance/pay", "maintenance"):
+        for enable in ("true", "false"):
+            await http.put(f"/v1/agent/{path}?enable={enable}&token={bob}")
+    await http.put(f"/v1/agent/service/deregister/pay?token={bob}")
+
+    found = await entries(http, "kind=service,check,maintenance")
+    authors = [each["Author"] for each in found if each.get("Service") != "consul"]
+    assert [each["Description"] for each in authors] == [
+        "ann",
+        "agent test-node (ann)",
+        *["bob"] * 5,
+    ]
+    assert (authors[-1]["Address"], authors[-1]["Node"]) == ("127.0.0.1", "test-node")
+
+
 async def test_the_restore_of_a_snapshot_without_a_timeline_is_recorded() -> None:
     async with agent_in_process(config={"feature_level_max": 1}) as old:
         await old.http.put("/v1/kv/a")
