@@ -44,7 +44,7 @@ _STYLES = {
         default="1h",
     ),
     Flag("until", "Like -since, for the end.", default=""),
-    Flag("service", "Only entries about this service.", default="", metavar="name"),
+    Flag("service", "Only entries about this service and its nodes.", default="", metavar="name"),
     Flag("node", "Only entries about this node.", default="", metavar="name"),
     Flag("prefix", "Only entries about keys with this prefix.", default=""),
     Flag("kind", "Only these kinds, such as check,key,leader.", default="", metavar="list"),

@@ -169,7 +169,7 @@ _SINCE: Final = _time_parameter("since", "Only changes from then on")
 _UNTIL: Final = _time_parameter("until", "Only changes until then")
 _BEFORE: Final = _id_parameter("before", "Only entries before the one with this `ID`.")
 _AFTER: Final = _id_parameter("after", "The first entries after the one with this `ID`.")
-_SERVICE: Final = Parameter("service", "Only those of the service with this name.")
+_SERVICE: Final = Parameter("service", "Only those of this service, and the health of its nodes.")
 _NODE: Final = Parameter("node", "Only those of this node.")
 _PREFIX: Final = Parameter(
     "prefix",

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
+from functools import cache, partial
 from itertools import islice, takewhile
 from typing import Final
 
@@ -19,6 +20,7 @@ from registry.state.catalog.history import HOUR_MS, history_of
 from registry.state.catalog.records import (
     CHECKS,
     CHECKS_BY_STATE,
+    INSTANCES,
     checks_of_instance,
     checks_of_node,
     fold,
@@ -40,6 +42,8 @@ LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)
 _READ_MAX: Final = 100_000
 
 _KEY_KINDS: Final = ("key", "lock")
+#: Entries of these kinds about a node concern each service on it.
+_HEALTH_KINDS: Final = ("check", "member", "maintenance")
 
 
 class TimelinePage(msgspec.Struct, frozen=True):
@@ -90,7 +94,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TimelinePage]:
-        shown = (_shown(permissions, entry) for entry in self._in_order(reader))
+        shown = (_shown(permissions, entry) for entry in self._in_order(permissions, reader))
         found = list(islice(filter(None, shown), min(max(self.limit, 0), _READ_MAX) + 1))
         entries = found[: self.limit]
         if self.after is None:
@@ -105,16 +109,17 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
             return self.prefix is not None or kind not in _KEY_KINDS
         return self.prefix is None or kind in _KEY_KINDS
 
-    def _in_order(self, reader: Reader) -> Iterator[Entry]:
+    def _in_order(self, permissions: Permissions, reader: Reader) -> Iterator[Entry]:
         """The entries that fit, from the end at which the page begins."""
         reverse = self.after is None
         found = runs(reader, self._has_kind, self.after or FIRST, self.before, reverse=reverse)
         if reverse:
             found = (takewhile(lambda entry: entry.time_ms >= self.since_ms, run) for run in found)
         merged = heapq.merge(*found, key=lambda entry: entry.position, reverse=reverse)
-        return filter(self._fits, merged)
+        hosted_since = cache(partial(_hosted_since, permissions, reader, self.service))
+        return (entry for entry in merged if self._fits(entry, hosted_since))
 
-    def _fits(self, entry: Entry) -> bool:
+    def _fits(self, entry: Entry, hosted_since: Callable[[str], int]) -> bool:
         if not self._has_kind(entry.kind):
             return False
         if entry.time_ms < self.since_ms or (entry.first_ms or entry.time_ms) > self.until_ms:
@@ -124,12 +129,23 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
             return entry.key.startswith(prefix) or (
                 entry.is_prefix and prefix.startswith(entry.key)
             )
-        wanted = (self.service, entry.service), (self.node, entry.node)
-        return all(fold(name) == fold(found) for name, found in wanted if name)
+        if self.node and fold(self.node) != fold(entry.node):
+            return False
+        if self.service and not entry.service and entry.kind in _HEALTH_KINDS:
+            return entry.index >= hosted_since(entry.node)
+        return not self.service or fold(self.service) == fold(entry.service)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         only_keys = self.prefix is not None and not (self.service or self.node)
         return tuple(map(kind_topic, self.kinds or (_KEY_KINDS if only_keys else ()))) or (TOPIC,)
+
+
+def _hosted_since(permissions: Permissions, reader: Reader, name: str, node: str) -> int:
+    """The index since which the node has an instance of the service; the highest if it has none."""
+    # The entries of a node would tell where a hidden service runs.
+    found = INSTANCES.scan(reader, fold(name), fold(node))
+    readable = (each for each in found if permissions.allows("service", each.name, "read"))
+    return min((each.create_index for each in readable), default=LAST[0])
 
 
 def _shown(permissions: Permissions, entry: Entry) -> Entry | None:

@@ -33,6 +33,9 @@ FLAPPING_WINDOW_MS: Final = 10 * 60 * 1000
 #: The times of this many changes are kept.
 CHANGES_MAX: Final = 50
 
+#: A new check is critical until its first result. Up to this long, that is no downtime.
+START_MS_MAX: Final = 5 * 60 * 1000
+
 
 class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
     """Times are in ms since 1970."""
@@ -114,4 +117,7 @@ def _update(tx: Transaction, old: Check | None, new: Check | None) -> None:
         _HISTORIES.put(tx, CheckHistory(now_ms, now_ms), *key)
     elif old.status != new.status:
         before = _HISTORIES.get(tx, *key) or CheckHistory(now_ms, now_ms)
+        had_no_result = old.status == CRITICAL and not old.output and not before.changes_ms
+        if had_no_result and now_ms - before.first_ms <= START_MS_MAX:
+            before = CheckHistory(now_ms, now_ms)
         _HISTORIES.put(tx, before.ended(old.status, now_ms), *key)

@@ -295,6 +295,34 @@ def test_availability_is_the_share_of_the_last_day() -> None:
     assert [replica.ask(query)[0].past.availability for query in asked] == [0.75, 1.0]
 
 
+@pytest.mark.parametrize(
+    ("output", "critical_ms", "availability"),
+    [("", 10_000, 1.0), ("refused", 10_000, 0.5), ("", HOUR_MS, 0.5)],
+    ids=["no result yet", "a failure", "no result for long"],
+)
+def test_the_wait_for_a_first_result_is_no_downtime(
+    output: str, critical_ms: int, availability: float
+) -> None:
+    replica = newest_replica()
+    replica.apply_all([status("critical"), status("critical", output=output)])
+    replica.now_ms += critical_ms
+    replica.apply(status("passing"))
+    (record,) = replica.ask(CheckRecords(now_ms=replica.now_ms + critical_ms))
+    assert record.past.availability == availability
+
+
+def test_a_service_has_the_failures_of_its_nodes_since_it_runs_there() -> None:
+    replica = newest_replica()
+    failed = status("critical", SERF_CHECK_ID)
+    replica.apply_all([status("warning"), instance(1), replace(failed, node="other"), failed])
+    replica.apply_all([status("critical"), status("critical", "_node_maintenance")])
+    assert [f"{each.kind} {each.action}" for each in entries(replica, service="job")] == [
+        *("service registered", "member failed", "check critical", "maintenance enabled")
+    ]
+    only_nodes = Permissions(parse_rules('node_prefix "" { policy = "read" }', "p"))
+    assert ReadTimeline(service="job").run_as(only_nodes, replica.machine.reader)[1].entries == []
+
+
 def test_a_folded_folder_is_hidden_if_a_key_in_it_is() -> None:
     replica = newest_replica()
     replica.apply_all([write(f"app/secret{number}") for number in range(FOLDER_LIMIT + 5)])
