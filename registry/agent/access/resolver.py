@@ -9,8 +9,8 @@ server can answer, `down_policy` decides:
     extend-cache    the last answer, however old; no permissions without one
     async-cache     the same, and an old answer is also used while it is being renewed
 
-A read with `?stale` does not wait for a leader. For it, the copy of a server without one counts as
-the last answer, as it does on that server.
+A read with `?stale` does not wait for a leader: it uses the copy of a server without one. Any
+client can ask for that during an election, so such a read does not get the rights of `allow`.
 
 No policy extends a token beyond its expiration time. The agent master token needs no server.
 """
@@ -26,7 +26,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
-from registry.acl.permissions import NO_PERMISSIONS, Permissions
+from registry.acl.permissions import ACCESSES, NO_PERMISSIONS, CommonPermissions, Permissions
 from registry.acl.rules import AclRule
 from registry.agent.access.tokens import AgentTokens
 from registry.agent.access.used_permissions import UsedPermissions
@@ -66,6 +66,12 @@ OUTAGE_S: Final = 10.0
 WARNING_INTERVAL_S: Final = 10.0
 
 _DOWN_ALLOWED: Final = Permissions(default_policy="allow")
+_ONLY_READS: Final = Permissions(
+    tuple(
+        AclRule(each, "", True, "list" if each == "key" else "read")
+        for each in (*ACCESSES, "secret")
+    )
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +103,8 @@ class TokenResolver:
         self._used_permissions = used_permissions
         self._master_permissions = _master_permissions(config.node_name)
         self._kept = BoundedDict[str, _Kept](KEPT_MAX)
+        #: The latest change of access control that this agent has seen.
+        self._acl_index = 0
         self._log_limiter = LogLimiter(period_s=WARNING_INTERVAL_S, clock=self._clock.monotonic)
         #: Token -> the listeners, each with the permissions that it relies on.
         self._listeners: dict[str, dict[Callable[[], None], Permissions]] = {}
@@ -130,7 +138,8 @@ class TokenResolver:
     async def stale_permissions(self, token: str) -> Permissions:
         """Like `permissions`, for a read that accepts stale data. It does not wait for a leader.
 
-        The answer of a server without a leader is not kept, so that no write can use it.
+        A server without a leader may lack a revocation. So its answer is not kept, allows only
+        reading, and is ignored if this agent has seen a later change of access control.
         """
         kept = self._kept.get(token)
         is_fresh = kept is not None and self._clock.monotonic() < kept.fresh_until
@@ -143,13 +152,18 @@ class TokenResolver:
             raise
         except Unavailable as error:
             return self._while_down(token, error)
-        if found.known_leader:
+        if found.known_leader or found.index < self._acl_index:
             return await self.permissions(token)
-        if found.value is None or found.value.is_expired(self._clock.wall() * 1000):
+        grant, kept = found.value, self._kept.get(token)
+        if kept is not None and kept.grant != grant:
+            self.forget(token)
+        if grant is None or grant.is_expired(self._clock.wall() * 1000):
             raise TokenNotFound
-        if token in self._kept or self._acl.down_policy in ("allow", "deny"):
+        if self._acl.down_policy == "deny":
             return self._while_down(token, NoLeader())
-        return self._compile(found.value, token)
+        if kept is not None and kept.grant == grant:
+            return kept.permissions
+        return CommonPermissions(self._compile(grant, token), _ONLY_READS)
 
     def forget(self, token: str) -> None:
         """Drop the permissions of a token that has changed, and so all results cached for them."""
@@ -219,6 +233,7 @@ class TokenResolver:
         options = ReadOptions(mode=mode, min_index=index, wait_ms=wait_ms)
         found = await self._backend.read(query, options)
         grant = found.value
+        self._acl_index = max(self._acl_index, found.index)
         try:
             if self._is_server and grant is None:  # this copy may not have a new token yet
                 grant = (await self._backend.read(query, ReadOptions())).value

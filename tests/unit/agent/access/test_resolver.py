@@ -28,6 +28,7 @@ class Cluster:
         self.grants = {"t": GRANT}
         self.error: Exception | None = None
         self.has_leader = True
+        self.index = 1
         self.answers = asyncio.Event()
         self.answers.set()
         self.clock = ManualClock()
@@ -40,7 +41,7 @@ class Cluster:
         if self.error is not None:
             raise self.error
         return ReadResult(
-            index=1, value=self.grants.get(query.secret), known_leader=self.has_leader
+            index=self.index, value=self.grants.get(query.secret), known_leader=self.has_leader
         )
 
     async def allows(self, token: str = "t") -> bool:
@@ -100,6 +101,46 @@ async def test_only_stale_reads_use_a_server_without_leader(policy: str, allowed
     for token in "expired", "unknown":
         with pytest.raises(TokenNotFound):
             await cluster.resolver.stale_permissions(token)
+    cluster.error = NoLeader()
+    assert not await cluster.allows()
+
+
+@pytest.mark.parametrize("policy", ["allow", "extend-cache"])
+async def test_a_stale_read_in_an_election_gets_only_the_reads_of_its_token(policy: str) -> None:
+    cluster = Cluster(down_policy=policy)
+    cluster.grants["t"] = Grant("a", texts=(RuleText("p", 'acl = "write"'),))
+    cluster.has_leader = False
+    permissions = await cluster.resolver.stale_permissions("t")
+    assert permissions.allows("acl", "", "read")
+    assert not permissions.allows("acl", "", "write")
+    assert not permissions.allows("agent", "n1", "read")
+
+
+async def test_a_cut_off_server_does_not_undo_a_known_revocation() -> None:
+    cluster = Cluster()
+    cluster.grants, cluster.index = {}, 8
+    with pytest.raises(TokenNotFound):
+        await cluster.allows()
+    cluster.grants, cluster.index, cluster.has_leader = {"t": GRANT}, 7, False
+    answer = cluster.read
+
+    async def only_stale(query: ResolveToken, options: ReadOptions) -> ReadResult:
+        if options.mode != "stale":
+            raise NoLeader
+        return await answer(query, options)
+
+    cluster.read = only_stale  # type: ignore[method-assign]
+    assert not (await cluster.resolver.stale_permissions("t")).allows("operator", "", "read")
+    cluster.index = 8
+    assert (await cluster.resolver.stale_permissions("t")).allows("operator", "", "read")
+
+
+async def test_old_permissions_end_when_a_server_without_leader_has_newer_ones() -> None:
+    cluster = Cluster()
+    assert await cluster.allows()
+    await cluster.clock.advance(3600)
+    cluster.grants["t"], cluster.has_leader = Grant("accessor"), False
+    assert not (await cluster.resolver.stale_permissions("t")).allows("operator", "", "read")
     cluster.error = NoLeader()
     assert not await cluster.allows()
 
