@@ -9,7 +9,7 @@ from typing import Any, TypeVar, cast
 import msgspec
 
 from registry.agent.views.waiting import read_or_wait
-from registry.errors import NoPath
+from registry.errors import NoPath, RemoteProtocolError
 from registry.http.api import (
     JSON_TYPE,
     ApiRequest,
@@ -54,6 +54,24 @@ async def ask(
         return await read_or_wait(request.agent, query, options)
     except NoPath as error:
         raise refused_read(NO_PATH.error()) from error
+
+
+async def ask_new(
+    request: ApiRequest, query: Query, *, at_once: bool = False, takes_pages: bool = False
+) -> ReadResult:
+    """Like `ask`, for a query that the former version does not know.
+
+    Servers are upgraded first. While the leader is older, an upgraded one answers from its own
+    state, unless the request asks for a consistent read.
+    """
+    try:
+        return await ask(request, query, at_once=at_once, takes_pages=takes_pages)
+    except RemoteProtocolError:
+        if request.options.mode != "default":
+            raise
+    options = msgspec.structs.replace(request.options, mode="stale")
+    stale = msgspec.structs.replace(request, options=options)
+    return await ask(stale, query, at_once=at_once, takes_pages=takes_pages)
 
 
 def refused_read(error: HttpError) -> HttpError:

@@ -271,6 +271,9 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     wakes_on_new_permissions: ClassVar[bool] = False
     #: Seconds that a server holds the query while there is no leader; None = as configured.
     hold_s: ClassVar[float | None] = None
+    #: For a scan that most changes wake in vain. A blocking read that has run again without news
+    #: does not run for this many times as long as that took.
+    rest_factor: ClassVar[int] = 0
     #: Whether the index of its topics (`registry.state.subjects`) replaces that of `run`.
     uses_subject_index: ClassVar[bool] = False
 
@@ -304,6 +307,10 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     def listed_prefixes(self) -> Sequence[bytes]:
         """The key prefixes that need the permission `list` with `acl.enable_key_list_policy`."""
         return ()
+
+    def under_key_list_policy(self) -> Query:
+        """The query that runs with that setting. It may omit keys in order not to be denied."""
+        return self
 
     def may_hide(self, permissions: Permissions) -> bool:
         """Whether the rules could remove rows from the answer, whatever the state holds."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from registry.raft.messages import Entry, EntryKind
@@ -89,3 +89,19 @@ def newest_replica(store: Store | None = None) -> Replica:
 def checksum(reader: Reader) -> str:
     """SHA-256 of the state that `reader` sees. Servers with the same log have the same one."""
     return hashlib.sha256(repr(list(reader.scan(STATE, STATE_STOP))).encode()).hexdigest()
+
+
+class RowCounter:
+    """A reader that counts the rows that a query reads."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader, self.rows = reader, 0
+
+    def get(self, key: bytes) -> bytes | None:
+        self.rows += 1
+        return self._reader.get(key)
+
+    def scan(self, *bounds: Any, **options: Any) -> Iterator[tuple[bytes, bytes]]:
+        for row in self._reader.scan(*bounds, **options):
+            self.rows += 1
+            yield row

@@ -1,13 +1,14 @@
 """The health of all services and nodes, cached between requests.
 
 A row is judged again when its service or node changes. Time also changes it: flapping ends, and
-availability moves. So each minute starts a new list.
+availability moves. So each minute starts a new list. All readers share it, so it goes by the clock
+of the server, and not by the time that a reader sends.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import msgspec
@@ -29,8 +30,9 @@ _Query = ServiceStates | NodeStates
 
 
 class _HealthCache(PagedCache):
-    def __init__(self, machine: StateMachine) -> None:
+    def __init__(self, machine: StateMachine, now_ms: Callable[[], int]) -> None:
         super().__init__(machine)
+        self._now_ms = now_ms
         self._reading = asyncio.Lock()
         self._began_ms = 0
 
@@ -40,8 +42,8 @@ class _HealthCache(PagedCache):
     async def find(self, query: _Query, permissions: Permissions) -> tuple[int, Any]:
         """A reader waits for the work of an earlier one."""
         async with self._reading:
-            # The time is that of the asking agent, whose clock may be ahead or behind.
-            if abs(query.now_ms - self._began_ms) >= AGE_MAX_MS:
+            query = msgspec.structs.replace(query, now_ms=self._now_ms())
+            if abs(query.now_ms - self._began_ms) >= AGE_MAX_MS:  # a clock may be set back
                 self._began_ms = query.now_ms
                 self._lists.clear()
             return await super().find(query, permissions)

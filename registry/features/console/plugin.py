@@ -41,8 +41,10 @@ def registry_query_caches(config: AgentConfig, machine: StateMachine) -> Iterato
     from registry.features.console.health_cache import NodeHealthCache, ServiceHealthCache
     from registry.features.console.search_cache import SearchCache
     from registry.features.console.summary_cache import SummaryCache
+    from registry.runtime.wall_clock import now_ms
 
-    yield from (SearchCache(machine), ServiceHealthCache(machine), NodeHealthCache(machine))
+    yield SearchCache(machine)
+    yield from (ServiceHealthCache(machine, now_ms), NodeHealthCache(machine, now_ms))
     # A development agent starts empty.
     yield SummaryCache(machine, warms_up=config.ui_config.enabled and not config.dev_mode)
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from registry.errors import PermissionDenied
 from registry.features.timeline.queries import (
     LAST,
+    LIMIT_MAX,
     CheckRecord,
     CheckRecords,
     IsRecording,
@@ -26,8 +27,9 @@ from registry.http.endpoints.stream_topics import Item
 from registry.http.long_responses import set_list
 from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
 from registry.http.params import READ, parse_uint
-from registry.http.reads import ask, read_response
+from registry.http.reads import ask_new, read_response
 from registry.http.schemas.views import View
+from registry.runtime.background import in_background
 from registry.runtime.wall_clock import now_ms
 from registry.values.durations import parse_duration
 from registry.values.times import time_text
@@ -39,7 +41,9 @@ KINDS: Final = (
     *("member", "leader", "acl", "restore"),
 )
 LIMIT: Final = 100
-LIMIT_MAX: Final = 1000
+
+#: More entries are converted in the background. Each takes about 30 µs.
+_LOOP_ENTRIES_MAX: Final = 100
 
 _PATH: Final = "/v1/timeline"
 _STATES: Final = ("passing", "warning", "critical", "any")
@@ -213,12 +217,13 @@ def _entry_view(entry: Entry) -> TimelineEntryObject:
     )
 
 
-def _views(request: ApiRequest, page: TimelinePage) -> list[TimelineEntryObject]:
+async def _views(request: ApiRequest, page: TimelinePage) -> list[TimelineEntryObject]:
     """The entries, except those about things that `block_endpoints` covers."""
-    paths = request.subjects
-    return [
-        _entry_view(each) for each in page.entries if not paths or paths.allows(_subjects(each))
-    ]
+    paths, entries = request.subjects, page.entries
+    views = (_entry_view(each) for each in entries if not paths or paths.allows(_subjects(each)))
+    if len(entries) <= _LOOP_ENTRIES_MAX:
+        return list(views)
+    return await in_background(lambda throttle: list(throttle.through(views)))
 
 
 def _subjects(entry: Entry) -> list[subjects.Subject]:
@@ -241,9 +246,8 @@ async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
 
     The oldest entry comes first. Without `after`, these are the newest entries, and `More` means
     that there are older ones; with it, that there are newer ones: ask for those without `index`.
-    The token sees the entries of
-    what it may read. `Author` needs acl read, except for the token's own changes. The topic
-    `timeline` of `/v1/stream` sends the same entries.
+    The token sees the entries of what it may read. `Author` needs acl read, except for the token's
+    own changes. The topic `timeline` of `/v1/stream` sends the same entries.
     """
     until_ms = _UNTIL.of(request)
     query = ReadTimeline(
@@ -259,10 +263,10 @@ async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
     )
     request.declare(_catalog_subjects(query.service, query.node))
     request.declare(subjects.of_key(query.prefix) if query.prefix else ())
-    meta = await ask(request, query)
+    meta = await ask_new(request, query)
     page: TimelinePage = meta.value
-    is_recording = bool(page.entries) or (await ask(request, IsRecording(), at_once=True)).value
-    found = TimelineObject(_views(request, page), page.has_more, is_recording)
+    is_recording = bool(page.entries) or (await ask_new(request, IsRecording(), at_once=True)).value
+    found = TimelineObject(await _views(request, page), page.has_more, is_recording)
     return read_response(query, meta, found)
 
 
@@ -272,8 +276,8 @@ async def feed(request: ApiRequest, after: int | None) -> AsyncIterator[tuple[in
         raise PermissionDenied
     query = ReadTimeline(limit=LIMIT, after=None if after is None else (after, LAST[1]))
     while True:
-        page: TimelinePage = (await ask(request, query, at_once=True)).value
-        for view in _views(request, page):
+        page: TimelinePage = (await ask_new(request, query, at_once=True)).value
+        for view in await _views(request, page):
             yield view.index, (encode_json(view.id), encode_json(view))
         if after is None or not page.has_more:
             return
@@ -305,7 +309,7 @@ async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
     service, node, state = _SERVICE.of(request), _NODE.of(request), _STATE.of(request) or ""
     request.declare(_catalog_subjects(service, node) or subjects.of_paths("/v1/health/state/any"))
     query = CheckRecords(now_ms=now_ms(), service=service, node=node, state=state)
-    meta = await ask(request, query, at_once=True, takes_pages=True)
+    meta = await ask_new(request, query, at_once=True, takes_pages=True)
     response = read_response(query, meta, list[CheckHistoryObject]())
     await set_list(response, meta.value, _history_view, None)
     return response

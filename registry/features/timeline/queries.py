@@ -39,7 +39,7 @@ FIRST: Final[Position] = (0, 0)
 LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)
 
 #: The most entries of one read, whatever limit another agent sends.
-_READ_MAX: Final = 100_000
+LIMIT_MAX: Final = 1000
 
 _KEY_KINDS: Final = ("key", "lock")
 #: Entries of these kinds about a node concern each service on it.
@@ -77,30 +77,55 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
     service: str = ""
     node: str = ""
     prefix: bytes | None = None
+    #: Omit the keys that the token may read but not list.
+    only_listable: bool = False
 
+    rest_factor = 20
     filtered_by = ("key", "node", "service", "acl", "operator")
     authorize = any_token
     visible = unfiltered
 
     def listed_prefixes(self) -> list[bytes]:
-        return [self.prefix or b""] if any(map(self._has_kind, _KEY_KINDS)) else []
+        has_keys = any(map(self._has_kind, _KEY_KINDS))
+        return [self.prefix or b""] if has_keys and not self.only_listable else []
+
+    def under_key_list_policy(self) -> ReadTimeline:
+        return self if self.prefix else replace(self, only_listable=True)
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         # Otherwise the header would tell whether a guessed name has entries.
         is_selective = bool(self.service or self.node or self.prefix)
-        return is_selective and self.may_hide(permissions)
+        return (
+            (is_selective and self.may_hide(permissions))
+            or self._hides_all(permissions)
+            or self._omits_keys(permissions)
+        )
+
+    def _hides_all(self, permissions: Permissions) -> bool:
+        return all(map(permissions.hides_all, self.filtered_by))
+
+    def _omits_keys(self, permissions: Permissions) -> bool:
+        if not self.only_listable or not any(map(self._has_kind, _KEY_KINDS)):
+            return False
+        return not (permissions.observes or has_permission(permissions, "key", "", "list"))
 
     def run(self, reader: Reader) -> tuple[int, TimelinePage]:
         return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TimelinePage]:
-        shown = (_shown(permissions, entry) for entry in self._in_order(permissions, reader))
-        found = list(islice(filter(None, shown), min(max(self.limit, 0), _READ_MAX) + 1))
-        entries = found[: self.limit]
+        if self._hides_all(permissions):
+            return 0, TimelinePage([], False)
+        fitting = self._in_order(permissions, reader)
+        if self._omits_keys(permissions):
+            fitting = (each for each in fitting if _may_list(permissions, each))
+        shown = (_shown(permissions, entry) for entry in fitting)
+        limit = min(max(self.limit, 0), LIMIT_MAX)
+        found = list(islice(filter(None, shown), limit + 1))
+        entries = found[:limit]
         if self.after is None:
             entries.reverse()
         index = entries[-1].index if entries else 0
-        return index, TimelinePage(entries, len(found) > self.limit)
+        return index, TimelinePage(entries, len(found) > limit)
 
     def _has_kind(self, kind: str) -> bool:
         if self.kinds and kind not in self.kinds:
@@ -169,6 +194,10 @@ def _shown_author(permissions: Permissions, author: Author) -> Author | None:
         return None
     may_read_node = has_permission(permissions, "node", author.node, "read")
     return author if may_read_node else replace(author, node="")
+
+
+def _may_list(permissions: Permissions, entry: Entry) -> bool:
+    return entry.kind not in _KEY_KINDS or permissions.allows("key", entry.key, "list")
 
 
 def _may_read(permissions: Permissions, entry: Entry) -> bool:

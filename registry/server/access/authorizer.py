@@ -92,7 +92,7 @@ class Authorizer:
         self._reader = machine.reader
         self._datacenter = datacenter
         self._default_policy = default_policy
-        self._key_list_policy = key_list_policy
+        self.key_list_policy = key_list_policy
         self._known = BoundedDict[str, ResolvedToken](TOKENS_MAX)
         self._version = 0
         #: None unless this server records the use of permissions.
@@ -167,7 +167,7 @@ class Authorizer:
         token = query.captured_token(self._reader) or token
         resolved = self.resolved(token, query.ignores_token)
         query.authorize(resolved.permissions, self._reader)
-        if self._key_list_policy:
+        if self.key_list_policy:
             for prefix in query.listed_prefixes():
                 resolved.permissions.validate("key", prefix, "list")
         return resolved

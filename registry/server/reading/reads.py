@@ -42,6 +42,9 @@ from registry.values.publisher import Publisher
 #: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
 OWN_CHECKS_WAIT_S = 2.0
 
+#: The longest delay by `Query.rest_factor`.
+REST_MAX_S = 3.0
+
 _SHARED = ReadOptions(mode="stale", takes_pages=True)
 
 
@@ -98,6 +101,8 @@ class Reads:
         """
         if (error := self._acl_mode_error()) is not None:
             raise error
+        if self._access is not None and self._access.key_list_policy:
+            query = query.under_key_list_policy()
         if not options.min_index:
             return await self._answer(query, options, token)
         await self._validate_waiting(query, options, token)
@@ -111,6 +116,7 @@ class Reads:
             topics = (*query.topics(self._machine.reader), *role)
             with self._machine.topics.waiting(topics) as waiter:
                 answer = self._share_answer if has_slept and options.takes_pages else self._answer
+                began = loop.time()
                 result = await answer(query, options, token)
                 left = deadline - loop.time()
                 restored = self._machine.generation != generation
@@ -121,9 +127,13 @@ class Reads:
                 if is_newer or left <= 0 or restored:
                     return result
                 del result  # it may be large, and thousands of reads may sleep
+                rest_s = (loop.time() - began) * query.rest_factor if has_slept else 0
                 has_slept = True
                 self.blocking += 1
                 try:
+                    if rest_s:
+                        await asyncio.sleep(min(rest_s, REST_MAX_S, left))
+                        left = deadline - loop.time()
                     # After a timeout, one last round returns the unchanged answer.
                     if access is None:
                         await is_set_within(waiter.event, left)

@@ -244,14 +244,19 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
     visible = rows_where(may_read_instance)
 
     def rows(self, reader: Reader) -> Generator[InstanceHealth, None, int]:
-        of_node = _node_reader(reader)
-        for _, group in groupby(INSTANCES.scan(reader), key=lambda each: fold(each.name)):
-            services = list(group)
-            yield from with_checks(reader, services[0].name, services, of_node, together=True)
+        yield from health_of(reader, INSTANCES.scan(reader))
         return self.index(reader)
 
     def index(self, reader: Reader) -> int:
         return max_index(reader, *_TABLES)
+
+
+def health_of(reader: Reader, instances: Iterable[Service]) -> Iterator[InstanceHealth]:
+    """The instances with their nodes and checks. They must be ordered by service name."""
+    of_node = _node_reader(reader)
+    for _, group in groupby(instances, key=lambda each: fold(each.name)):
+        services = list(group)
+        yield from with_checks(reader, services[0].name, services, of_node, together=True)
 
 
 class NodeOverview(msgspec.Struct, frozen=True, gc=False):

@@ -107,10 +107,11 @@ class _Search:
         self._needles = _needles(pasted, None)
 
     def run(self) -> Places:
-        if self._pasted.value:
+        hides_all = self._permissions.hides_all
+        if self._pasted.value and not hides_all("node"):  # each place needs read on its node
             self._find_service()
             self._find_nodes()
-            for service in self._candidates():
+            for service in () if hides_all("service") else self._candidates():
                 self._try_instance(service)
             self._find_checks()
         self._trim()

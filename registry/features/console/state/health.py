@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.access import any_token, unfiltered
-from registry.state.access.catalog import may_read_check
+from registry.state.access.catalog import may_read_check, may_read_node, may_read_service
 from registry.state.base import Listing
-from registry.state.catalog.health import AllHealth, ServiceHealth
+from registry.state.catalog.health import AllHealth, ServiceHealth, health_of
 from registry.state.catalog.history import past_of
-from registry.state.catalog.records import NODE_CHECKS, fold, node_level_checks
+from registry.state.catalog.records import INSTANCES, NODE_CHECKS, fold, node_level_checks
 from registry.storage.store import Reader
 from registry.values import capacity
 from registry.values.capacity import CheckState, InstanceState, ServiceState
@@ -41,6 +41,9 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return _hides_all_instances(permissions) or (bool(self.name) and self.may_hide(permissions))
+
     def rows(self, reader: Reader) -> Generator[ServiceState, None, int]:
         return self.rows_as(ALL_PERMISSIONS, reader)
 
@@ -62,7 +65,7 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
         if self.name:
             _, instances = ServiceHealth(name=self.name).run_as(permissions, reader)
         else:
-            instances = AllHealth().rows_as(permissions, reader)
+            instances = _readable_instances(permissions, reader)
         for _, group in groupby(instances, key=lambda each: fold(each.service.name)):
             yield capacity.service_state(list(map(state, group)))
         return AllHealth().index(reader)
@@ -81,6 +84,9 @@ class NodeStates(Listing, tag="node-states", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return bool(self.name) and self.may_hide(permissions)
+
     def rows(self, reader: Reader) -> Generator[CheckState, None, int]:
         return self.rows_as(ALL_PERMISSIONS, reader)
 
@@ -91,6 +97,23 @@ class NodeStates(Listing, tag="node-states", frozen=True, kw_only=True):
             if states and (states[0].is_notable or states[0].recovered):
                 yield states[0]
         return AllHealth().index(reader)
+
+
+def _hides_all_instances(permissions: Permissions) -> bool:
+    return permissions.hides_all("service") or permissions.hides_all("node")
+
+
+def _readable_instances(permissions: Permissions, reader: Reader) -> Iterable[InstanceHealth]:
+    """The cache does not serve a token with limits, so the checks of hidden rows are not read."""
+    if _hides_all_instances(permissions):
+        return ()
+    readable = (
+        each
+        for each in INSTANCES.scan(reader)
+        if may_read_service(permissions, each) and may_read_node(permissions, each)
+    )
+    # The node's own record may have another spelling.
+    return (each for each in health_of(reader, readable) if may_read_node(permissions, each.node))
 
 
 def _judged(

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.acl.rules import parse_rules
 from registry.features.console.state import catalog_search
 from registry.features.console.state.catalog_search import CatalogSearch, Places
 from registry.state.catalog.commands import Register
 from registry.values.catalog import Check, Service, ServiceAddress, ServicePort
-from support.state import Replica
+from support.state import Replica, RowCounter
 
 NODE_ID = "7f3a9c10-1b2c-4d5e-8f90-a1b2c3d4e5f6"
 PAY, DB, CART = "App-1/pay-1", "db-1/pg", "App-1/cart-1"
@@ -137,3 +137,10 @@ def test_the_best_of_many_matches_come_first(tag: str, monkeypatch: pytest.Monke
     found = replica.ask(CatalogSearch(text="web", limit=10**6))
     assert names(found)[:4] == ["d/Web", "e", "c/at", "a/s0" if tag == "web" else "b/tagged"]
     assert (len(found.places), found.more) == (5, True)
+
+
+def test_a_search_without_permissions_scans_nothing(replica: Replica) -> None:
+    idle, reader = RowCounter(replica.machine.reader), RowCounter(replica.machine.reader)
+    CatalogSearch(text="").run(idle)
+    assert CatalogSearch(text="pay").run_as(NO_PERMISSIONS, reader)[1].places == ()
+    assert reader.rows == idle.rows

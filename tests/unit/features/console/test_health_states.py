@@ -6,7 +6,8 @@ import random
 
 import pytest
 
-from registry.acl.permissions import ALL_PERMISSIONS
+from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
+from registry.acl.rules import parse_rules
 from registry.features.console.health_cache import AGE_MAX_MS, NodeHealthCache, ServiceHealthCache
 from registry.features.console.state.health import NodeStates, ServiceStates
 from registry.raft.messages import Entry, EntryKind
@@ -19,7 +20,7 @@ from registry.state.txn import CheckOperation, KvOperation, Txn
 from registry.values.catalog import Check, Service
 from registry.values.times import time_of
 from support.random_commands import RandomCommands
-from support.state import Replica, newest_replica
+from support.state import Replica, RowCounter, newest_replica
 
 MINUTE = 60_000
 
@@ -149,8 +150,8 @@ async def test_the_caches_follow_every_change() -> None:
     replica = newest_replica()
     machine, now_ms = replica.machine, replica.now_ms + HOUR_MS
     asked = [
-        (ServiceHealthCache(machine), ServiceStates(now_ms=now_ms)),
-        (NodeHealthCache(machine), NodeStates(now_ms=now_ms)),
+        (ServiceHealthCache(machine, lambda: now_ms), ServiceStates(now_ms=now_ms)),
+        (NodeHealthCache(machine, lambda: now_ms), NodeStates(now_ms=now_ms)),
     ]
     made, seen = RandomCommands(random.Random(5), replica.now_ms), set()
     for index in range(11, 500):
@@ -166,9 +167,24 @@ async def test_the_caches_follow_every_change() -> None:
 async def test_a_cached_row_is_judged_again_after_a_minute() -> None:
     replica = newest_replica()
     report(replica, "a", "critical")
-    cache, seconds = ServiceHealthCache(replica.machine), []
-    for later_ms in 0, AGE_MAX_MS - 1, AGE_MAX_MS:
-        query = ServiceStates(now_ms=replica.now_ms + later_ms)
+    cache, seconds = ServiceHealthCache(replica.machine, lambda: replica.now_ms), []
+    for later_ms in 0, AGE_MAX_MS - 1, 1:
+        replica.now_ms += later_ms
+        query = ServiceStates(now_ms=replica.now_ms + len(seconds) * HOUR_MS)  # wrong clocks
         _, pages = await cache.find(query, ALL_PERMISSIONS)
         seconds += [each.cause.downtime_s for each in pages.rows()]
     assert seconds == [0, 0, 60]
+
+
+def test_a_token_pays_only_for_the_checks_that_it_may_read() -> None:
+    replica = newest_replica()
+    for node in range(50):
+        report(replica, f"n{node}", "passing")
+    replica.apply(Register(node="n0", address="10.0.0.1", service=Service(id="db", name="db")))
+    rules = 'service "db" { policy = "read" } node_prefix "" { policy = "read" }'
+    weak = Permissions(parse_rules(rules, "p"))
+    for permissions, names, rows_max in (NO_PERMISSIONS, [], 10), (weak, ["db"], 70):
+        reader = RowCounter(replica.machine.reader)
+        _, services = ServiceStates(now_ms=replica.now_ms).run_as(permissions, reader)
+        assert [each.name for each in services] == names
+        assert reader.rows <= rows_max

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 from collections.abc import AsyncIterator
 from typing import Any
 
 import httpx
 import pytest
 
+from registry.features.timeline import endpoints
+from registry.features.timeline.storage import Entry
 from registry.testing.in_process import agent_in_process
 from support.waiting import until
 
@@ -144,3 +147,45 @@ async def test_the_stream_sends_each_entry_once(http: httpx.AsyncClient) -> None
                     break
                 await http.put(f"/v1/kv/new{len(keys)}")
     assert keys == ["old", "new1", "new2"]
+
+
+async def test_the_key_list_policy_hides_only_keys_that_may_not_be_listed() -> None:
+    async with agent_in_process(config={"acl": ACL | {"enable_key_list_policy": True}}) as agent:
+        http = agent.http
+
+        async def is_recording() -> bool:
+            response = await http.get("/v1/timeline")
+            return response.is_success and bool(response.json()["Recording"])
+
+        await until(is_recording)
+        rules = 'key_prefix "a/" { policy = "list" } key_prefix "b/" { policy = "read" }'
+        token = f"token={(await token_with(http, 'ann', rules))['SecretID']}"
+        for key in "b/1", "a/1":
+            await http.put(f"/v1/kv/{key}")
+        assert [each["Key"] for each in await entries(http, token)] == ["a/1"]
+        assert (await http.get(f"/v1/timeline?prefix=b/&{token}")).status_code == 403
+        async with http.stream("GET", f"/v1/stream?topic=timeline&{token}") as response:
+            async for line in response.aiter_lines():
+                assert line != "event: ready"
+                if '"Value"' in line:
+                    assert json.loads(line[5:])["Value"]["Key"] == "a/1"
+                    break
+
+
+async def test_a_long_page_is_converted_off_the_event_loop(
+    http: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expected, threads, view = (
+        await entries(http, "kind=leader,member"),
+        set(),
+        endpoints._entry_view,
+    )
+
+    def noted(entry: Entry) -> Any:
+        threads.add(threading.current_thread())
+        return view(entry)
+
+    monkeypatch.setattr(endpoints, "_entry_view", noted)
+    monkeypatch.setattr(endpoints, "_LOOP_ENTRIES_MAX", 1)
+    assert await entries(http, "kind=leader,member") == expected
+    assert threading.current_thread() not in threads

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Callable
 from typing import Any, cast
@@ -9,10 +10,16 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.acl.rules import parse_rules
 from registry.features.timeline import storage
-from registry.features.timeline.queries import FIRST, CheckRecords, IsRecording, ReadTimeline
+from registry.features.timeline.queries import (
+    FIRST,
+    LIMIT_MAX,
+    CheckRecords,
+    IsRecording,
+    ReadTimeline,
+)
 from registry.features.timeline.recording import (
     FOLDER_LIMIT,
     OUTPUT_MAX,
@@ -20,8 +27,9 @@ from registry.features.timeline.recording import (
     RecordEvent,
 )
 from registry.features.timeline.storage import AGE_MS_MAX, FREQUENT, WINDOW_MS, Author, Entry
+from registry.server.reading import reads as reading
 from registry.state.acl.tables import save_token
-from registry.state.base import Command, Transaction, WriteOrigin
+from registry.state.base import Command, ReadOptions, Transaction, WriteOrigin
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.history import HOUR_MS
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
@@ -29,10 +37,12 @@ from registry.state.level import HISTORY_LEVEL, RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.storage.store import Store
+from registry.testing.consensus import AlwaysLeader
 from registry.values.acl import ANONYMOUS_ACCESSOR, Token
 from registry.values.catalog import SERF_CHECK_ID, Check, Service
 from registry.values.times import time_of
-from support.state import Replica, newest_replica
+from support.state import Replica, RowCounter, newest_replica
+from support.waiting import until
 
 
 def entries(replica: Replica, **fields: Any) -> list[Entry]:
@@ -275,6 +285,15 @@ def test_hidden_entries_change_neither_index_nor_paging() -> None:
         assert (found, page.has_more, page.entries[0].key) == (index, False, b"a")
 
 
+def test_a_read_is_bounded_and_scans_nothing_without_permissions() -> None:
+    replica = newest_replica()
+    replica.apply_all([write(f"k{number}", client=f"c{number}") for number in range(LIMIT_MAX + 1)])
+    page = replica.ask(ReadTimeline(limit=10**6))
+    assert (len(page.entries), page.has_more) == (LIMIT_MAX, True)
+    reader = RowCounter(replica.machine.reader)
+    assert (ReadTimeline().run_as(NO_PERMISSIONS, reader)[1].entries, reader.rows) == ([], 0)
+
+
 def test_old_entries_are_removed_and_the_time_of_a_status_stays() -> None:
     replica = newest_replica()
     began = replica.now_ms
@@ -344,3 +363,39 @@ def test_replicas_are_equal_whatever_their_batches_and_restarts() -> None:
         other.machine.restore([other.dump()])  # forgets what is decoded
     assert other.checksum() == one.checksum()
     assert {each.count > 1 for each in entries(one, after=FIRST)} == {False, True}
+
+
+async def test_a_waiting_read_rests_between_scans_that_find_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    replica, scans = newest_replica(), []
+    run = reading.Reads._run
+
+    async def long_scan(*arguments: Any) -> Any:
+        scans.append(replica.index)
+        await asyncio.sleep(0.005)
+        return await run(*arguments)
+
+    monkeypatch.setattr(reading.Reads, "_run", long_scan)
+    monkeypatch.setattr(ReadTimeline, "rest_factor", ReadTimeline.rest_factor * 10**9)
+    monkeypatch.setattr(reading, "REST_MAX_S", 3600)
+    machine = replica.machine
+    reads = reading.Reads(
+        machine,
+        AlwaysLeader(machine),
+        hold_timeout_s=1,
+        access=None,
+        acl_mode_check=None,
+        has_own_checks=None,
+    )
+    options = ReadOptions(min_index=replica.index, wait_ms=3_600_000)
+    async with asyncio.TaskGroup() as group:
+        waiting = group.create_task(reads.read(ReadTimeline(service="web"), options))
+        await until(lambda: reads.blocking)
+        replica.apply(write("first"))
+        await until(lambda: reads.blocking and len(scans) == 2)
+        for number in range(10):
+            replica.apply(write(f"k{number}"))
+            await asyncio.sleep(0)
+        waiting.cancel()
+    assert len(scans) == 2
