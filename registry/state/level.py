@@ -17,6 +17,7 @@ from registry.errors import NewerFormat
 from registry.state.access import servers_only
 from registry.state.base import Command, Transaction
 from registry.state.tables import u64_row
+from registry.state.topics import table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
@@ -29,6 +30,7 @@ HISTORY_LEVEL: Final = 2
 
 _TABLE = STATE + encode_parts("feature-level")
 LEVEL_KEY = _TABLE + b"state"
+LEVEL_TOPIC: Final = table_topic("feature-level")
 
 
 def announced_level(level_max: int) -> int:
@@ -85,6 +87,7 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
         if self.to >= state_level(tx):
             tx.put(LEVEL_KEY, encode_u64(self.to))
             tx.decoded[LEVEL_KEY] = self.to
+            tx.touch(LEVEL_TOPIC)
         return True
 
 

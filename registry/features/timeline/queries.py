@@ -28,7 +28,7 @@ from registry.state.catalog.records import (
     instances_of,
     node_level_checks,
 )
-from registry.state.level import HISTORY_LEVEL, state_level
+from registry.state.level import HISTORY_LEVEL, LEVEL_TOPIC, state_level
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR
@@ -114,7 +114,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TimelinePage]:
         if self._hides_all(permissions):
-            return 0, TimelinePage([], False)
+            return _empty_index(reader), TimelinePage([], False)
         fitting = self._in_order(permissions, reader)
         if self._omits_keys(permissions):
             fitting = (each for each in fitting if _may_list(permissions, each))
@@ -124,7 +124,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         entries = found[:limit]
         if self.after is None:
             entries.reverse()
-        index = entries[-1].index if entries else 0
+        index = entries[-1].index if entries else _empty_index(reader)
         return index, TimelinePage(entries, len(found) > limit)
 
     def _has_kind(self, kind: str) -> bool:
@@ -162,7 +162,13 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         only_keys = self.prefix is not None and not (self.service or self.node)
-        return tuple(map(kind_topic, self.kinds or (_KEY_KINDS if only_keys else ()))) or (TOPIC,)
+        of_kinds = tuple(map(kind_topic, self.kinds or (_KEY_KINDS if only_keys else ())))
+        return (*(of_kinds or (TOPIC,)), LEVEL_TOPIC)
+
+
+def _empty_index(reader: Reader) -> int:
+    """The index of an empty page rises from the lowest one, 1, when the recording begins."""
+    return 2 if state_level(reader) >= HISTORY_LEVEL else 0
 
 
 def _hosted_since(permissions: Permissions, reader: Reader, name: str, node: str) -> int:
