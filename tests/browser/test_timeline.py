@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Iterator
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -82,6 +82,10 @@ def shop() -> Iterator[AgentThread]:
             admin.kv_put("db/pool-timeout", b"5s")
             for instance in ("payments-1", "payments-2", "checkout-3"):
                 report(deploy, instance, "passing")
+            at(2900)
+            report(deploy, "mail-3", "critical")
+            at(1500)
+            report(monitor, "mail-3", "passing")
             at(530)
             report(deploy, "search-3", "passing")
             at(440)
@@ -142,6 +146,22 @@ def test_a_failure_is_shown_with_the_change_before_it(
     expect(failure).to_contain_text("40 s after Maria changed db/pool")
 
 
+def test_a_past_range_has_a_bar_for_a_check_that_was_critical_throughout(
+    shop: AgentThread, open_window: Callable[..., Page]
+) -> None:
+    page = open_window(shop)
+    passed = entries(client_at(shop.http_address), service="mail")[-1]["Time"]
+    until = datetime.fromisoformat(passed) - timedelta(minutes=1)
+    open_as(page, f"timeline?since=10m&until={until:%Y-%m-%dT%H:%M:%SZ}")
+    axis = page.get_by_role("img", name="time axis")
+    expect(axis).to_contain_text("mail")
+    expect(axis.locator(".span.bad")).to_have_attribute("style", re.compile("width: 100%"))
+
+    visit(page, "timeline?since=6h&service=mail")
+    expect(lines(page).filter(has_text="critical until its first result")).to_be_visible()
+    expect(axis.locator(".mark.bad")).to_have_count(0)
+
+
 def test_a_key_says_who_changed_it(shop: AgentThread, open_window: Callable[..., Page]) -> None:
     page = open_window(shop)
     main = open_as(page, "kv/db/pool")
@@ -175,6 +195,8 @@ def test_a_starting_agent_does_not_push_out_the_edits_of_keys(
         for count in (25, 3):
             for number in range(count):
                 client.kv_put("busy", b"%d %d" % (count, number))
+            # Repeated writes wake readers once a second, and another action at once.
+            client.delete("/v1/kv/busy")
             folded = entries(client, prefix="busy")[-1]["Count"]
             expect(page.get_by_text("changes since")).to_contain_text([f"{folded} changes since"])
         expect(page.get_by_text("changes since")).to_have_count(1)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page, Request, expect
 
-from browser.access.users import MASTER, client_of, create_token, press, sign_in, visit
+from browser.access.users import MASTER, client_of, create_token, open_as, press, sign_in, visit
 from browser.test_pages import PAGES
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
@@ -134,3 +134,23 @@ def test_all_pages_work_without_a_leader(
         expect(window.locator("main")).not_to_contain_text("no leader")
         expect(window.get_by_text("Live", exact=True)).to_be_visible()
         window.close()
+
+
+def test_a_survivor_that_has_restarted_asks_for_no_sign_in(
+    agent: AgentProcess, page: Page, problems: list[str]
+) -> None:
+    """It can verify no token, so it fails the reads that it denies once it has a leader."""
+    unknown = {"Name": "", "Address": "10.0.0.2:8300", "Status": "unknown"}
+    outage = {"Cause": "quorum", "Engine": "", "AgeMs": None, "Servers": [unknown]}
+    page.route("**/ui/leader?*", lambda route: route.fulfill(json={"Outage": outage}))
+    page.route("**/autopilot/state*", lambda route: route.fulfill(status=500, body="No leader"))
+    token = create_token(client_of(agent), "no-operator", 'node_prefix "" { policy = "read" }')
+    open_as(page, "overview", token["SecretID"])
+    main = page.get_by_role("main")
+    expect(main).to_contain_text("Start the other servers again")
+    expect(main).to_contain_text("Only a leader knows this")
+
+    page.unroute("**/autopilot/state*")
+    page.unroute("**/ui/leader?*")
+    expect(main).not_to_contain_text("no leader")
+    problems[:] = [each for each in problems if "status of 500" not in each]

@@ -32,6 +32,7 @@
       start: "Start {names} again, with the same data directory.",
       lost: "If that is impossible, see “Lost quorum” in",
       hidden: "Sign in with a token that has node:read to see which servers have failed.",
+      startOthers: "Start the other servers again, with the same data directories. Until then, this server cannot verify a token.",
       elsewhere: "Open the UI of an agent in {datacenter} to see which servers have failed.",
       noneFailed: "No server is known to have failed yet. Look at the logs of the servers.",
       repair: "Bring the engine back. The cause is on the page Cluster and in the server's log.",
@@ -58,6 +59,7 @@
       start: "使用原数据目录重新启动 {names}。",
       lost: "如果无法启动，请参阅以下文档中的“Lost quorum”：",
       hidden: "使用具有 node:read 权限的令牌登录，即可查看哪些服务器出现故障。",
+      startOthers: "使用原数据目录重新启动其他服务器。在此之前，此服务器无法验证令牌。",
       elsewhere: "打开 {datacenter} 中某个代理的界面，即可查看哪些服务器出现故障。",
       noneFailed: "尚未发现故障的服务器。请查看服务器的日志。",
       repair: "请恢复日志引擎。原因见“集群”页面和服务器的日志。",
@@ -109,6 +111,8 @@
         {t("start", { names: new Intl.ListFormat(language).format(missing.map(titleOf)) })}
         {#if !outage.Engine}{t("lost")} <code>registry docs operations</code>{/if}
       {:else if router.place.datacenter !== agent.datacenter}{t("elsewhere", { datacenter: router.place.datacenter })}
+      {:else if isHidden && !since && outage.Cause === "quorum" && agent.accessControl === "enforce"}
+        {t("startOthers")} {t("lost")} <code>registry docs operations</code>
       {:else}{t(isHidden && agent.accessControl === "enforce" ? "hidden" : "noneFailed")}{/if}
     </p>
   </Notice>

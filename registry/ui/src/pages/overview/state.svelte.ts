@@ -109,7 +109,11 @@ export class Now {
     if (summary.status === "fulfilled") this.summary = summary.value.value;
     if (noticed.status === "fulfilled") this.noticed = noticed.value.value;
     this.areServersHidden = servers.status === "rejected" && isDenied(servers.reason);
-    if (this.areServersHidden) this.servers = null;
+    if (this.areServersHidden) {
+      this.servers = null;
+      this.log = undefined;
+      this.outage = "";
+    }
     if (servers.status === "fulfilled") {
       this.servers = servers.value.value;
       this.log = this.servers.Log;

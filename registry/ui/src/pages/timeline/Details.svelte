@@ -1,7 +1,7 @@
 <script lang="ts">
   import { router } from "../../lib/router.svelte";
   import { moment } from "../../lib/shown";
-  import { actionOf, placeOf, subjectOf, toneOf, type Entry } from "./entries";
+  import { actionOf, isNewCheck, placeOf, subjectOf, toneOf, type Entry } from "./entries";
   import { t, translated } from "./words";
 
   /** The texts of an entry. `isBrief` leaves out the output, and all of the author but the name. */
@@ -19,6 +19,7 @@
   {#if entry.Count && entry.FirstTime}<span class="pill">{t("folded", { n: entry.Count, time: moment(Date.parse(entry.FirstTime)) })}</span>{/if}
   {#if !isBrief}
     {#if entry.Previous}<span class="faint">({t("was", { status: translated(entry.Previous) })})</span>{/if}
+    {#if isNewCheck(entry)}<span class="faint">({t("noResult")})</span>{/if}
     {#if parts.length}<span class="faint">{parts.join(" · ")}</span>{/if}
     {#if entry.Node && entry.Node !== subject.name}
       <span class="faint">{t("on")} <a class="node" href={router.to("nodes", entry.Node)}>{entry.Node}</a></span>
@@ -26,7 +27,8 @@
   {/if}
 </p>
 {#if entry.Output && !isBrief}<pre>{entry.Output}</pre>{/if}
-{#if entry.Author || entry.Reason}
+<!-- The token that reports a status has not caused it. -->
+{#if (entry.Author || entry.Reason) && !(isBrief && entry.Kind === "check")}
   <p class="faint small">
     {#if Description}<span>{t("by")} <b>{Description}</b></span>{/if}
     {#if AccessorID && !(isBrief && Description)}<span title={AccessorID}>{t("token", { id: AccessorID.slice(0, 8) })}</span>{/if}

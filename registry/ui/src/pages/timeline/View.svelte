@@ -27,7 +27,9 @@
   const toMs = $derived(filter.untilMs ?? Math.max(nowMs, ...feed.entries.slice(-1).map(timeOf)));
   const fromMs = $derived(toMs - filter.rangeMs);
   const rows = $derived(rowsOf(feed.entries).reverse());
-  const lanes = $derived(lanesOf(rows.toReversed(), feed.failing, fromMs, toMs, !!filter.service));
+  // The end of an earlier failure may be among the entries that are not loaded.
+  const earlier = $derived(feed.cutAtMs ? [] : feed.earlier);
+  const lanes = $derived(lanesOf(rows.toReversed(), earlier, feed.failing, fromMs, toMs, !!filter.service));
   const hidesAuthors = $derived(agent.accessControl !== "off" && feed.entries.some((entry) => entry.Action === "written" && !entry.Author));
 
   let added = $state(0);

@@ -72,7 +72,12 @@ export type Tone = "bad" | "warn" | "edit" | "good" | "plain";
 /** The most prominent first. */
 const TONES: readonly Tone[] = ["bad", "warn", "edit", "good", "plain"];
 
-export function toneOf({ Kind, Action }: Entry): Tone {
+/** A new check is critical until its first result. That is no failure. */
+export const isNewCheck = ({ Kind, Action, Previous, Output }: Entry): boolean => Kind === "check" && Action === "critical" && !Previous && !Output;
+
+export function toneOf(entry: Entry): Tone {
+  const { Kind, Action } = entry;
+  if (isNewCheck(entry)) return "plain";
   if (Action === "critical" || Action === "failed") return "bad";
   if (Action === "warning") return "warn";
   if (Action === "passing" || Action === "joined") return "good";
@@ -82,7 +87,8 @@ export function toneOf({ Kind, Action }: Entry): Tone {
 export const strongest = (tones: Tone[]): Tone => TONES.find((tone) => tones.includes(tone)) ?? "plain";
 
 /** "Key written". */
-export const actionOf = ({ Kind, Action }: Entry): string => t("action", { kind: translated(Kind), action: translated(Action) });
+export const actionOf = (entry: Entry): string =>
+  t("action", { kind: translated(entry.Kind), action: translated(isNewCheck(entry) ? "registered" : entry.Action) });
 
 /** The name of what has changed, and the address of its page if it has one. */
 export function subjectOf(entry: Entry): { name: string; address?: string } {

@@ -10,7 +10,7 @@ import { agent } from "../../lib/agent.svelte";
 import { get, type Query } from "../../lib/api";
 import { router } from "../../lib/router.svelte";
 import { follow, type Items, type Options } from "../../lib/stream.svelte";
-import { timeOf, type Entry } from "./entries";
+import { GROUPS, timeOf, type Entry } from "./entries";
 import { queryOf, type Filter } from "./filter";
 
 export interface Page {
@@ -87,6 +87,8 @@ export class Feed {
   /** Undefined until the first response for the current filter. */
   #page = $state.raw<Page>();
   failing = $state.raw<Failing[]>([]);
+  /** For a past range, the last changes of health before it, oldest first. */
+  earlier = $state.raw<Entry[]>([]);
   problem = $state("");
 
   /** The lowest index that the stream has announced since the last request. */
@@ -109,6 +111,7 @@ export class Feed {
       untrack(() => {
         this.#page = undefined;
         this.failing = [];
+        this.earlier = [];
         this.#abort = new AbortController();
         this.#isBusy = false;
         listener(ALL);
@@ -186,15 +189,30 @@ export class Feed {
   }
 
   async #loadAll(): Promise<void> {
-    [this.#page, this.failing] = await Promise.all([this.#ask({}), this.#askFailing()]);
+    [this.#page, this.failing, this.earlier] = await Promise.all([this.#ask({}), this.#askFailing(), this.#askEarlier()]);
     this.#keptMax = 2 * (this.options.limit ?? PAGE_MAX);
+  }
+
+  get #hasBars(): boolean {
+    const { service, node, prefix, kind } = this.filter();
+    const hasChecks = (service || node || prefix === undefined) && (!kind || kind.split(",").includes("check"));
+    return !!(this.options.withFailing && hasChecks);
+  }
+
+  /** A check that failed throughout a past range may pass now. Removals end a failure, too. */
+  async #askEarlier(): Promise<Entry[]> {
+    const { untilMs, rangeMs, kind } = this.filter();
+    if (!untilMs || !this.#hasBars) return [];
+    const fromMs = untilMs - rangeMs;
+    const health = GROUPS.health.filter((each) => !kind || kind.split(",").includes(each));
+    const page = await this.#ask({ since: undefined, until: new Date(fromMs).toISOString(), kind: [...health, ...GROUPS.catalog].join(",") });
+    return page.Entries.filter((entry) => timeOf(entry) < fromMs);
   }
 
   /** A check that has failed for longer than the range has no entry in it. */
   async #askFailing(): Promise<Failing[]> {
-    const { service, node, prefix, kind } = this.filter();
-    const hasChecks = (service || node || prefix === undefined) && (!kind || kind.split(",").includes("check"));
-    if (!this.options.withFailing || !hasChecks) return [];
+    if (!this.#hasBars) return [];
+    const { service, node } = this.filter();
     const ask = (state: string) => get<Failing[]>("/v1/timeline/checks", { service, node, state }, { signal: this.#abort.signal });
     return (await Promise.all([ask("critical"), ask("warning")])).flatMap(({ value }) => value);
   }

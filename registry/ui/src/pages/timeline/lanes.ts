@@ -82,12 +82,12 @@ function joined(spans: Span[], stepMs: number): Span[] {
   return found;
 }
 
-/** With `byInstance`, each instance has a lane, otherwise each service. */
-export function lanesOf(rows: Row[], failing: Failing[], fromMs: number, toMs: number, byInstance: boolean): Lane[] {
+/** With `byInstance`, each instance has a lane, otherwise each service. `earlier` entries tell what failed at `fromMs`. */
+export function lanesOf(rows: Row[], earlier: Entry[], failing: Failing[], fromMs: number, toMs: number, byInstance: boolean): Lane[] {
   const stepMs = (toMs - fromMs) / STEPS;
   const ownerOf = (check: Check) => (byInstance && check.ServiceID ? `${check.ServiceID} · ${check.Node}` : check.Service || check.Node || "");
   const all = rows.flatMap((row) => row.entries.map((entry) => ({ entry, row: row.id })));
-  const spans = spansOf(all.map(({ entry }) => entry), failing).filter((span) => span.toMs > fromMs && span.fromMs < toMs);
+  const spans = spansOf([...earlier, ...all.map(({ entry }) => entry)], failing).filter((span) => span.toMs > fromMs && span.fromMs < toMs);
   const health = all.filter(({ entry }) => isHealth(entry));
 
   function lane(name: string, own: typeof all, ownSpans: Span[] = []): Lane {
