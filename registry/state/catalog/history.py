@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from registry.state.base import Transaction
-from registry.state.catalog.records import Pointer, fold
+from registry.state.catalog.records import fold
 from registry.state.level import HISTORY_LEVEL, has_level
 from registry.state.tables import Table
 from registry.storage.store import Reader
@@ -86,8 +86,6 @@ class CheckHistory(msgspec.Struct, frozen=True, array_like=True):
 
 
 _HISTORIES: Final = Table("catalog.check-history", CheckHistory)
-#: No longer written or read. Stores and snapshots may still have rows.
-_FLAPPING: Final = Table("catalog.flapping", Pointer)
 
 
 def history_of(reader: Reader, check: Check) -> CheckHistory | None:
@@ -112,7 +110,6 @@ def _update(tx: Transaction, old: Check | None, new: Check | None) -> None:
     key = fold(check.node), fold(check.check_id)
     if new is None:
         _HISTORIES.delete(tx, *key)
-        _FLAPPING.delete(tx, *key)
     elif old is None:
         _HISTORIES.put(tx, CheckHistory(now_ms, now_ms), *key)
     elif old.status != new.status:

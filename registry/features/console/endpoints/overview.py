@@ -165,9 +165,9 @@ async def lock_waits(request: ApiRequest) -> ApiResponse:
     )
 
 
-@routes.get("/v1/internal/ui/overview", DATACENTER, *CONSISTENCY)
+@routes.get("/v1/internal/ui/overview")
 async def overview(request: ApiRequest) -> OverviewObject:
-    """List problems that no other page shows.
+    """List problems of this agent that no other page shows.
 
     `WaitsForRestart`: settings that have changed in this agent's configuration files since it
     started, and that need a restart.
