@@ -15,6 +15,7 @@ import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.features.console.state.pasted import Pasted, read_pasted
+from registry.membership.addresses import format_address
 from registry.state.access import any_token, unfiltered
 from registry.state.access.catalog import may_read_check, may_read_node, may_read_service
 from registry.state.base import Query, max_index
@@ -228,9 +229,7 @@ def _instance_matches(pasted: Pasted, service: Service, host: str) -> Iterator[_
 
 
 def _endpoint(address: str, port: int) -> str:
-    if not port:
-        return address
-    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+    return format_address((address, port)) if port else address
 
 
 def _text_matches(pasted: Pasted, field: str, text: str, rank: Rank) -> Iterator[_Match]:
