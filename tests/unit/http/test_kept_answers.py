@@ -1,0 +1,206 @@
+"""A server and a client agent answer like an agent that keeps nothing, over HTTP and DNS.
+
+Data and permissions change at random. The test uses only the ports of the agents, so it holds for
+any design of the caches.
+"""
+
+from __future__ import annotations
+
+import random
+import uuid
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import dns.asyncquery
+import dns.message
+import pytest
+
+from support.guarded import ACL, ROOT, Guarded, guarded_agent
+from support.seeds import seed_from
+from support.waiting import until
+
+SEED = seed_from("REGISTRY_CACHE_SEED")
+
+SERVICES, NODES = ("web", "db"), ("n0", "n1", "n2")
+KEYS = ("config/web/default/host", "config/web/profile/prod/host", "config/web/instance/one/host")
+NAME = "names/db"  # the configuration refers to it
+#: The first one is also the token of DNS.
+TOKENS = tuple(str(uuid.UUID(int=number << 120)) for number in (1, 2))
+
+
+class Question(NamedTuple):
+    """A path of the API with the parameters that allow a kept answer, or a DNS name and a type."""
+
+    target: str
+    how: str = ""
+    #: Whether a client agent must have each write that was acknowledged. A server always must.
+    is_current: bool = False
+    #: Whether nothing refreshes the answer. It may be any since the token last changed.
+    is_fetched: bool = False
+
+
+BLOCKING = "stale&index=1&wait=1ms"
+QUESTIONS = [
+    Question("health/service/web?", "cached"),
+    Question("health/service/db?passing", BLOCKING),
+    Question("health/service/db?", "index=1&wait=1ms", is_current=True),
+    Question("catalog/services?", "cached"),
+    Question("catalog/node/n1?", BLOCKING),
+    Question("catalog/node-services/n2?", is_current=True),
+    Question("kv/config/?recurse", BLOCKING),
+    Question("appconfig/web?", is_current=True),
+    Question("appconfig/web?profile=prod&format=env", "stale"),
+    Question("appconfig/web?instance=one", is_current=True),
+    Question("appconfig/web?instance=one&format=yaml", "index=1&wait=1ms"),
+    Question("query/web/execute?", is_current=True),
+    Question("query/web/execute?", "cached", is_fetched=True),
+    Question("web.service.consul", "A"),
+    Question("a.db.service.consul", "SRV"),
+    Question("n1.node.consul", "A"),
+    Question("web.query.consul", "SRV", is_fetched=True),
+]
+
+
+async def answer(agent: Guarded, question: Question, token: str, *, is_plain: bool = False) -> Any:
+    """The parts of an answer that depend neither on chance nor on the agent that gives it."""
+    if question.target.endswith(".consul"):
+        query = dns.message.make_query(question.target, question.how)
+        reply = await dns.asyncquery.tcp(query, "127.0.0.1", 30, agent.ports.dns)
+        return reply.rcode(), sorted(str(each) for records in reply.answer for each in records)
+    how = "" if is_plain else question.how
+    response = await agent.send(f"GET {question.target}&pretty=false&{how}", token)
+    if response.status_code != 200:
+        return response.status_code
+    filtered = response.headers.get("X-Consul-Results-Filtered-By-ACLs")
+    if "execute" in question.target:
+        return filtered, sorted(map(str, response.json()["Nodes"]))
+    return filtered, response.headers.get("ETag"), response.text
+
+
+class Scene:
+    def __init__(self, server: Guarded, client: Guarded, plain: Guarded) -> None:
+        self.server, self.client, self.plain = server, client, plain
+        self.rng = random.Random(SEED)
+        self.name = ""
+        self._policies: dict[str, str] = {}
+        self._hidden: dict[str, str] = {}  # by token; a deleted one is missing
+        #: What the plain agent has answered since the token last changed.
+        self._earlier = {token: defaultdict[Question, list[Any]](list) for token in TOKENS}
+
+    async def fill(self) -> None:
+        for token in TOKENS:
+            policy = await self.server.ok("PUT acl/policy", body={"Name": token})
+            self._policies[token] = policy["ID"]
+            await self.hide(token, 'node "none"')
+        for node in NODES:
+            await self.register(node, "web", "passing")
+        await self.change_name()
+        await self.put("config/web/default/name", f"${{kv:{NAME}}}")
+        await self.put("config/web/profile/prod/port", "1")
+        await self.server.ok("POST query", body={"Name": "web", "Service": {"Service": "web"}})
+
+    async def put(self, key: str, value: str) -> None:
+        http = self.server.agent.http
+        assert (await http.put(f"/v1/kv/{key}?token={ROOT}", content=value)).is_success
+
+    async def register(self, node: str, service: str, status: str) -> None:
+        rng = self.rng
+        await self.server.register(
+            node,
+            service,
+            Address=f"10.0.{rng.randrange(2)}.{NODES.index(node)}",
+            Service={"Service": service, "Tags": rng.sample("ab", 1), "Port": rng.randrange(1, 99)},
+            Check={"Name": service, "ServiceID": service, "Status": status},
+        )
+
+    async def hide(self, token: str, what: str) -> None:
+        kinds = "node", "service", "key", "query"
+        rules = [f'{kind}_prefix "" {{ policy = "read" }}' for kind in kinds]
+        policy = {"Name": token, "Rules": "\n".join([*rules, f'{what} {{ policy = "deny" }}'])}
+        await self.server.ok(f"PUT acl/policy/{self._policies[token]}", body=policy)
+        if token not in self._hidden:
+            body = {"AccessorID": f"a{token[1:]}", "SecretID": token, "Policies": [{"Name": token}]}
+            await self.server.ok("PUT acl/token", body=body)
+        self._hidden[token] = what
+        self._earlier[token].clear()
+
+    # Changes
+
+    async def change_catalog(self) -> None:
+        node, service = self.rng.choice(NODES), self.rng.choice(SERVICES)
+        if status := self.rng.choice(("passing", "passing", "critical", "")):
+            await self.register(node, service, status)
+        else:
+            await self.server.ok("PUT catalog/deregister", body={"Node": node})
+
+    async def change_layer(self) -> None:
+        if value := self.rng.choice(("", "x", "y")):
+            await self.put(self.rng.choice(KEYS), value)
+        else:
+            await self.server.ok(f"DELETE kv/{self.rng.choice(KEYS)}")
+
+    async def change_name(self) -> None:
+        self.name = f"name{self.rng.randrange(10**9)}"
+        await self.put(NAME, self.name)
+
+    async def change_policies(self) -> None:
+        choices = ['node "n0"', 'node "n1"', 'service "web"', f'key "{NAME}"', f'key "{KEYS[1]}"']
+        for token in TOKENS:
+            others = [each for each in choices if each != self._hidden.get(token)]
+            await self.hide(token, self.rng.choice(others))
+
+    async def revoke(self) -> None:
+        if self._hidden.pop(token := self.rng.choice(TOKENS), None):
+            await self.server.ok(f"DELETE acl/token/a{token[1:]}")
+            self._earlier[token].clear()
+
+    async def compare(self, question: Question, token: str) -> None:
+        expected = await answer(self.plain, question, token, is_plain=True)
+        if question.target.startswith("appconfig") and expected != 403:
+            assert self.name in expected[2]  # no setting turns off the store of renderings
+        earlier = self._earlier[token][question]
+        earlier.append(expected)
+        allowed = earlier if question.is_fetched else [expected]
+
+        async def has_arrived() -> bool:
+            return await answer(self.client, question, token) in allowed
+
+        if not question.is_current:
+            await until(has_arrived, f"{SEED=} {question} {token}")
+        for agent in (self.server, self.server, self.client, self.client):
+            assert await answer(agent, question, token) in allowed, (f"{SEED=}", question, token)
+
+
+@pytest.fixture
+async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
+    acl = {**ACL, "tokens": {"master": ROOT, "agent": ROOT, "dns": TOKENS[0]}}
+    keeping: dict[str, Any] = {"dns_config": {"use_cache": True, "cache_max_age": "1h"}}
+    keeping_nothing = {
+        "dns_config": {"allow_stale": False},
+        "performance": {"view_cache_mb": 0, "response_cache_mb": 0},
+    }
+    async with AsyncExitStack() as stack:
+        server = await stack.enter_async_context(guarded_agent(acl=acl, **keeping))
+        clients = []
+        for name, settings in {"client": keeping, "plain": keeping_nothing}.items():
+            join = [f"127.0.0.1:{server.ports.serf_lan}"]
+            given = {"acl": acl, "node_name": name, "retry_join": join, **settings}
+            started = guarded_agent(None, (), tmp_path / name, disable_coordinates=True, **given)
+            clients.append(await stack.enter_async_context(started))
+            await until(clients[-1].is_ready)
+        yield Scene(server, *clients)
+
+
+@pytest.mark.parametrize("rounds", [1, pytest.param(5, marks=pytest.mark.slow)])
+async def test_kept_answers_equal_plain_ones(scene: Scene, rounds: int) -> None:
+    await scene.fill()
+    changes = [scene.change_layer, scene.change_name, scene.change_policies, scene.revoke]
+    changes += [scene.change_catalog] * 2
+    for change in [scene.change_name, *scene.rng.sample(changes * rounds, len(changes) * rounds)]:
+        await change()
+        for question in QUESTIONS:
+            for token in TOKENS[:1] if question.target.endswith(".consul") else TOKENS:
+                await scene.compare(question, token)
