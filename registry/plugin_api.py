@@ -50,8 +50,8 @@ from registry.acl.filtering import Filtered
 from registry.acl.permissions import Permissions
 from registry.acl.rules import NAMED, UNNAMED, AclRule
 from registry.errors import Unavailable
+from registry.runtime.backoff import retry_pause_s
 from registry.values.catalog import Check, InstanceHealth, Node, Service
-from registry.values.retries import retry_pause_s
 from registry.values.session import Session
 
 T = TypeVar("T")
@@ -128,7 +128,7 @@ class Read(Generic[T]):
                 result = await self.fetch(index=index, wait_s=WAIT_S * random.uniform(0.9, 1))
             except Unavailable:
                 failures += 1
-                await asyncio.sleep(retry_pause_s(failures, is_outage=True))
+                await asyncio.sleep(retry_pause_s(failures, random.Random()))
                 continue
             is_new = last is None or result.value != last.value
             last, failures = result, 0

@@ -35,6 +35,7 @@ from registry.errors import (
 )
 from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
+from registry.runtime.backoff import Backoff
 from registry.runtime.shares import CallBudget
 from registry.server.access.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
@@ -64,8 +65,8 @@ REBALANCE_S = (120.0, 180.0)
 #: Pause before all servers are tried again after each of them failed. A change in gossip ends it.
 RETRY_S = 0.1
 
-#: Longest pause before a request is sent again that rate limits have refused.
-REFUSED_PAUSE_S_MAX = 1.0
+#: The pauses before a request is sent again that rate limits have refused.
+AFTER_RATE_LIMIT = Backoff(0.2, 1.0)
 
 #: Allowance for the network, on top of the hold time.
 _NETWORK_S = 1.0
@@ -238,8 +239,7 @@ class ClientBackend:
             self.servers.failed(server)
             rounds, rest = divmod(refusals, len(self.servers) or 1)
         if not rest:
-            pause_s = min(RETRY_S * 2 ** min(rounds, 8), REFUSED_PAUSE_S_MAX)
-            await hold.spend(asyncio.sleep(pause_s * self._random.uniform(0.5, 1)))
+            await hold.spend(asyncio.sleep(AFTER_RATE_LIMIT.pause_s(rounds - 1, self._random)))
 
     async def connect(self, server: str) -> Connection:
         """Return the connection to a server, for calls that depend on it. Raises `Unreachable`."""

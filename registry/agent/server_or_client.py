@@ -48,6 +48,7 @@ from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServerSettings
 from registry.rpc.stream import ConnectionLimits, Hello
+from registry.runtime.backoff import OUTAGE
 from registry.runtime.private_files import remove_tree
 from registry.runtime.tasks import task_group
 from registry.server.access.observer import PermissionsObserver
@@ -72,7 +73,6 @@ from registry.storage.birth import born_at
 from registry.storage.store import CachingStore, Store
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import Member, MemberStatus
-from registry.values.retries import OUTAGE_S_MAX
 
 logger = logging.getLogger("registry.agent")
 
@@ -166,7 +166,7 @@ class ClientRole(AgentRole):
         )
         self._connections = Pool(
             Hello(datacenter=config.datacenter, node=config.node_name),
-            RpcPoolSettings(security=self.security, backoff_max_s=OUTAGE_S_MAX),
+            RpcPoolSettings(security=self.security, backoff_max_s=OUTAGE.max_s),
         )
         self._connections.cluster = self._cluster.id
         self._connections.foreign_servers.subscribe(self._check_server)

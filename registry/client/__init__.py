@@ -8,6 +8,7 @@ response.
 from __future__ import annotations
 
 import json
+import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from operator import itemgetter
@@ -17,8 +18,8 @@ from urllib.parse import urlencode
 from registry.client.connector import AgentUnreachable, Connector, Settings, environment
 from registry.client.event_stream import StreamEvent, read_events
 from registry.errors import RegistryError, Rejected, RemoteProtocolError
+from registry.runtime.backoff import retry_pause_s
 from registry.values.paths import key_path
-from registry.values.retries import retry_pause_s
 
 __all__ = [
     "AgentUnreachable",
@@ -28,7 +29,6 @@ __all__ = [
     "Settings",
     "environment",
     "key_path",
-    "retry_pause_s",
 ]
 
 #: How long `follow` waits for a change before it asks again, and the extra time that it allows for
@@ -282,7 +282,7 @@ def _pause_after(
     """Sleep before the next attempt. Raises `error` if a retry cannot help."""
     if isinstance(error, ApiError) and not error.is_transient:
         raise error
-    pause_s = retry_pause_s(failures)
+    pause_s = retry_pause_s(failures, random.Random())
     if on_failure is not None:
         on_failure(error, pause_s)
     time.sleep(pause_s)

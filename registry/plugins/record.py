@@ -19,6 +19,7 @@ from registry.errors import Overloaded, PluginError, RegistryError
 from registry.hooks import PluginContext
 from registry.plugins.threads import OUTSTANDING_MAX, WAITING_MAX, PluginThreads
 from registry.redaction import redact_urls
+from registry.runtime.backoff import Backoff
 from registry.runtime.shares import Budget, current_caller
 
 logger = logging.getLogger("registry.plugins")
@@ -78,20 +79,21 @@ class Breaker:
 
     failures: int = 0
     open_until: float = 0.0
-    _pause_s: float = PAUSE_S
+    _trials: int = 0
 
     def allows(self, now: float) -> bool:
         return now >= self.open_until
 
     def succeeded(self) -> None:
-        self.failures, self.open_until, self._pause_s = 0, 0.0, PAUSE_S
+        self.failures, self.open_until, self._trials = 0, 0.0, 0
 
     def failed(self, now: float, weight: int = 1) -> float:
         """Count a failure. Returns how many seconds the hook is paused now, or 0."""
         self.failures += weight
         if self.failures < FAILURES_MAX:
             return 0.0
-        pause, self._pause_s = self._pause_s, min(self._pause_s * 2, PAUSE_S_MAX)
+        pause = Backoff(PAUSE_S, PAUSE_S_MAX).pause_s(self._trials)
+        self._trials += 1
         self.open_until = now + pause
         return pause
 

@@ -52,7 +52,7 @@ class Supervisor:
 
     async def _keep_running(self, function: Callable[[], Awaitable[object]], name: str) -> None:
         now = asyncio.get_running_loop().time
-        backoff = Backoff(random.Random(), PAUSE_S_MAX, PAUSE_S_FIRST)
+        backoff, rng, retries = Backoff(PAUSE_S_FIRST, PAUSE_S_MAX), random.Random(), 0
         status = TaskStatus(name)
         self._record.tasks.append(status)
         try:
@@ -61,10 +61,11 @@ class Supervisor:
                 if (error := await _error_of(function, name)) is None:
                     return
                 if now() - began >= HEALTHY_AFTER_S:
-                    backoff.reset()
+                    retries = 0
                 status.is_running = False
                 self._on_agent_loop(self._record.task_failed, status, error)
-                await asyncio.sleep(backoff.failed(now()))
+                await asyncio.sleep(backoff.pause_s(retries, rng))
+                retries += 1
                 status.is_running = True
         finally:
             self._record.tasks.remove(status)

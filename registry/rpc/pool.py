@@ -1,7 +1,7 @@
 """Keeps one connection per peer: dials it when it is needed, and drops it when the peer is dead.
 
 All callers share the connection to a peer, also while it is being dialled. After a failed attempt
-the peer is not dialled for a while (`backoff`). Requests to it fail at once in that time, so that
+the peer is not dialled for a while (`Backoff`). Requests to it fail at once in that time, so that
 the caller can try another peer. A background task finds peers that fell silent without closing (a
 cut cable, a frozen process), and closes connections that were not used for long.
 """
@@ -21,7 +21,7 @@ from registry.errors import NoLeader, RegistryError, Unreachable
 from registry.rpc.connection import Connection, Declined, HandshakeFailed, NoGreeting, dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello
-from registry.runtime.backoff import MAX_S, Backoff
+from registry.runtime.backoff import Backoff
 from registry.runtime.tasks import shielded
 from registry.values.publisher import Publisher
 
@@ -30,6 +30,9 @@ logger = logging.getLogger("registry.rpc")
 
 #: A connection that ends sooner than this counts as a failed attempt.
 SHORT_LIFE_S = 0.2
+
+#: The pause after the first failed attempt to reach a peer.
+BACKOFF_FIRST_S = 0.010
 
 #: How many connections in a row the peer must close without a Hello until we assume that it speaks
 #: another protocol. A busy or stopping peer may do that too, but not so often in a row.
@@ -50,7 +53,7 @@ class RpcPoolSettings:
     #: A connection that is not used for this long is closed.
     idle_max_s: float = 120.0
     #: The longest pause after failed attempts to reach a peer.
-    backoff_max_s: float = MAX_S
+    backoff_max_s: float = 40.0
     limits: ConnectionLimits = field(default_factory=ConnectionLimits)
     security: RpcSecurity | None = None
 
@@ -60,7 +63,6 @@ Dial = Callable[[str], Awaitable[Connection]]
 
 @dataclass(slots=True)
 class _Peer:
-    backoff: Backoff
     connection: Connection | None = None
     dialling: asyncio.Future[Connection] | None = None
     revived: asyncio.Event = field(default_factory=asyncio.Event)
@@ -68,6 +70,9 @@ class _Peer:
     missing_hellos: int = 0
     #: Why the last attempt failed, if it failed in the handshake of TLS or of the gossip key.
     handshake_error: str = ""
+    #: Failed attempts in a row, and the earliest time of the next attempt on the pool's clock.
+    failures: int = 0
+    retry_at: float = 0.0
 
 
 class Pool:
@@ -140,7 +145,7 @@ class Pool:
                 return peer.connection
             self._drop_ended(peer, peer.connection)
         if peer.dialling is None:
-            if (pause := peer.backoff.remaining(self._clock())) > 0:
+            if (pause := self.retry_in(address)) > 0:
                 raise Unreachable(address, f"it did not answer; next try in {pause:.3f} s")
             if self._tasks is None:
                 raise Unreachable(address, "this agent is stopping")
@@ -166,12 +171,12 @@ class Pool:
     def retry_in(self, address: str) -> float:
         """Seconds until `address` may be dialled; 0 if it may be dialled now."""
         peer = self._peers.get(address)
-        return peer.backoff.remaining(self._clock()) if peer else 0.0
+        return max(0.0, peer.retry_at - self._clock()) if peer else 0.0
 
     def revive(self, address: str) -> None:
         """Allow dialling at once: the peer is known to be up (it called us, gossip reports it)."""
         if (peer := self._peers.get(address)) is not None:
-            peer.backoff.reset()
+            peer.failures, peer.retry_at = 0, 0.0
             peer.revived.set()
 
     async def ready(self, address: str) -> None:
@@ -228,13 +233,20 @@ class Pool:
         """
         peer.connection = None
         if ended.heard_at - ended.opened_at >= SHORT_LIFE_S:
-            peer.backoff.reset()
+            peer.failures, peer.retry_at = 0, 0.0
         else:
-            peer.backoff.failed(self._clock())
+            self._back_off(peer)
+
+    def _back_off(self, peer: _Peer) -> float:
+        """Count a failed attempt. Returns the pause that follows it, in seconds."""
+        backoff = Backoff(BACKOFF_FIRST_S, self._settings.backoff_max_s)
+        pause_s = backoff.pause_s(peer.failures, self._random)
+        peer.failures, peer.retry_at = peer.failures + 1, self._clock() + pause_s
+        return pause_s
 
     def _peer(self, address: str) -> _Peer:
         if address not in self._peers:
-            self._peers[address] = _Peer(Backoff(self._random, self._settings.backoff_max_s))
+            self._peers[address] = _Peer()
         return self._peers[address]
 
     async def _dial(self, address: str, peer: _Peer) -> None:
@@ -247,7 +259,7 @@ class Pool:
             self._report_handshake(peer, error)
             if isinstance(error, Declined) and _OTHER_CLUSTER in str(error):
                 self.foreign_servers.publish(address)
-            pause = peer.backoff.failed(self._clock())
+            pause = self._back_off(peer)
             logger.debug("peer is not reached: peer=%s error=%s pause=%.3f", address, error, pause)
             waiting.set_exception(error)
         else:

@@ -1,43 +1,35 @@
-"""The pauses between attempts to reach a peer that is down, or to run a task that fails."""
+"""Exponential back-off: the pause before a retry. Every loop whose pauses grow uses this module."""
 
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
-
-FIRST_S = 0.010
-MAX_S = 40.0
+from typing import Final, NamedTuple
 
 
-@dataclass(slots=True)
-class Backoff:
-    """Doubles the pause with each failure in a row, from `first_s` to `max_s`, until `reset`.
+class Backoff(NamedTuple):
+    """Pauses that double from `first_s` to `max_s`. The caller counts its retries, and waits."""
 
-    Each pause is shortened at random by up to half, so that the peers of a server that comes back
-    do not all dial at once.
-    """
+    first_s: float
+    max_s: float
 
-    rng: random.Random
-    max_s: float = MAX_S
-    first_s: float = FIRST_S
-    failures: int = 0
-    #: The earliest time of the next attempt, on the clock of `now`.
-    retry_at: float = 0.0
+    def pause_s(self, retries: int, rng: random.Random | None = None) -> float:
+        """Return the pause in seconds after this many retries in a row; `first_s` after none.
 
-    def failed(self, now: float) -> float:
-        """Count a failure. Returns the pause that follows it, in seconds."""
+        With `rng` it is shortened at random by up to half, so that many callers of one server do
+        not return at once.
+        """
         # The exponent is limited too: a peer may be down for years.
-        longest: float = min(self.max_s, self.first_s * 2.0 ** min(self.failures, 32))
-        self.failures += 1
-        pause = longest * self.rng.uniform(0.5, 1.0)
-        self.retry_at = now + pause
-        return pause
+        longest_s = min(self.first_s * 2.0 ** min(retries, 32), self.max_s)
+        return longest_s * rng.uniform(0.5, 1.0) if rng else longest_s
 
-    def reset(self) -> None:
-        """Forget all failures: the peer was reached, or is known to be up again."""
-        self.failures = 0
-        self.retry_at = 0.0
 
-    def remaining(self, now: float) -> float:
-        """Seconds until the next attempt; 0 if it may start now."""
-        return max(0.0, self.retry_at - now)
+#: During an outage, so that work goes on within two seconds of its end. An agent holds a request
+#: while there is no leader, so most attempts are several seconds apart anyway.
+OUTAGE: Final = Backoff(0.1, 1.0)
+#: After a refusal, which lasts until a person acts.
+REFUSAL: Final = Backoff(0.1, 15.0)
+
+
+def retry_pause_s(failures: int, rng: random.Random, *, is_outage: bool = True) -> float:
+    """Return the pause in seconds before a watch, a follower or a sync tries again."""
+    return (OUTAGE if is_outage else REFUSAL).pause_s(failures, rng)

@@ -24,6 +24,7 @@ import msgspec
 
 from registry.errors import RegistryError
 from registry.hooks import Change, ChangeSink, CursorLost
+from registry.runtime.backoff import Backoff
 from registry.runtime.task_supervisor import TaskSupervisor
 from registry.server.restores import WriteCommand
 from registry.server.validation import public_origin
@@ -43,8 +44,8 @@ LEADER, SERVER = "leader", "server"
 #: While changes arrive, the replicated cursor is saved at most this often.
 SAVE_INTERVAL_S = 1.0
 
-#: First and longest pause before a failed delivery is tried again. The pause doubles each time.
-RETRY_S, RETRY_S_MAX = 1.0, 60.0
+#: The pauses before a failed delivery is tried again.
+BACKOFF = Backoff(1.0, 60.0)
 
 #: Converts a catalog record to the form of the API, which this layer does not know.
 RowView = Callable[[Node | Service | Check], Any]
@@ -144,17 +145,17 @@ class ChangeFeed:
         Raises the sink's `CursorLost`, except with `sends_all`: then the whole state is being sent
         already.
         """
-        pause = RETRY_S
+        retries = 0
         while changes:
             try:
                 await sink.deliver(changes)
             except (RegistryError, CursorLost) as error:
                 if isinstance(error, CursorLost) and not sends_all:
                     raise
+                pause, retries = BACKOFF.pause_s(retries), retries + 1
                 text = "changes could not be delivered sink=%s index=%d again_in_s=%.0f error=%s"
                 logger.warning(text, sink.name, changes[0].index, pause, error)
                 await asyncio.sleep(pause)
-                pause = min(pause * 2, RETRY_S_MAX)
             else:
                 return
 

@@ -56,7 +56,7 @@ MEMBER_RULES = {
     ),
     "early-join": Rule(
         "a first join that comes too early waits for the whole retry_interval",
-        [(retry_pauses, "waited_s + pause_s < interval_s", "False")],
+        [(retry_pauses, "waited_s + (pause_s := early.pause_s(retries)) < interval_s", "False")],
         Seed(0, "--seconds 1 --servers 1 --faults late_start"),
     ),
     "join-again": Rule(

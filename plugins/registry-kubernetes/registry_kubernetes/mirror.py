@@ -8,6 +8,7 @@ earlier leader, and writes of others, such as a late one of a deposed leader.
 from __future__ import annotations
 
 import asyncio
+import random
 from contextlib import aclosing
 from functools import partial
 from typing import Any
@@ -18,9 +19,9 @@ from msgspec.structs import replace
 
 from registry.errors import Rejected, Unavailable
 from registry.hooks import PluginContext
+from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
 from registry.values.catalog import Check, Node, Service, fold
-from registry.values.retries import retry_pause_s
 
 from .instances import Instance, Instances, Key
 from .settings import ALL_NAMESPACES, Settings
@@ -119,7 +120,7 @@ class Mirror:
             except Unavailable:  # the writes may or may not have happened
                 failures += 1
                 self._request_comparison()
-                await asyncio.sleep(retry_pause_s(failures))
+                await asyncio.sleep(retry_pause_s(failures, random.Random()))
             if not (self._wanted.changed or self._is_comparison_due):
                 self._has_work.clear()
 

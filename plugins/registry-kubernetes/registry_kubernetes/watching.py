@@ -6,6 +6,7 @@ Source: https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-d
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Callable
 from contextlib import aclosing, suppress
 from http import HTTPStatus
@@ -17,7 +18,7 @@ import yaml
 from lightkube import ApiError, AsyncClient, ConfigError, KubeConfig
 
 from registry.hooks import PluginContext
-from registry.values.retries import retry_pause_s
+from registry.runtime.backoff import retry_pause_s
 
 from .instances import Key
 
@@ -111,7 +112,7 @@ class Watcher:
         """Report the error unless it repeats. Returns the pause before the next attempt."""
         status = _status(error)
         if status == HTTPStatus.GONE:  # the version is too old, which a new list mends
-            return retry_pause_s(0)
+            return retry_pause_s(0, random.Random())
         self._context.metrics.count("api_errors")
         if (text := _describe(error, status)) != self._error:
             self._error, self._failures = text, 0
@@ -123,7 +124,7 @@ class Watcher:
         self._failures += 1
         is_refused = status is not None or isinstance(error, ConfigError)
         is_lasting = is_refused and self._failures > _QUICK_RETRIES
-        return retry_pause_s(self._failures, is_outage=not is_lasting)
+        return retry_pause_s(self._failures, random.Random(), is_outage=not is_lasting)
 
 
 def _key(given: Any) -> Key:

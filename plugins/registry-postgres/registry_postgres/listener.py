@@ -6,9 +6,11 @@ A pooler would leave the LISTEN in a backend of its pool, so behind one the wait
 from __future__ import annotations
 
 import asyncio
+import itertools
 from contextlib import suppress
 
 from registry.errors import RegistryError
+from registry.runtime.backoff import Backoff
 
 from . import statements
 from .connections import PrimaryPool
@@ -16,9 +18,8 @@ from .session import Session
 
 #: After this much silence, a wait tests the connection. The answer may take as long again.
 SILENCE_S = 5.0
-#: The pause between polls doubles from the first value to the second, so a busy log is followed
-#: closely and an idle one costs little.
-POLL_S_MIN, POLL_S_MAX = 0.005, 0.1
+#: The pause between polls grows, so a busy log is followed closely and an idle one costs little.
+POLLING = Backoff(0.005, 0.1)
 
 
 class EndListener:
@@ -67,15 +68,13 @@ class EndListener:
         return self._end > after or self._session is None
 
     async def _poll(self, after: int) -> None:
-        pause_s = POLL_S_MIN
         with suppress(TimeoutError):  # the caller's next read reports a silent database
-            while True:
-                await asyncio.sleep(pause_s)
+            for polls in itertools.count():
+                await asyncio.sleep(POLLING.pause_s(polls))
                 async with asyncio.timeout(SILENCE_S):
                     [[end]] = await self._pool.fetch(statements.END, self._name)
                 if end > after:
                     return
-                pause_s = min(2 * pause_s, POLL_S_MAX)
 
     async def _ask(self, session: Session) -> None:
         """Listen first and then ask for the end, so that no append falls between the two."""

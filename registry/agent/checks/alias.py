@@ -23,10 +23,10 @@ from registry.agent.protocols import PermissionsSource
 from registry.config import check_types
 from registry.errors import RegistryError, Unavailable
 from registry.hooks import CheckResult
+from registry.runtime.backoff import retry_pause_s
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import NodeHealth
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, fold
-from registry.values.retries import retry_pause_s
 
 #: Time limit of one blocking read; a change ends it earlier.
 WAIT_MS = 60_000

@@ -23,6 +23,7 @@ from registry.errors import RegistryError
 from registry.rpc.connection import dial
 from registry.rpc.security import RpcSecurity, TlsPurpose
 from registry.rpc.stream import Hello
+from registry.runtime.backoff import Backoff
 from registry.runtime.certificates import new_key, public_key
 from registry.runtime.private_files import make_private_directory, replace_private_file
 from registry.server.peers.calls import CertificateCall, IssuedCertificate, with_token
@@ -33,7 +34,7 @@ logger = logging.getLogger("registry.agent")
 RENEW_AFTER = (0.6, 0.7)
 
 #: The pause between two requests. It doubles while they follow each other closely.
-PAUSE_S, PAUSE_S_MAX = 0.25, 15.0
+BACKOFF = Backoff(0.25, 15.0)
 ANSWER_S = 30.0
 
 
@@ -49,17 +50,17 @@ class AutoEncryptClient:
 
     async def run(self) -> None:
         """Fetch certificates until cancelled."""
-        pause_s = PAUSE_S
+        retries = 0
         while True:
             lifetime_s = await self._renew(await self.backend.wait_for_server())
             renewed_at = time.monotonic()
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(BACKOFF.pause_s(retries))
             self.security.rejected.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(lifetime_s * random.uniform(*RENEW_AFTER)):
                     await self.security.rejected.wait()
-            was_calm = time.monotonic() - renewed_at > 4 * PAUSE_S_MAX
-            pause_s = PAUSE_S if was_calm else min(2 * pause_s, PAUSE_S_MAX)
+            was_calm = time.monotonic() - renewed_at > 4 * BACKOFF.max_s
+            retries = 0 if was_calm else retries + 1
 
     async def _renew(self, server: str) -> float:
         """Fetch and use a certificate. Returns its lifetime in seconds, or 0 after a failure."""

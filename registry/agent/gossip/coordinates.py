@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from registry.agent.protocols import Backend
 from registry.errors import PermissionDenied, RegistryError
+from registry.runtime.backoff import Backoff
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import GetCoordinates, NodeCoordinate, UpdateCoordinates
 from registry.values.coordinates import Coordinate
@@ -39,16 +40,16 @@ class CoordinateSync:
 
     async def run(self) -> None:
         """Update the catalog until cancelled; retry after errors."""
-        denied_s = RETRY_SECONDS  # short at first: the token may be created soon after the start
-        was_denied = False
+        denials, was_denied = 0, False
         while True:
             try:
                 stored, was_denied = await self.send(), False
             except PermissionDenied as denied:
                 level, was_denied = logging.DEBUG if was_denied else logging.WARNING, True
                 logger.log(level, "Coordinate update blocked by ACLs: error=%s", denied)
-                await asyncio.sleep(denied_s)
-                denied_s = min(2 * denied_s, self.pause_s())
+                # Short at first: the token may be created soon after the start.
+                await asyncio.sleep(Backoff(RETRY_SECONDS, self.pause_s()).pause_s(denials))
+                denials += 1
                 continue
             except RegistryError as error:
                 logger.debug("coordinate was not written: error=%s", error)

@@ -25,6 +25,7 @@ from registry.config.address_templates import HostInterfaces, expand, is_templat
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, Unavailable
 from registry.hooks import DiscoveryProvider
+from registry.runtime.backoff import Backoff
 from registry.values.discovery import is_discovery
 from registry.values.durations import SECOND, format_duration
 
@@ -155,11 +156,10 @@ def retry_pauses(interval_s: float) -> Iterator[tuple[float, bool]]:
     In the first interval the pauses start short and double, and the retries after them do not
     count. So `retry_max` intervals pass before an agent gives up, as documented.
     """
-    pause_s, waited_s = EARLY_PAUSE_S, 0.0
-    while waited_s + pause_s < interval_s:
+    early, retries, waited_s = Backoff(EARLY_PAUSE_S, interval_s), 0, 0.0
+    while waited_s + (pause_s := early.pause_s(retries)) < interval_s:
         yield pause_s, False
-        waited_s += pause_s
-        pause_s *= 2
+        retries, waited_s = retries + 1, waited_s + pause_s
     yield interval_s - waited_s, True
     while True:
         yield interval_s, True

@@ -38,6 +38,7 @@ from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied, RegistryError, Rejected, Unavailable
+from registry.runtime.backoff import Backoff, retry_pause_s
 from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
@@ -53,7 +54,6 @@ from registry.values.catalog import (
 )
 from registry.values.durations import SECOND
 from registry.values.limits import LIST
-from registry.values.retries import retry_pause_s
 
 logger = logging.getLogger("registry.agent")
 
@@ -61,7 +61,7 @@ CatalogWrite = Callable[[], Awaitable[None]]
 
 #: Time from a denial to the next full sync, doubled while denials continue. It starts short because
 #: tokens are often created a moment after the agent has started.
-AFTER_DENIAL_S, AFTER_DENIAL_S_MAX = 1.0, 120.0
+AFTER_DENIAL = Backoff(1.0, 120.0)
 #: Shortest time between two full syncs if a hint requested the second one.
 HINT_INTERVAL_S = 1.0
 #: Time from an edit of the files to the next full sync; further edits in this time share it.
@@ -137,7 +137,7 @@ class AntiEntropy:
         self._failures, self._logged_failure = 0, ""
         #: What the servers have denied since the last full sync began: ("service", id) and so on.
         self._denied: set[tuple[str, str]] = set()
-        self._after_denial_s = AFTER_DENIAL_S
+        self._denied_syncs = 0  # full syncs in a row that followed a denial
         self._announce, self._is_outdated = announce, False
         #: Set once the catalog has no healthy state that this agent lost at its start.
         self.has_caught_up = has_caught_up
@@ -279,8 +279,7 @@ class AntiEntropy:
         async with self._syncing:
             if self._is_stopped:
                 return
-            longer_s = min(2 * self._after_denial_s, AFTER_DENIAL_S_MAX)
-            self._after_denial_s = longer_s if self._denied else AFTER_DENIAL_S
+            self._denied_syncs = self._denied_syncs + 1 if self._denied else 0
             self._denied.clear()
             for step in self._steps:
                 with self._unless_denied("node", self._node.node):
@@ -301,7 +300,7 @@ class AntiEntropy:
                 text = "sync blocked by ACLs: %s=%s accessor=%s error=%s"
                 logger.warning(text, kind, name, denied.accessor, denied)
             self._denied.add((kind, name))
-            self._sync_fully_by(self._clock.monotonic() + self._after_denial_s)
+            self._sync_fully_by(self._clock.monotonic() + AFTER_DENIAL.pause_s(self._denied_syncs))
 
     async def _compare(self) -> None:
         options = ReadOptions(datacenter=self._node.datacenter)

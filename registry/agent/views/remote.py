@@ -43,7 +43,7 @@ from registry.values.recorder import Recorder
 logger = logging.getLogger("registry.agent.client")
 
 #: The pause before the next server is tried. Its randomness spreads the agents of a failed one.
-RETRY_S_FIRST, RETRY_S_MAX = 0.25, 2.0
+BACKOFF: Final = Backoff(0.25, 2.0)
 
 #: How long the first view of a token waits to learn when the token expires.
 TERMS_WAIT_S: Final = 5.0
@@ -235,7 +235,7 @@ class RemoteViews(ViewCache[RemoteView]):
     # The subscription
 
     async def run(self) -> None:
-        backoff = Backoff(self._random, max_s=RETRY_S_MAX, first_s=RETRY_S_FIRST)
+        retries = 0
         while True:
             await self._has_views.wait()
             server = await self._servers.wait_for_server()
@@ -244,9 +244,10 @@ class RemoteViews(ViewCache[RemoteView]):
                 await self._subscribe(server)
             except (RegistryError, TimeoutError) as error:
                 self._note_failure(server, error)
-                if time.monotonic() - began_s > RETRY_S_MAX:
-                    backoff.reset()
-                await asyncio.sleep(backoff.failed(0))
+                if time.monotonic() - began_s > BACKOFF.max_s:
+                    retries = 0
+                await asyncio.sleep(BACKOFF.pause_s(retries, self._random))
+                retries += 1
 
     async def _subscribe(self, server: str) -> None:
         """Follow all views at one server. Returns if they are gone, or the agent uses another."""

@@ -23,8 +23,8 @@ from registry.agent.watches.handlers import HttpHandler, make_handler
 from registry.agent.watches.sources import results
 from registry.config.definitions import WatchDefinition
 from registry.errors import RegistryError, Unavailable
+from registry.runtime.backoff import retry_pause_s
 from registry.runtime.task_supervisor import TaskSupervisor
-from registry.values.retries import retry_pause_s
 from registry.values.watch_views import SeenEvents
 
 logger = logging.getLogger("registry.agent")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import re
 import shlex
 import shutil
@@ -27,8 +28,9 @@ from registry.cli.command import (
     fails_as,
     file_fails_as,
 )
-from registry.client import ApiError, Response, key_path, retry_pause_s
+from registry.client import ApiError, Response, key_path
 from registry.errors import RegistryError
+from registry.runtime.backoff import retry_pause_s
 from registry.values.goflags import Flag, switch
 
 #: How long one request waits for a change, and how much longer until it times out.
@@ -256,7 +258,7 @@ def follow(
             else:
                 failures += 1
                 is_outage = not isinstance(error, ApiError) or error.is_transient
-                ended.wait(retry_pause_s(failures, is_outage=is_outage))
+                ended.wait(retry_pause_s(failures, random.Random(), is_outage=is_outage))
             continue
         failures, reported = 0, ""
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import random
 import threading
 from collections.abc import Callable
 from typing import Final
 
-from registry.client import ApiError, Client, Response, key_path, retry_pause_s
+from registry.client import ApiError, Client, Response, key_path
 from registry.errors import RegistryError
+from registry.runtime.backoff import retry_pause_s
 
 #: A program may register its instance itself, once it has started. It gets this many attempts.
 _UNKNOWN_ATTEMPTS_MAX: Final = 36
@@ -68,7 +70,7 @@ class Reporter:
         failures, said, repeat_s = 0, "", None
         while True:
             with self._changed:
-                pause_s = retry_pause_s(failures, is_outage=True) if failures else repeat_s
+                pause_s = retry_pause_s(failures, random.Random()) if failures else repeat_s
                 if self._changed.wait_for(lambda: self._is_due or self._is_closed, pause_s):
                     failures = 0
                 if self._is_closed:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import random
 import signal
 import threading
 import time
@@ -36,9 +37,10 @@ from registry.cli.holders import (
 )
 from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals, ending_signals, exit_text, handled_by
-from registry.client import ApiError, retry_pause_s
+from registry.client import ApiError
 from registry.errors import RegistryError, Unavailable
 from registry.programs.program import Program, start_error
+from registry.runtime.backoff import retry_pause_s
 from registry.values.goflags import Flag, integer, switch
 
 #: Pause before the lock is checked again after an error.
@@ -167,7 +169,7 @@ def _acquire_despite_outages(
             if reported != str(error):
                 reported = str(error)
                 warn(f"Still waiting for the lock after an error: {error}")
-        time.sleep(min(retry_pause_s(failures), deadline.left()))
+        time.sleep(min(retry_pause_s(failures, random.Random()), deadline.left()))
         failures += 1
         if not deadline.left():
             return None

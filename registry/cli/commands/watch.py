@@ -6,6 +6,7 @@ If the program fails, the command ends. With `-stream`, it follows `/v1/stream` 
 from __future__ import annotations
 
 import os
+import random
 import time
 from contextlib import suppress
 from typing import Any
@@ -23,8 +24,8 @@ from registry.cli.processes import ended_by_signals, exit_text
 from registry.client import AgentUnreachable, ApiError, Response
 from registry.errors import RegistryError
 from registry.programs.program import Program, start_error
+from registry.runtime.backoff import retry_pause_s
 from registry.values.goflags import BOOLEANS, Flag, switch
-from registry.values.retries import retry_pause_s
 from registry.values.watch_views import WATCH_TYPES, SeenEvents, encode, endpoint, view, watch_error
 
 #: Types with these prefixes work only in the configuration of an agent.
@@ -161,7 +162,7 @@ def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str,
                 warn(f"Watch errored, retrying: {error}")
             failures += 1
             is_outage = not isinstance(error, ApiError) or error.is_transient
-            time.sleep(retry_pause_s(failures, is_outage=is_outage))
+            time.sleep(retry_pause_s(failures, random.Random(), is_outage=is_outage))
             index = 0  # the agent may have restarted with other indexes
             continue
         failures, warned = 0, ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 import re
 import sys
 import time
@@ -16,7 +17,8 @@ from registry.cli.on_call import screen
 from registry.cli.on_call.reading import TIMEOUT_S, Reader, stale_s, stale_text
 from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals
-from registry.client import AgentUnreachable, ApiError, Client, retry_pause_s
+from registry.client import AgentUnreachable, ApiError, Client
+from registry.runtime.backoff import retry_pause_s
 from registry.values.goflags import Flag, switch, unsigned
 
 PATH = "/v1/timeline"
@@ -143,7 +145,7 @@ def _follow(
                 raise
             if not failures:
                 warn(f"Warning! Retrying until the timeline can be read: {error}")
-            time.sleep(retry_pause_s(failures))
+            time.sleep(retry_pause_s(failures, random.Random()))
             index, failures = 0, failures + 1
             continue
         age_s = stale_s(answer)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import re
 import sys
 import time
@@ -19,8 +20,9 @@ from registry.cli.command import (
 )
 from registry.cli.on_call import screen
 from registry.cli.output import print_json
-from registry.client import ApiError, retry_pause_s
+from registry.client import ApiError
 from registry.errors import RegistryError
+from registry.runtime.backoff import retry_pause_s
 from registry.values.durations import format_duration
 from registry.values.goflags import Flag, switch
 
@@ -155,7 +157,7 @@ def _read(call: Invocation, number: int, index: int) -> tuple[Any, int]:
                 is_outage = error.is_transient if isinstance(error, ApiError) else bool(index)
                 if not is_outage or time.monotonic() > failed_s + _OUTAGE_S:
                     raise
-                time.sleep(retry_pause_s(failures, is_outage=True))
+                time.sleep(retry_pause_s(failures, random.Random()))
 
 
 @command("release wait [options] NUMBER", FORMAT, flags_anywhere=True)

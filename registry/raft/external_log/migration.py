@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from contextlib import aclosing, suppress
 
 from registry.errors import EngineUnavailable
@@ -13,11 +14,12 @@ from registry.raft.external_log.snapshots.loading import SnapshotLoader
 from registry.raft.membership import Seal
 from registry.raft.messages import Segment
 from registry.raft.shell.parts import ShellParts
+from registry.runtime.backoff import Backoff
 
 #: For each call. The first one also loads the plugin's libraries and may create tables.
 LIMIT_S = 5.0
 
-_RETRY_S = 0.5
+_POLLING = Backoff(0.02, 0.5)
 
 
 def connected(parts: ShellParts, log: Seal | Segment) -> aclosing[LogConnection]:
@@ -52,9 +54,8 @@ async def validate_log(parts: ShellParts, seal: Seal) -> None:
 
 async def wait_for_snapshot(engine: LogConnection, loader: SnapshotLoader) -> None:
     """Return once a blank server could start from this log. An engine does not announce items."""
-    pause_s = 0.01
-    while True:
+    for polls in itertools.count():
         with suppress(EngineUnavailable):
             await loader.find(engine)
             return
-        await asyncio.sleep(pause_s := min(2 * pause_s, _RETRY_S))
+        await asyncio.sleep(_POLLING.pause_s(polls))

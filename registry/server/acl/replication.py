@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from registry.errors import PrimaryChanged, RegistryError, Rejected, TooLarge
 from registry.runtime.background import Throttle, in_background
+from registry.runtime.backoff import Backoff
 from registry.server.acl.primary_identity import PrimaryIdentity, ReadQuery
 from registry.state.acl.replicas import (
     AclVersion,
@@ -45,8 +46,8 @@ _Hashes = dict[ReplicaKind, dict[str, bytes]]
 WAIT_MS: Final = 60_000
 #: The pause after a round is at least this, and at least as long as the comparison took.
 PAUSE_S_MIN: Final = 0.1
-#: The pause after a failure doubles up to this.
 PAUSE_S_MAX: Final = 10.0
+AFTER_FAILURE: Final = Backoff(0.2, PAUSE_S_MAX)
 
 #: Records in one command. If they are too large for one, each gets its own.
 _BATCH_SIZES: Final[dict[ReplicaKind, int]] = {"policy": 4, "role": 32, "token": 64}
@@ -76,7 +77,7 @@ class AclReplication:
 
     async def run(self) -> None:
         """Replicate until cancelled."""
-        index, pause_s = 0, PAUSE_S_MIN
+        index = retries = 0
         self.status = replace(self.status, running=True)
         while True:
             try:
@@ -89,12 +90,11 @@ class AclReplication:
                 if is_current and (there.index == index or await self.copy(there.value)):
                     index = there.index
                     self._succeeded(index)
-                pause_s = max(PAUSE_S_MIN, time.monotonic() - began)
+                pause_s, retries = min(max(PAUSE_S_MIN, time.monotonic() - began), PAUSE_S_MAX), 0
             except RegistryError as error:
                 # Errors of the primary arrive here too. They must not end this server's tasks.
                 self._failed(error)
-                index, pause_s = 0, 2 * pause_s
-            pause_s = min(pause_s, PAUSE_S_MAX)
+                index, pause_s, retries = 0, AFTER_FAILURE.pause_s(retries), retries + 1
             await asyncio.sleep(pause_s)
 
     async def copy(self, versions: list[AclVersion]) -> bool:

@@ -418,7 +418,7 @@ def test_follow_continues_at_its_cursor_after_a_failure(
     def answer(request: StubRequest) -> StubAnswer:
         return next(answers)
 
-    monkeypatch.setattr(timeline, "retry_pause_s", lambda failures: 0)
+    monkeypatch.setattr(timeline, "retry_pause_s", lambda *_: 0)
     stub.answers |= {"GET /v1/status/leader": (200, b'"a:1"'), "GET /v1/timeline": answer}
     done = cli("timeline", "-follow", "-format=json")
     printed = [json.loads(line)["ID"] for line in done.out.splitlines()]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Awaitable, Callable
 
 import pytest
@@ -30,8 +31,8 @@ def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     chosen: list[float] = []
 
     class Skipped(Backoff):
-        def failed(self, now: float) -> float:
-            chosen.append(super().failed(now))
+        def pause_s(self, retries: int, rng: random.Random | None = None) -> float:
+            chosen.append(super().pause_s(retries, rng))
             return 0.0
 
     monkeypatch.setattr(supervisor, "Backoff", Skipped)

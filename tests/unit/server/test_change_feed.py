@@ -12,6 +12,7 @@ import pytest
 from registry.errors import NotLeader, PluginError
 from registry.hooks import Change, ChangeSink, CursorLost, Origin
 from registry.http.schemas.catalog_views import show_record
+from registry.runtime.backoff import Backoff
 from registry.server import change_feed
 from registry.server.change_feed import ChangeFeed
 from registry.state import base
@@ -181,7 +182,7 @@ async def test_a_sink_receives_only_the_kinds_it_wants() -> None:
 
 
 async def test_a_failed_delivery_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(change_feed, "RETRY_S", 0.001)
+    monkeypatch.setattr(change_feed, "BACKOFF", Backoff(0.001, 60.0))
     recording = Recording(batch_max=10)
     fed = Fed(recording.sink)
     recording.failures = 5
@@ -325,7 +326,7 @@ async def test_a_complete_change_marks_the_end_of_the_state() -> None:
 async def test_a_sink_that_lost_its_place_receives_the_whole_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(change_feed, "RETRY_S", 0.001)
+    monkeypatch.setattr(change_feed, "BACKOFF", Backoff(0.001, 60.0))
     recording = Recording(where="server")
     replica = Replica()
     is_lost = False

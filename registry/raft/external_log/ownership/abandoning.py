@@ -6,6 +6,7 @@ Blank servers, or a single server that the recovery has left out, would otherwis
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 
 from msgspec.structs import replace
@@ -27,6 +28,7 @@ from registry.raft.external_log.ownership.bindings import (
 )
 from registry.raft.shell.disk import LeftLog, Owner
 from registry.raft.shell.parts import ShellParts
+from registry.runtime.backoff import Backoff
 
 logger = logging.getLogger("registry.raft")
 
@@ -36,15 +38,15 @@ _PAUSE_MAX_S = 60.0
 
 async def abandon(parts: ShellParts, core: RaftCore, left: LeftLog) -> None:
     """Mark the log as abandoned, as soon as its engine answers."""
-    pause_s = lease_s = parts.seconds(LEASE_FACTOR * core.config.stickiness_ticks)
+    lease_s = parts.seconds(LEASE_FACTOR * core.config.stickiness_ticks)
     owner = Owner(core.config.cluster_id, FINAL_TERM, is_abandoned=True)
-    while True:
+    for retries in itertools.count():
         try:
             async with connected(parts, left.segment) as engine:
                 is_marked = await _mark(engine, parts, left, owner, lease_s)
             break
         except EngineUnavailable:
-            await asyncio.sleep(pause_s := min(2 * pause_s, _PAUSE_MAX_S))
+            await asyncio.sleep(Backoff(2 * lease_s, _PAUSE_MAX_S).pause_s(retries))
     if is_marked:
         logger.info("marked the former log as abandoned: log=%s", left.segment.name)
     else:

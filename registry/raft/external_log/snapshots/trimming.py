@@ -31,6 +31,7 @@ from registry.raft.external_log.snapshots.items import (
 )
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
+from registry.runtime.backoff import Backoff
 from registry.values.recorder import timed
 
 logger = logging.getLogger("registry.raft")
@@ -85,7 +86,7 @@ class Trimming:
     async def _work(self, health: EngineHealth) -> None:
         # Earlier leaders may have trimmed up to here, so an older state would be of no use.
         await self._until(lambda: self._core.applied_index >= self._holder.noop_index - 1)
-        interval_s, pause_s = self._parts.settings.compaction_interval_ms / 1000, _RETRY_S
+        interval_s, retries = self._parts.settings.compaction_interval_ms / 1000, 0
         while not self._core.is_sealed:
             try:
                 await self._look()
@@ -93,16 +94,16 @@ class Trimming:
                     self.may_append.set()
                     await self._tidy(self._stored)
                     if not await self._becomes_due(self._stored, interval_s):
-                        health.snapshot_error, pause_s = "", _RETRY_S
+                        health.snapshot_error, retries = "", 0
                         continue
                 if not await self._store():
                     return
-                health.snapshot_error, pause_s = "", _RETRY_S
+                health.snapshot_error, retries = "", 0
             except EngineUnavailable as error:
                 health.snapshot_error = error.reason
                 logger.warning("could not store a snapshot or trim the log: error=%s", error)
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, interval_s)
+                await asyncio.sleep(Backoff(_RETRY_S, interval_s).pause_s(retries))
+                retries += 1
 
     async def _look(self) -> None:
         """Learn which snapshot the engine has. After a failover it may be an older one again."""

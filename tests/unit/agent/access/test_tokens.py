@@ -17,6 +17,7 @@ from registry.agent.local import anti_entropy
 from registry.cli.main import main
 from registry.config.values import Acl, Tokens
 from registry.errors import StorageError
+from registry.runtime.backoff import Backoff
 from registry.testing.in_process import agent_in_process
 from support.closed_agent import ROOT, ClosedAgent, closed_agent
 from support.waiting import until
@@ -171,7 +172,7 @@ async def test_the_node_and_remote_exec_use_the_agent_token() -> None:
 async def test_a_denied_service_holds_up_no_other(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(anti_entropy, "AFTER_DENIAL_S", 0.05)
+    monkeypatch.setattr(anti_entropy, "AFTER_DENIAL", Backoff(0.05, 120.0))
     late = str(uuid.uuid4())
     services = [
         {"name": "late", "token": late, "check": {"ttl": "1h"}},

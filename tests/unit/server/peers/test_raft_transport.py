@@ -187,7 +187,7 @@ async def test_a_call_from_a_peer_ends_the_pause(ends: tuple[End, End]) -> None:
         a.network.transport.set_peers(peers(a, b))
         raft_pool = a.network.transport._pool
         await until(lambda: raft_pool.retry_in("b") > 0)
-        raft_pool._peers["b"].backoff.retry_at += 3600
+        raft_pool._peers["b"].retry_at += 3600
         async with running(b):
             b.network.transport.set_peers(peers(a, b))
             await until(lambda: _sent(a, b))
