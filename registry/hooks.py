@@ -347,36 +347,6 @@ class ServiceSource(msgspec.Struct, frozen=True, kw_only=True):
     watch: Callable[[Any, Sequence[SourcedService]], AsyncIterator[Sequence[SourcedService]]]
 
 
-class Metric(msgspec.Struct, frozen=True, kw_only=True):
-    """The values of one metric in the last interval.
-
-    `kind` is "gauge" (only `value` is set), "counter" or "sample" (the other fields are set;
-    samples are in milliseconds).
-    """
-
-    kind: str
-    name: str
-    labels: Mapping[str, str]
-    value: float = 0.0
-    count: int = 0
-    total: float = 0.0
-    lowest: float = 0.0
-    highest: float = 0.0
-    mean: float = 0.0
-
-
-class MetricsSink(msgspec.Struct, frozen=True, kw_only=True):
-    """Receives the agent's metrics every `interval_s` seconds, at least 10.
-
-    `deliver` receives the metrics of the last interval. It may be async, or block, for 10 seconds
-    at most. Metrics are not delivered again after a failure.
-    """
-
-    name: str
-    deliver: Callable[[Sequence[Metric]], Any]
-    interval_s: float = 10.0
-
-
 class WatchHandler(msgspec.Struct, frozen=True, kw_only=True):
     """An action that a watch can trigger.
 
@@ -389,20 +359,13 @@ class WatchHandler(msgspec.Struct, frozen=True, kw_only=True):
     create: Callable[[Any], Callable[[int, bytes], Awaitable[None]]]
 
 
-class Identity(msgspec.Struct, frozen=True):
-    """The client of a request, as identified by an auth method."""
-
-    name: str
-    roles: tuple[str, ...] = ()
-
-
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The origin of a write: the address of the HTTP client, its `?reason=` if given, its
-    identity if an auth method knows it, and the accessor of its token if access control is on."""
+    """The origin of a write: the address of the HTTP client, its `?reason=` if given, and the
+    accessor of its token if access control is on. `identity` is "plugin:NAME" for a plugin's."""
 
     client: str = ""
     reason: str = ""
-    identity: Identity | None = None
+    identity: str = ""
     accessor: str = ""
 
 
@@ -529,7 +492,6 @@ class HttpRoute(msgspec.Struct, frozen=True):
 
     | attribute | value |
     |---|---|
-    | `user` | the `Identity` that an auth method has found, or None |
     | `auth` | the `Permissions` of the client's token |
     | `state.api` | a `registry.plugin_api.Api` with these permissions, not the plugin's |
     | `state.settings` | the plugin's current settings, or None |
@@ -571,69 +533,6 @@ class HttpRoute(msgspec.Struct, frozen=True):
         return f"{','.join(sorted(methods))} {self.route.path or '/'}".lstrip()
 
 
-class AccessDenied(Exception):
-    """Raised by an auth method or a middleware to refuse a request. The client receives `status`
-    (401 or 403) and this text."""
-
-    def __init__(self, text: str, status: int = 403) -> None:
-        # Invalid arguments must refuse the request too: a plugin's mistake must not let it pass.
-        self.text, self.status = str(text), 401 if status == 401 else 403
-        super().__init__(text)
-
-
-class HttpCall(msgspec.Struct, frozen=True, kw_only=True):
-    """A request to the agent's HTTP API without its body, for middleware and auth methods.
-
-    `path` is decoded, `query` is not. The names in `headers` are in lower case. `identity` comes
-    from the auth methods; it is None for an anonymous client.
-    """
-
-    method: str
-    path: str
-    query: str
-    headers: Mapping[str, str]
-    client: str
-    identity: Identity | None = None
-
-
-class HttpResponse(msgspec.Struct, frozen=True, kw_only=True):
-    """A response of the HTTP API, for middleware. `headers` does not include `Content-Type`."""
-
-    status: Annotated[int, msgspec.Meta(ge=200, le=599)] = 200
-    body: bytes = b""
-    content_type: str = "text/plain; charset=utf-8"
-    headers: tuple[tuple[str, str], ...] = ()
-
-
-class HttpMiddleware(msgspec.Struct, frozen=True, kw_only=True):
-    """Handles requests whose path begins with `prefix`, before and after the API does.
-
-    `before` returns a response that replaces the API's, or None to continue with the request. It
-    may raise `AccessDenied`. `after` returns a response that replaces the one it receives, or None
-    to keep that; it is not called for streamed responses. Each may be async, or block, for 2
-    seconds at most, which clients wait for. A function that fails is skipped.
-    """
-
-    name: str
-    prefix: str = "/v1/"
-    before: Callable[[HttpCall], Any] | None = None
-    after: Callable[[HttpCall, HttpResponse], Any] | None = None
-
-
-class AuthMethod(msgspec.Struct, frozen=True, kw_only=True):
-    """Identifies the client of a request.
-
-    `authenticate` returns an `Identity`, or None if the request has no credentials for this method.
-    The next method is called then, and a request that no method identifies is anonymous. It raises
-    `AccessDenied` for invalid credentials. It may be async, or block, for 2 seconds at most. While
-    the method itself fails, requests are refused if it is `required`; otherwise it is skipped.
-    """
-
-    name: str
-    authenticate: Callable[[HttpCall], Any]
-    required: bool = False
-
-
 class LoginRefused(Exception):
     """Raised by a login type for a bearer token that is not valid. The client, which is anonymous,
     receives the text."""
@@ -648,9 +547,6 @@ class LoginClaims(msgspec.Struct, frozen=True, kw_only=True):
 
 class LoginType(msgspec.Struct, frozen=True, kw_only=True):
     """A `Type` for `/v1/acl/auth-method`: verifies the bearer tokens of `/v1/acl/login`.
-
-    A login gives an ACL token, and so permissions. An `AuthMethod` gives no permissions: it only
-    names the client of each request.
 
     `value_names` receives the `Config` of an auth method, and returns a list of the names that
     `LoginClaims.values` can have. It raises `ValueError` with one sentence if the `Config` is
@@ -731,53 +627,6 @@ class UiPanel(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError(f"there is no page {self.page!r} for panels")
         if not isinstance(self.title, str) or not isinstance(self.height_px, int):
             raise ValueError(f"the title of {self.slug!r} must be text, its height a number")
-
-
-class DnsQuestion(msgspec.Struct, frozen=True, kw_only=True):
-    """A DNS question for a service or a prepared query.
-
-    `name` is as the client sent it, with a final dot. `type` is "A", "AAAA", "SRV", …. `client` is
-    the sender's address, usually that of a resolver. `subnet` is that of the resolver's own client
-    if the resolver sent it, otherwise "".
-    """
-
-    name: str
-    type: str
-    client: str
-    subnet: str = ""
-
-
-class DnsAnswer(msgspec.Struct, frozen=True, kw_only=True):
-    """A healthy instance for the answer to a DNS question. `node` and `service_id` identify it.
-
-    `address` is the one that clients receive: the instance's own, or its node's. `meta` is the
-    instance's.
-    """
-
-    node: str
-    service: str
-    service_id: str
-    datacenter: str
-    address: str
-    port: int
-    tags: tuple[str, ...] = ()
-    meta: Mapping[str, str] = {}
-    node_meta: Mapping[str, str] = {}
-
-
-class DnsFilter(msgspec.Struct, frozen=True, kw_only=True):
-    """Selects the instances for the answer to a DNS question.
-
-    `filter` receives the question and all healthy instances in their planned order, which is random
-    unless the question requires another one. It returns those to use, in its own order. The answer
-    is cut to its maximum size afterwards. An empty result is answered as if there were no healthy
-    instance. It may be async, or block, for a second at most, which clients wait for. If it fails,
-    or returns an unknown or repeated instance, all instances are used. Several filters are applied
-    in the order of loading.
-    """
-
-    name: str
-    filter: Callable[[DnsQuestion, Sequence[DnsAnswer]], Any]
 
 
 class CliCommand(msgspec.Struct, frozen=True, kw_only=True):
@@ -1212,17 +1061,6 @@ def registry_service_sources() -> Iterable[ServiceSource]:
 
 
 @hookspec
-def registry_metrics_sinks() -> Iterable[MetricsSink]:
-    """Return receivers of the agent's metrics.
-
-    Called once at start, on every agent. `deliver` runs on the plugin's own event loop if it is
-    async, otherwise in a worker thread. If the hook raises, this plugin's sinks are not available.
-    Since 0.2.
-    """
-    raise NotImplementedError
-
-
-@hookspec
 def registry_watch_handlers() -> Iterable[WatchHandler]:
     """Return actions that watches can trigger.
 
@@ -1277,30 +1115,6 @@ def registry_http_routes() -> Iterable[HttpRoute]:
 
 
 @hookspec
-def registry_http_middleware() -> Iterable[HttpMiddleware]:
-    """Return functions to call before and after requests to the HTTP API.
-
-    Called once when the HTTP server is created, on every agent. If there are several, the first one
-    loaded is the outermost. The functions run on the plugin's own event loop if they are async,
-    otherwise in a worker thread. If the hook raises, this plugin's middleware is not available.
-    Since 0.2.
-    """
-    raise NotImplementedError
-
-
-@hookspec
-def registry_auth_methods() -> Iterable[AuthMethod]:
-    """Return methods that identify clients.
-
-    Called once when the HTTP server is created, on every agent. The methods are called for every
-    request, in the order of loading and before any middleware. An agent authenticates writes only
-    if it has the plugin itself. The functions run where those of middleware do. If the hook raises,
-    this plugin's methods are not available. Since 0.2.
-    """
-    raise NotImplementedError
-
-
-@hookspec
 def registry_login_types() -> Iterable[LoginType]:
     """Return types of the auth methods that exchange bearer tokens for ACL tokens.
 
@@ -1331,18 +1145,6 @@ def registry_ui_panels() -> Iterable[UiPanel]:
     is async, otherwise in a worker thread. If it raises, times out or does not return text, the
     panel shows an error instead. After several failures in a row it is suspended for a while. If
     the hook raises, this plugin's panels are not available. Since 0.2.
-    """
-    raise NotImplementedError
-
-
-@hookspec
-def registry_dns_filters() -> Iterable[DnsFilter]:
-    """Return functions that select the instances in DNS answers.
-
-    Called once when the DNS server is created, on every agent that serves DNS. `filter` runs on the
-    agent that receives the question, if there are instances for it: on the plugin's own event loop
-    if it is async, otherwise in a worker thread. If the hook raises, this plugin's filters are not
-    available. Since 0.2.
     """
     raise NotImplementedError
 

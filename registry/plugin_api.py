@@ -478,8 +478,8 @@ class RelayedResponse(msgspec.Struct, frozen=True):
 class HttpRelay(Protocol):
     """`context.http`: passes the requests of clients to the agent's HTTP API, in process.
 
-    A request has the permissions of its token, never those of the plugin. Limits, validators,
-    middleware and the audit log apply as on the HTTP port, and errors are responses. The routes of
+    A request has the permissions of its token, never those of the plugin. Limits, validators and
+    the audit log apply as on the HTTP port, and errors are responses. The routes of
     plugins are not served. Cancelling a call is like closing a connection. The plugin must limit
     the number of requests that its clients make at once, and the responses that they leave unread.
     The requests of one `client` share a few milliseconds in each iteration of the agent's loop.

@@ -48,17 +48,15 @@ from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, o
 from registry.agent.takeover.directory import take_over
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.reporting import report
-from registry.agent.telemetry.sinks import feed
 from registry.agent.telemetry.well_known import declare_well_known
 from registry.agent.watches.runner import Render, Watches
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
-from registry.hooks import FrontEndServer, MetricsSink
+from registry.hooks import FrontEndServer
 from registry.membership.serf.values import UserEvent
 from registry.plugin_api import HttpRelay
 from registry.plugins.lifecycle import Lifecycle
 from registry.raft.shell.disk import stored_identity
-from registry.runtime.task_supervisor import TaskSupervisor
 from registry.server.access.observer import PermissionsObserver
 from registry.server.change_feed import RowView
 from registry.storage.store import Store
@@ -234,8 +232,6 @@ class AgentParts:
         self.watches = Watches(facade, front_ends.render_watch, data_dir)
         http = front_ends.create_http(facade)
         self.front_ends = [http, *(each.create(facade) for each in self._plugins.front_ends())]
-        self._metrics_feed = TaskSupervisor(partial(feed, metrics))
-        self._metrics_feed.replace(self._metrics_sinks())
         self.expiries = ExpiryWarnings(
             lambda: facade.config, pools.announce_expiries, metrics, LoopClock()
         )
@@ -274,7 +270,6 @@ class AgentParts:
         for front_end in self.front_ends:
             yield front_end.run()
         yield from self._plugins.from_features("registry_agent_tasks", agent=self.facade)
-        yield self._metrics_feed.run()
         yield report(config, self.facade.metrics)
         if config.auto_encrypt.tls:
             yield self._role.keep_certificate(self.facade, self._certificate_renewed)
@@ -294,9 +289,6 @@ class AgentParts:
 
     def _cluster_size(self) -> int:
         return len(self._role.pools.members())
-
-    def _metrics_sinks(self) -> dict[str, MetricsSink]:
-        return {sink.name: sink for sink in self._plugins.metrics_sinks()}
 
     # The reloader updates the other parts, so it is created last. Two of them need it too.
 
@@ -329,7 +321,6 @@ class AgentParts:
 
     def _plugins_changed(self) -> None:
         self._role.use_plugins(self._plugins)
-        self._metrics_feed.replace(self._metrics_sinks())
         self.facade.fields_changed()
         self._config_changed()
 

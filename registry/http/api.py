@@ -29,7 +29,6 @@ from registry.acl.filtering import Filtered, FilteringPermissions, is_anonymous
 from registry.acl.permissions import Permissions
 from registry.agent.access.revocation import while_permissions_last
 from registry.agent.facade import AgentFacade
-from registry.hooks import Identity
 from registry.http.operations import (
     FILTERED_HEADER,
     MAYBE_FILTERED_HEADER,
@@ -101,8 +100,6 @@ class ApiRequest(msgspec.Struct, frozen=True):
     is_cached: bool = False  # whether `?cached` applies
     #: Reads that the agent's streams share.
     shared: SingleFlight = msgspec.field(default_factory=SingleFlight)
-    #: Identity of the client, if an auth method has found one.
-    identity: Identity | None = None
     responder: Responder = read_and_render
     #: Writes a finished response at once. The handler must still return that response.
     send_early: Callable[[ApiResponse], object] | None = None

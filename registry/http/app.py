@@ -42,7 +42,6 @@ from registry.http.endpoints import (
 )
 from registry.http.mounts import ApiRoute, pattern_of
 from registry.http.pipeline import RequestPipeline
-from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.plugin_routes import plugin_route
 from registry.http.routing import Router
 from registry.values.limits import Limit
@@ -73,15 +72,14 @@ TABLES: tuple[Routes, ...] = (
 )
 
 
-def build_routes(agent: AgentFacade) -> tuple[Router, PluginMiddleware | None]:
-    """Return the router, and the plugins that run around its handlers, if there are any."""
+def build_routes(agent: AgentFacade) -> Router:
+    """Return the router with the endpoints of the core and of the features."""
     router = Router(TABLES)
     plugins = agent.plugins
     for table in plugins.from_features("registry_endpoints", agent=agent):
         router.include(table)
     router.include(openapi.routes_of(router))
-    methods, around = plugins.auth_methods(), plugins.http_middleware()
-    return router, PluginMiddleware(methods, around) if methods or around else None
+    return router
 
 
 def create_application(pipeline: RequestPipeline, head_limit: Limit) -> Starlette:

@@ -43,7 +43,6 @@ from registry.http.cache.views import ViewResponder
 from registry.http.errors import to_response
 from registry.http.formatting import accepts_gzip, encode_head, format_body
 from registry.http.params import PRETTY, STALE
-from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
 from registry.http.reads import NOTHING_READ
 from registry.http.request_metrics import RequestMetrics
@@ -167,11 +166,7 @@ class RequestPipeline:
     """The request pipeline of one agent. The first of the `interceptors` is the outermost."""
 
     def __init__(
-        self,
-        agent: AgentFacade,
-        router: Router,
-        middleware: PluginMiddleware | None = None,
-        interceptors: Sequence[Interceptor] = (),
+        self, agent: AgentFacade, router: Router, interceptors: Sequence[Interceptor] = ()
     ) -> None:
         self.agent = agent
         self._interceptors = interceptors
@@ -181,15 +176,14 @@ class RequestPipeline:
         #: Tasks that send endless responses.
         self.endless: set[asyncio.Task[Any]] = set()
         self._timer = RequestMetrics(agent).timer
-        self.install(router, middleware)
+        self.install(router)
         self.configure(agent)
         agent.tokens.listeners.append(self._renew_cache)
         agent.metrics.collectors.append(self._set_gauges)
 
-    def install(self, router: Router, middleware: PluginMiddleware | None = None) -> None:
-        """Use this router and these plugins from the next request on."""
+    def install(self, router: Router) -> None:
+        """Use this router from the next request on."""
         self.router = router
-        self._middleware = middleware
         #: Version of the plugins' contributions in use.
         self.plugin_generation = self.agent.plugins.generation
         self._renew_cache()
@@ -222,8 +216,7 @@ class RequestPipeline:
         # A rate limit counts each read at the backend.
         limits_reads = config.server and config.limits.request_limits.limits_reads
         if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
-            finish = self._finish if self._middleware is None else None
-            self._response_cache = ResponseCache(self.agent, finish)
+            self._response_cache = ResponseCache(self.agent, self._finish)
         self._responder = ViewResponder(self._response_cache)
 
     def _set_gauges(self, metrics: Metrics) -> None:
@@ -262,9 +255,8 @@ class RequestPipeline:
         return cached.response
 
     def _is_observed(self, headers: Mapping[str, str]) -> bool:
-        """Whether a plugin, an interceptor or the check of hosts has to see the request."""
-        has_observers = self._middleware is not None or bool(self._interceptors)
-        return has_observers or not self._allowed_hosts.is_known(headers)
+        """Whether an interceptor or the check of hosts has to see the request."""
+        return bool(self._interceptors) or not self._allowed_hosts.is_known(headers)
 
     def respond(self, incoming: IncomingRequest) -> Awaitable[ApiResponse]:
         """Return the finished response. Errors of handlers become responses, too."""
@@ -394,14 +386,7 @@ class RequestPipeline:
                 await hosts.validate(incoming.method, headers, incoming.client[0])
             if incoming.method == "POST":
                 hosts.validate_post(headers)
-            if self._middleware is None:
-                response = await self._handle(request, incoming, match.endpoint)
-            else:
-                response = await self._middleware.respond(
-                    request,
-                    incoming.query,
-                    lambda request: self._handle_safely(request, incoming, match.endpoint),
-                )
+            response = await self._handle(request, incoming, match.endpoint)
         except Exception as error:  # every error gets a response
             response = self._error_response(request, incoming.raw_path, incoming.query, error)
         took_ns = time.perf_counter_ns() - started
@@ -412,14 +397,6 @@ class RequestPipeline:
         if not response.head:
             await self._finish(request, response)
         return response
-
-    async def _handle_safely(
-        self, request: ApiRequest, incoming: IncomingRequest, endpoint: RoutedPattern
-    ) -> ApiResponse:
-        try:
-            return await self._handle(request, incoming, endpoint)
-        except Exception as error:  # as in `_serve`
-            return self._error_response(request, incoming.raw_path, incoming.query, error)
 
     async def _handle(
         self, request: ApiRequest, incoming: IncomingRequest, endpoint: RoutedPattern

@@ -85,7 +85,6 @@ async def _handle(
         given.serve,
         request,
         given.body_bytes_max,
-        user=request.identity,
         auth=await request.agent.permissions(),
         state={**state, "api": caller_api(copy), "api_request": copy, "settings": settings},
     )

@@ -127,7 +127,7 @@ class HttpServer:
         self.request_pipeline.configure(agent)
         plugins = agent.plugins
         if plugins.generation != self.request_pipeline.plugin_generation:
-            self.request_pipeline.install(*build_routes(agent))
+            self.request_pipeline.install(build_routes(agent))
             self.application.router.routes = application_routes(self.request_pipeline)
         if self._tls is not None:
             self._renew_certificate(self._tls)
@@ -267,7 +267,7 @@ def _create_pipeline(agent: AgentFacade) -> RequestPipeline:
     interceptors = []
     if agent.plugins is not None:
         interceptors = agent.plugins.from_features("registry_http_interceptors", agent=agent)
-    return RequestPipeline(agent, *build_routes(agent), interceptors)
+    return RequestPipeline(agent, build_routes(agent), interceptors)
 
 
 def _head_limit(max_header_bytes: int) -> limits.Limit:

@@ -254,7 +254,4 @@ def with_origin(request: ApiRequest, command: Command) -> Command:
 
 def origin_of(request: ApiRequest, reason: str) -> WriteOrigin:
     """Return the origin of the request's writes."""
-    client, via = request.client[0], request.agent.node_name
-    if (identity := request.identity) is None:
-        return WriteOrigin(client, reason, via=via)
-    return WriteOrigin(client, reason, identity.name, identity.roles, via=via)
+    return WriteOrigin(request.client[0], reason, via=request.agent.node_name)

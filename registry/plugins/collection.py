@@ -26,6 +26,7 @@ from registry.plugins.fields import struct_error
 from registry.plugins.front_ends import IsolatedFrontEnd
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
 from registry.plugins.redacted_settings import redacted_settings
+from registry.plugins.removed_hooks import import_error_text, removal_text
 from registry.plugins.server_protocols import IsolatedServerProtocol
 from registry.plugins.service_sources import IsolatedSource
 from registry.plugins.settings import SETTINGS_KEY, PluginSelection, read_settings
@@ -411,9 +412,6 @@ class Plugins:
     def service_sources(self) -> list[IsolatedSource]:
         return cast("list[IsolatedSource]", self._collect(hooks.ServiceSource))
 
-    def metrics_sinks(self) -> list[hooks.MetricsSink]:
-        return self._collect(hooks.MetricsSink)
-
     def watch_handler(self, key: str) -> hooks.WatchHandler | None:
         """The handler for the field `key` of a watch definition."""
         return next((handler for handler in self.watch_handlers() if handler.key == key), None)
@@ -433,12 +431,6 @@ class Plugins:
     def http_routes(self) -> list[IsolatedRoute]:
         return cast("list[IsolatedRoute]", self._collect(hooks.HttpRoute))
 
-    def http_middleware(self) -> list[hooks.HttpMiddleware]:
-        return self._collect(hooks.HttpMiddleware)
-
-    def auth_methods(self) -> list[hooks.AuthMethod]:
-        return self._collect(hooks.AuthMethod)
-
     def login_types(self) -> list[hooks.LoginType]:
         return self._collect(hooks.LoginType)
 
@@ -448,9 +440,6 @@ class Plugins:
     def ui_panels(self) -> list[isolation.IsolatedPanel]:
         """The UI panels of all plugins. Slugs must be unique only within one plugin."""
         return cast("list[isolation.IsolatedPanel]", self._collect(hooks.UiPanel))
-
-    def dns_filters(self) -> list[hooks.DnsFilter]:
-        return self._collect(hooks.DnsFilter)
 
     def front_ends(self) -> list[hooks.FrontEnd]:
         """The front ends of the built-in features."""
@@ -581,8 +570,10 @@ class Plugins:
             found.name, found.source, found.version, on_event=self.events.publish
         )
         try:
-            plugin = importing.call_now("load", found.load, limit_s=LOAD_LIMIT_S)
-        except RegistryError:
+            plugin = importing.call_now("load", _imported, found, limit_s=LOAD_LIMIT_S)
+        except RegistryError as error:
+            if not importing.errors:
+                importing.failed("load", str(error))
             record = self._record(found.name, found.source, found.version)
             record.errors, record.errors_total = importing.errors, importing.errors_total
             return
@@ -593,6 +584,15 @@ class Plugins:
         logger.info(
             "plugin loaded plugin=%s version=%s source=%s", found.name, version, found.source
         )
+
+
+def _imported(found: FoundPlugin) -> object:
+    try:
+        return found.load()
+    except ImportError as error:
+        if text := import_error_text(error):
+            raise ConfigError(text) from error
+        raise
 
 
 def _wants_builtin(selection: PluginSelection, name: str) -> bool:
@@ -608,6 +608,8 @@ def _record_hook_errors(
             continue
         if name in FEATURE_HOOK_NAMES:
             record.failed(name, "only built-in features may implement this hook")
+        elif text := removal_text(name):
+            record.failed(name, text)
         else:
             near = difflib.get_close_matches(name, HOOK_NAMES, 1)
             hint = f"; did you mean {near[0]}?" if near else ""

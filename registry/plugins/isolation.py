@@ -16,13 +16,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from registry.errors import ConfigError, PluginError, RegistryError
 from registry.hooks import (
-    AccessDenied,
-    AuthMethod,
     CallHandler,
     ChangeSink,
     CheckResult,
@@ -32,20 +29,14 @@ from registry.hooks import (
     CursorLost,
     DefinitionSource,
     DiscoveryProvider,
-    DnsAnswer,
-    DnsFilter,
-    DnsQuestion,
     FrontEnd,
-    HttpMiddleware,
-    HttpResponse,
     HttpRoute,
-    Identity,
     KeyService,
     KvValidator,
+    KvWrite,
     LeaderTask,
     LogEngine,
     LoginType,
-    MetricsSink,
     PanelRequest,
     ServerProtocol,
     ServiceSource,
@@ -78,17 +69,8 @@ MAKE_LIMIT_S = 0.02
 #: Time limit for one run of a watch handler.
 HANDLER_LIMIT_S = 60.0
 
-#: Time limit for HTTP middleware and authentication, because the client is waiting.
-MIDDLEWARE_LIMIT_S = 2.0
-
-#: Time limit for filtering the answers to a DNS question. Clients soon ask another server.
-FILTER_LIMIT_S = 1.0
-
 #: Time limit for changing one definition, because the registering client is waiting.
 TRANSFORM_LIMIT_S = 2.0
-
-#: Time limit for delivering the metrics of one interval.
-METRICS_LIMIT_S = 10.0
 
 #: Time limit for validating one write, because the client is waiting.
 VALIDATE_LIMIT_S = 2.0
@@ -256,65 +238,20 @@ def isolate_sink(sink: ChangeSink, record: PluginRecord, hook: str) -> ChangeSin
     return replace(sink, deliver=deliver)
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class _VetoCaller:
-    """Calls functions that may refuse a request by raising `veto`."""
-
-    record: PluginRecord
-    hook: str
-    limit_s: float
-    veto: type[WriteRefused | AccessDenied]
-    #: The type of a result other than None. Without it, results are ignored.
-    expects: type[Struct] | None = None
-
-    def wrap(self, function: Callable[..., Any], failure: str = "") -> Callable[..., Any]:
-        """Make the function async. It raises nothing but `veto`.
-
-        If the plugin fails, it refuses with the text `failure`; without a text it returns None.
-        """
-
-        async def call(*arguments: Any) -> Any:
-            try:
-                result = await self.record.call_isolated(
-                    self.hook,
-                    function,
-                    *arguments,
-                    limit_s=self.limit_s,
-                    allowed_errors=(self.veto,),
-                    result_error=self._result_error,
-                )
-            except RegistryError as error:
-                if failure:
-                    raise self.veto(f"{failure}: {error}", 403) from error
-                return None
-            return result if self.expects else None
-
-        return call
-
-    def _result_error(self, result: object) -> str | None:
-        return struct_error(result, self.expects) if self.expects and result is not None else None
-
-
 def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -> KvValidator:
-    caller = _VetoCaller(record, hook, VALIDATE_LIMIT_S, WriteRefused)
-    failure = "" if validator.on_failure == "allow" else "the write could not be validated"
-    validate = without_error_text(validator.validate, lambda writes: any(w.secret for w in writes))
-    return replace(validator, validate=caller.wrap(validate, failure))
+    """Makes `validate` async. It raises nothing but `WriteRefused`."""
+    given = without_error_text(validator.validate, lambda writes: any(w.secret for w in writes))
 
+    async def validate(writes: Sequence[KvWrite]) -> None:
+        try:
+            await record.call_isolated(
+                hook, given, writes, limit_s=VALIDATE_LIMIT_S, allowed_errors=(WriteRefused,)
+            )
+        except RegistryError as error:
+            if validator.on_failure == "refuse":
+                raise WriteRefused(f"the write could not be validated: {error}", 403) from error
 
-def isolate_auth(method: AuthMethod, record: PluginRecord, hook: str) -> AuthMethod:
-    caller = _VetoCaller(record, hook, MIDDLEWARE_LIMIT_S, AccessDenied, expects=Identity)
-    failure = "authentication is not possible now" if method.required else ""
-    return replace(method, authenticate=caller.wrap(method.authenticate, failure))
-
-
-def isolate_middleware(
-    middleware: HttpMiddleware, record: PluginRecord, hook: str
-) -> HttpMiddleware:
-    caller = _VetoCaller(record, hook, MIDDLEWARE_LIMIT_S, AccessDenied, expects=HttpResponse)
-    before = None if middleware.before is None else caller.wrap(middleware.before)
-    after = None if middleware.after is None else caller.wrap(middleware.after)
-    return replace(middleware, before=before, after=after)
+    return replace(validator, validate=validate)
 
 
 class IsolatedTransform(ServiceTransform, frozen=True, kw_only=True):
@@ -360,11 +297,6 @@ def isolate_transform(
     return IsolatedTransform(name=given.name, transform=given.transform, record=record, hook=hook)
 
 
-def isolate_metrics(sink: MetricsSink, record: PluginRecord, hook: str) -> MetricsSink:
-    deliver = partial(record.call_isolated, hook, sink.deliver, limit_s=METRICS_LIMIT_S)
-    return replace(sink, deliver=deliver)
-
-
 class IsolatedPanel(UiPanel, frozen=True, kw_only=True):
     """A plugin's panel. Call `draw` instead of `render`."""
 
@@ -390,29 +322,6 @@ def _html_error(given: object) -> str | None:
 def isolate_panel(panel: UiPanel, record: PluginRecord, hook: str) -> UiPanel:
     fields = {name: getattr(panel, name) for name in UiPanel.__struct_fields__}
     return IsolatedPanel(**fields, record=record, hook=hook)
-
-
-def isolate_dns_filter(chooser: DnsFilter, record: PluginRecord, hook: str) -> DnsFilter:
-    """Makes the function async. It raises nothing, and returns only answers that it was given."""
-
-    async def choose(question: DnsQuestion, answers: Sequence[DnsAnswer]) -> Sequence[DnsAnswer]:
-        shown = {(each.node, each.service_id): each for each in answers}
-        try:
-            chosen: object = await record.call_isolated(
-                hook, chooser.filter, question, list(answers), limit_s=FILTER_LIMIT_S
-            )
-        except RegistryError:
-            return answers
-        if not isinstance(chosen, Sequence):
-            record.failed(hook, f"gave {type(chosen).__name__}, expected a sequence of DnsAnswer")
-            return answers
-        kept = [(each.node, each.service_id) for each in chosen if isinstance(each, DnsAnswer)]
-        if len(kept) < len(chosen) or len({*kept}) < len(kept) or not shown.keys() >= {*kept}:
-            record.failed(hook, "gave an answer that it did not receive, or the same one twice")
-            return answers
-        return [shown[key] for key in kept]
-
-    return replace(chooser, filter=choose)
 
 
 def isolate_command(command: CliCommand, record: PluginRecord, hook: str) -> CliCommand:
@@ -441,18 +350,14 @@ RULES: dict[type, HookRule] = {
     DefinitionSource: HookRule("registry_definition_sources", isolate_source, "{item.suffix}"),
     ServiceTransform: HookRule("registry_service_transforms", isolate_transform),
     ServiceSource: HookRule("registry_service_sources", isolate_service_source),
-    MetricsSink: HookRule("registry_metrics_sinks", isolate_metrics),
     WatchHandler: HookRule("registry_watch_handlers", isolate_handler, "{item.key}"),
     ChangeSink: HookRule("registry_change_sinks", isolate_sink),
     KvValidator: HookRule("registry_kv_validators", isolate_validator),
     KeyService: HookRule("registry_key_services", isolate_key_service),
     HttpRoute: HookRule("registry_http_routes", isolate_route),
-    HttpMiddleware: HookRule("registry_http_middleware", isolate_middleware),
-    AuthMethod: HookRule("registry_auth_methods", isolate_auth),
     LoginType: HookRule("registry_login_types", isolate_login_type),
     DiscoveryProvider: HookRule("registry_discovery_providers", isolate_provider),
     UiPanel: HookRule("registry_ui_panels", isolate_panel, "{plugin}/{item.slug}"),
-    DnsFilter: HookRule("registry_dns_filters", isolate_dns_filter),
     FrontEnd: HookRule("registry_front_ends", isolate_front_end),
     ServerProtocol: HookRule(
         "registry_server_protocols", isolate_server_protocol, "first byte {item.first_byte}"

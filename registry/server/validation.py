@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from registry.hooks import Identity, KvValidator, KvWrite, Origin, WriteRefused
+from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
 from registry.state import base
 from registry.state.base import Command, Refused
 from registry.state.kv import (
@@ -103,8 +103,7 @@ def public_origin(origin: base.WriteOrigin | None) -> Origin | None:
     """The origin of a write in the form that plugins receive."""
     if origin is None or (origin.agent and not origin.accessor):
         return None
-    identity = Identity(origin.identity, origin.roles) if origin.identity else None
-    return Origin(origin.client, origin.reason, identity, origin.accessor)
+    return Origin(origin.client, origin.reason, origin.identity, origin.accessor)
 
 
 def _write(

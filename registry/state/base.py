@@ -161,8 +161,8 @@ class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     client: str = ""  # the IP address of the HTTP client
     reason: str = ""  # the reason that the client gave
-    identity: str = ""  # the client's name, if an auth method identified it
-    roles: tuple[str, ...] = ()
+    identity: str = ""  # "plugin:NAME" for the write of a plugin
+    roles: tuple[str, ...] = ()  # unused; 1.0 may have stored some
     accessor: str = ""  # of the token; the leader sets it, whatever the sender has put here
     is_dry_run: bool = False  # the leader checks the command and returns `WOULD_SUCCEED`
     agent: str = ""  # the name of the node, if its agent syncs its own services and checks

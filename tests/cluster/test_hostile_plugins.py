@@ -26,15 +26,11 @@ import pytest
 from starlette.routing import Route
 
 from registry.hooks import (
-    AuthMethod,
     ChangeSink,
     CheckType,
     DefinitionSource,
-    DnsFilter,
-    HttpMiddleware,
     HttpRoute,
     KvValidator,
-    MetricsSink,
     ServiceTransform,
     UiPanel,
     WatchHandler,
@@ -140,30 +136,10 @@ def hostile(act: Callable[[], Any]) -> dict[str, Any]:
             pattern = "/v1/hostile"
             return [HttpRoute(Route(pattern, self.soon), limit_s=0.3)]
 
-    class Middleware(Misbehaviour):
-        @hookimpl
-        def registry_http_middleware(self) -> list[HttpMiddleware]:
-            return [HttpMiddleware(name="hostile", before=self.soon, after=self.soon)]
-
-    class Auth(Misbehaviour):
-        @hookimpl
-        def registry_auth_methods(self) -> list[AuthMethod]:
-            return [AuthMethod(name="hostile", authenticate=self.soon)]
-
-    class Metrics(Misbehaviour):
-        @hookimpl
-        def registry_metrics_sinks(self) -> list[MetricsSink]:
-            return [MetricsSink(name="hostile", deliver=self.soon)]
-
     class Panels(Misbehaviour):
         @hookimpl
         def registry_ui_panels(self) -> list[UiPanel]:
             return [UiPanel(slug="hostile", title="Hostile", render=self.now)]
-
-    class Filters(Misbehaviour):
-        @hookimpl
-        def registry_dns_filters(self) -> list[DnsFilter]:
-            return [DnsFilter(name="hostile", filter=self.soon)]
 
     class Starts(Misbehaviour):
         @hookimpl
@@ -196,18 +172,18 @@ def hostile(act: Callable[[], Any]) -> dict[str, Any]:
             return self.now()
 
     kinds = (
-        Checks, Sources, Transforms, Handlers, Sinks, Validators, Routes, Middleware, Auth, Metrics,
-        Panels, Filters, Starts, Changes, Stops, Collected,
+        Checks, Sources, Transforms, Handlers, Sinks, Validators, Routes, Panels,
+        Starts, Changes, Stops, Collected,
     )  # fmt: skip
     return {kind.__name__.lower(): kind(act) for kind in kinds}
 
 
 #: Behaviour that does not count as an error: the return values of these hooks are ignored.
 HARMLESS = {
-    "nonsense": {"handlers", "sinks", "validators", "metrics", "starts", "changes", "stops"},
-    "allocates": {"handlers", "sinks", "validators", "metrics", "starts", "changes", "stops"},
+    "nonsense": {"handlers", "sinks", "validators", "starts", "changes", "stops"},
+    "allocates": {"handlers", "sinks", "validators", "starts", "changes", "stops"},
     # These hooks have time limits longer than the second of blocking.
-    "blocks": {"handlers", "metrics"},
+    "blocks": {"handlers"},
 }
 
 
@@ -215,8 +191,7 @@ HARMLESS = {
 def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     for module, names in (
         (isolation, ("READ_LIMIT_S", "DELIVERY_LIMIT_S", "TRANSFORM_LIMIT_S", "VALIDATE_LIMIT_S")),
-        (isolation, ("MIDDLEWARE_LIMIT_S", "HANDLER_LIMIT_S", "METRICS_LIMIT_S", "PANEL_LIMIT_S")),
-        (isolation, ("FILTER_LIMIT_S",)),
+        (isolation, ("HANDLER_LIMIT_S", "PANEL_LIMIT_S")),
         (lifecycle, ("START_LIMIT_S", "CHANGED_LIMIT_S", "STOP_LIMIT_S")),
         (collection, ("CLOSE_LIMIT_S",)),
     ):
@@ -351,11 +326,7 @@ async def _call_every_hook(agent: InProcessAgent, plugins: dict[str, Any]) -> No
     # On its own node, since a check of the agent's node is critical.
     body = {"Node": "other", "Address": "10.0.0.1", "Service": {"Service": "found", "Port": 80}}
     assert (await http.put("/v1/catalog/register", json=body)).status_code == 200
-    await until(
-        lambda: _is_found(agent, "found.service.consul"), "all answers, filtered or not", seconds=45
-    )
-    (sink,) = agent.plugins.metrics_sinks()
-    await _ignore_errors(sink.deliver([]))
+    await until(lambda: _is_found(agent, "found.service.consul"), "the answer of DNS", seconds=45)
     agent.write_config("settings.json", {"plugins": {"settings": {"changes": {"number": 1}}}})
     await until(lambda: plugins["changes"].calls, "the new settings", seconds=45)
     (agent.config_dir / "x.hostile").write_text("{}")
@@ -373,10 +344,3 @@ async def _is_found(agent: InProcessAgent, name: str) -> bool:
     port = agent.node.config.ports.dns
     answer = await dns.asyncquery.udp(query, "127.0.0.1", timeout=5, port=port)
     return len(answer.answer) == 1
-
-
-async def _ignore_errors(call: Any) -> None:
-    try:
-        await call
-    except Exception as error:
-        logging.getLogger(__name__).debug("%s", error)

@@ -18,19 +18,12 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
 from registry.hooks import (
-    AccessDenied,
     CheckResult,
     CheckType,
     DefinitionSource,
-    DnsAnswer,
-    DnsFilter,
-    DnsQuestion,
-    HttpMiddleware,
-    HttpResponse,
     HttpRoute,
     KvValidator,
     KvWrite,
-    MetricsSink,
     PanelRequest,
     ServiceTransform,
     StorageEngine,
@@ -54,7 +47,6 @@ class ConfigurablePlugin:
     def __init__(self) -> None:
         self.watched: list[Any] = []
         self.started: list[Settings] = []
-        self.asked: list[str] = []
 
     @hookimpl
     def registry_settings(self) -> type[Settings]:
@@ -84,10 +76,6 @@ class ConfigurablePlugin:
         return [ServiceTransform(name="mine", transform=_tagged)]
 
     @hookimpl
-    def registry_metrics_sinks(self) -> list[MetricsSink]:
-        return [MetricsSink(name="mine", deliver=self.watched.append)]
-
-    @hookimpl
     def registry_watch_handlers(self) -> list[WatchHandler]:
         async def handle(index: int, data: bytes) -> None:
             self.watched.append(json.loads(data))
@@ -101,18 +89,6 @@ class ConfigurablePlugin:
     @hookimpl
     def registry_http_routes(self) -> list[HttpRoute]:
         return [HttpRoute(Route("/v1/mine", _answer))]
-
-    @hookimpl
-    def registry_http_middleware(self) -> list[HttpMiddleware]:
-        return [HttpMiddleware(name="mine", prefix="/v1/status/", before=_deny)]
-
-    @hookimpl
-    def registry_dns_filters(self) -> list[DnsFilter]:
-        return [DnsFilter(name="mine", filter=self.choose)]
-
-    def choose(self, question: DnsQuestion, answers: Sequence[DnsAnswer]) -> Sequence[DnsAnswer]:
-        self.asked.append(question.name)
-        return answers
 
     @hookimpl
     def registry_ui_panels(self) -> list[UiPanel]:
@@ -138,10 +114,6 @@ def _refuse(writes: Sequence[KvWrite]) -> None:
 
 async def _answer(request: Request) -> Response:
     return PlainTextResponse("mine")
-
-
-def _deny(call: Any) -> HttpResponse | None:
-    raise AccessDenied("not for you")
 
 
 async def _render(request: PanelRequest) -> str:
@@ -205,14 +177,12 @@ async def test_a_reload_with_settings_activates_a_plugin(
         assert (await http.get("/v1/mine")).text == "mine"
         assert "/v1/mine" in (await http.get("/v1/openapi.json")).json()["paths"]
         assert "<p>mine</p>" in (await http.get("/ui/panels/needy/mine")).text
-        assert await status(agent, "/v1/status/leader") == 403
         await until(lambda: _check_runs(agent), "a run of the plugin's check")
         await http.put("/v1/kv/watched", content=b"3")
         await until(lambda: _true(any(needy.watched)), "the plugin's watch handler")
         services = (await http.get("/v1/agent/services")).json()
         assert (services["web"]["Port"], services["web"]["Tags"]) == (80, ["mine"])
         await until(lambda: _is_found(agent, "web"), "the service in DNS")
-        assert set(needy.asked) == {"web.service.consul."}
         # New files in the plugin's format are loaded from now on.
         (agent.config_dir / "api.mine").write_text("api 81")
         await until(lambda: _has_service(agent, "api"), "the new file")
@@ -230,7 +200,6 @@ async def test_a_reload_with_settings_activates_a_plugin(
             (agent.config_dir / f"{name}.mine").unlink()
         await until(lambda: _is_configured(agent, False), "the reload that takes it back")
         assert await status(agent, "/v1/mine") == 404
-        assert await status(agent, "/v1/status/leader") == 200
         assert (await http.put("/v1/kv/checked/c", content=b"1")).status_code == 200
         assert agent.report("needy")["NeedsRestart"] == []
         assert "checked/c" not in sink.state()

@@ -38,8 +38,6 @@ async def test_unused_plugins_have_no_thread_and_see_no_request(
         assert not any(loaded.values())
         assert not (plugins.kv_validators())
         assert not (plugins.change_sinks())
-        assert not (plugins.http_middleware())
-        assert not (plugins.auth_methods())
         await until(lambda: plugin_threads() <= before)
 
 

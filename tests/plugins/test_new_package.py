@@ -51,7 +51,7 @@ FURTHER_HOOK = """
 from registry.hooks import hookimpl
 
 @hookimpl
-def registry_dns_filters():
+def registry_kv_validators():
     return []
 """
 

@@ -23,7 +23,6 @@ from registry.config.values import AgentConfig, DnsConfig
 from registry.errors import NoPath
 from registry.features.dns.records import RECORD_FIELDS, AnswerRecord, Record, WireName
 from registry.features.dns.resolver import (
-    Choose,
     Find,
     Question,
     Read,
@@ -37,7 +36,6 @@ from registry.features.dns.rules import Rules
 from registry.features.mesh import plugin as mesh
 from registry.features.queries import plugin as queries
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.values.catalog import InstanceHealth
 from support.state import Replica
 
 #: The time of all questions. It becomes the SOA serial number, so it must be easy to recognize.
@@ -85,12 +83,10 @@ class DnsCore:
     dns: DnsConfig = field(default_factory=DnsConfig)
     config: Mapping[str, Any] = field(default_factory=dict)
     seed: int = 1
-    # positions of the instances that plugins select; None = no plugin filters
-    chosen: list[int] | None = None
 
     def reply(self, name: str, rdtype: str = "A", **more: Any) -> Reply | None:
         config = AgentConfig(node_name="n1", dns_config=self.dns, **self.config)
-        rules = Rules.from_config(config, filtering=self.chosen is not None)
+        rules = Rules.from_config(config)
         wanted = dns.rdatatype.from_text(rdtype)
         question = Question(dns.name.from_text(name), wanted, **more)
         rng = random.Random(self.seed)
@@ -111,18 +107,12 @@ class DnsCore:
     def _done(self, step: Step) -> Any:
         if isinstance(step, Recurse):
             return Reply(list(map(AnswerRecord, self.known.get(step.name.to_text(), []))))
-        if isinstance(step, Choose):
-            return self._choose(step)
         if step.datacenter not in ("", "dc1") and step.datacenter not in self.elsewhere:
             raise NoPath
         replica = self.elsewhere.get(step.datacenter, self.replica)
         if isinstance(step, Read):
             return replica.ask(step.query)
         return _find(step, _Agent(replica, step.datacenter or "dc1"))
-
-    def _choose(self, step: Choose) -> list[InstanceHealth]:
-        assert len(step.instances) == len(step.places)
-        return [step.instances[at] for at in self.chosen or ()]
 
     def answer(self, name: str, rdtype: str = "A", **more: Any) -> list[str]:
         """Return the answer section, or the error as a list, such as ["NXDOMAIN"]."""

@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
-from support.upgrades.interface import RECORD, present, recorded, removed
+from support.upgrades.interface import (
+    RECORD,
+    next_major_changes,
+    present,
+    recorded,
+    removed,
+    unannounced,
+)
 from support.upgrades.stored import RELEASE
 
 
 def test_nothing_of_a_release_is_removed() -> None:
-    assert removed(recorded(), present()) == []
+    assert unannounced(removed(recorded(), present()), next_major_changes()) == []
+
+
+def test_only_python_names_may_go_and_only_if_the_changelog_has_them() -> None:
+    gone = ["python registry.hooks.A", "python registry.hooks.A.run", "python registry.hooks.B: c"]
+    assert unannounced(gone, "`A` and `B.c` are gone") == []
+    assert unannounced([*gone, "command A"], "`A` and `c`") == [gone[2], "command A"]
 
 
 def test_this_release_is_recorded() -> None:

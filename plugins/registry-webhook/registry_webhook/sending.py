@@ -257,4 +257,4 @@ def _shown(origin: Origin) -> dict[str, str]:
     shown = {"Client": origin.client, "Reason": origin.reason}
     if origin.accessor:
         shown["AccessorID"] = origin.accessor
-    return shown | {"Identity": origin.identity.name} if origin.identity else shown
+    return shown | {"Identity": origin.identity} if origin.identity else shown

@@ -1,6 +1,6 @@
 """Metrics of the agent: how they are collected, and where they are sent.
 
 Start with `metrics`, which keeps all series. `well_known`, `server_gauges`, `runtime` and `host`
-provide series, and `specs` describes them. `prometheus`, `statsd` and `sinks` (for plugins) export
+provide series, and `specs` describes them. `prometheus` and `statsd` export
 them, and `reporting` runs the tasks for that.
 """

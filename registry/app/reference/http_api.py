@@ -53,7 +53,7 @@ class _Operation(NamedTuple):
 
 
 def page() -> str:
-    router, _ = build_routes(make_facade())
+    router = build_routes(make_facade())
     return blocks(_Page(openapi.document(router.endpoints())).parts())
 
 

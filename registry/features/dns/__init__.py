@@ -1,7 +1,7 @@
 """DNS interface: answers DNS questions from the catalog.
 
 The core, `resolver`, is a generator without sockets, clock or event loop. It yields the steps that
-it needs (a read of the state, a query to a recursor, a call of plugin filters), receives their
+it needs (a read of the state, a query to a recursor), receives their
 results, and returns the reply. The other modules:
 
     rules        the DNS configuration, prepared for lookups           (pure)

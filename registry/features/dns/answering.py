@@ -1,4 +1,4 @@
-"""Runs the steps of the resolver: views and reads of the state, recursors and plugin filters.
+"""Runs the steps of the resolver: views and reads of the state, and recursors.
 
 A reply that depends only on one view is kept until that view changes, and `answer` uses it without
 a task. Other questions need `look_up`. In both cases, `_encode` makes the response from the reply.
@@ -13,7 +13,7 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, TypeVar
 
@@ -31,7 +31,6 @@ from registry.features.dns.lookup_cache import LookupCache
 from registry.features.dns.messages import DnsRequest, encode_error
 from registry.features.dns.reply_cache import ReplyCache, Source
 from registry.features.dns.resolver import (
-    Choose,
     Read,
     Recurse,
     Reply,
@@ -42,13 +41,11 @@ from registry.features.dns.resolver import (
     resolve_unknown,
 )
 from registry.features.dns.rules import Rules
-from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
 from registry.membership.addresses import format_address
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.shares import Budget, current_caller
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.queries import NodeServices
-from registry.values.catalog import InstanceHealth
 from registry.values.durations import MILLISECOND, format_duration
 
 logger = logging.getLogger("registry.agent.dns")
@@ -81,14 +78,12 @@ class Answerer:
 
     def configure(self, agent: AgentFacade) -> None:
         """Use the agent's current configuration and plugins. Raise `ConfigError`."""
-        filters = agent.plugins.dns_filters() if agent.plugins is not None else []
         try:
-            rules = Rules.from_config(agent.config, filtering=bool(filters))
+            rules = Rules.from_config(agent.config)
         except ValueError as error:
             raise ConfigError(str(error), field="domain") from error
         self.agent, self.rules = agent, rules
         self._replies = ReplyCache()
-        self._filters: Sequence[DnsFilter] = filters
         self._lookups: dict[str, InstanceLookup] = dict(
             agent.plugins.from_features("registry_instance_lookups")
             if agent.plugins is not None
@@ -221,8 +216,6 @@ class Answerer:
             return await self._recurse(
                 partial(recursors.resolve_alias, step.name, step.rdtype, rules)
             )
-        if isinstance(step, Choose):
-            return await self._apply_filters(step)
         is_local = step.datacenter in ("", rules.datacenter)
         here = self.agent.acting_as(self.agent.tokens.dns)
         agent = here if is_local else here.elsewhere(step.datacenter)
@@ -273,36 +266,6 @@ class Answerer:
     def _is_own_node(self, query: object) -> bool:
         own = self.agent.node_name.lower()
         return isinstance(query, NodeServices) and query.node.lower() == own
-
-    async def _apply_filters(self, step: Choose) -> list[InstanceHealth]:
-        """Return the instances that all plugin filters keep. Filters run one after another."""
-        original = step.question
-        question = DnsQuestion(
-            name=original.name.to_text(),
-            type=RdataType.to_text(RdataType.make(original.rdtype)),
-            client=original.client,
-            subnet=original.subnet,
-        )
-        given = {}
-        answers = []
-        for instance, place in zip(step.instances, step.places, strict=True):
-            service, node = instance.service, instance.node
-            answer = DnsAnswer(
-                node=service.node,
-                service=service.name,
-                service_id=service.id,
-                datacenter=step.datacenter,
-                address=place.address,
-                port=place.port,
-                tags=tuple(service.tags or ()),
-                meta=dict(service.meta or {}),
-                node_meta=dict(node.meta or {}),
-            )
-            given[(service.node, service.id)] = instance
-            answers.append(answer)
-        for each in self._filters:
-            answers = await each.filter(question, answers)  # isolation made `filter` async
-        return [given[(each.node, each.service_id)] for each in answers]
 
 
 def _log(request: DnsRequest, took_ns: int) -> None:

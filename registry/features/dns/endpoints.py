@@ -90,7 +90,7 @@ async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
     instances: list[DnsInstanceObject] = []
     if is_served := bool(agent.config.listen_addresses("dns")):
         problems, instances = await _judge(request, lookup, rules, found)
-        notes = list(_notes(request, lookup, rules, sum(each.included for each in instances)))
+        notes = list(_notes(lookup, rules, sum(each.included for each in instances)))
     shown = DnsExplanationObject(
         name=explanation.name_of(lookup, rules),
         service=lookup.name,
@@ -197,13 +197,10 @@ async def _denials(
     return denials
 
 
-def _notes(request: ApiRequest, lookup: Lookup, rules: Rules, included: int) -> Iterator[str]:
+def _notes(lookup: Lookup, rules: Rules, included: int) -> Iterator[str]:
     if warning := explanation.name_warning(lookup):
         yield warning
     if included > rules.udp_answer_limit:
         yield f"An answer over UDP without EDNS has at most {rules.udp_answer_limit} of them."
     if 0 < rules.a_record_limit < included:
         yield f"dns_config.a_record_limit allows {rules.a_record_limit} addresses in an answer."
-    if included and (filters := request.agent.plugins.dns_filters()):
-        names = ", ".join(each.name for each in filters)
-        yield f"Filters of plugins may leave out more, depending on the client: {names}."

@@ -5,7 +5,6 @@
 - `Read`: the value of a query on the state
 - `Find`: the instances that another feature finds for a name
 - `Recurse`: the records that a recursor returns for a name outside our domains
-- `Choose`: the instances that the plugin filters keep
 
 The caller throws an error of a read into the generator. Errors that the core does not handle come
 out again and become SERVFAIL.
@@ -120,17 +119,7 @@ class Recurse:
     rdtype: int
 
 
-@dataclass(frozen=True, slots=True)
-class Choose:
-    """Step: let plugins filter and reorder the instances. Result: `list[InstanceHealth]`."""
-
-    question: Question
-    datacenter: str
-    instances: list[InstanceHealth]
-    places: list[InstanceAddress]
-
-
-Step = Read | Find | Recurse | Choose
+Step = Read | Find | Recurse
 
 
 class Reply(msgspec.Struct, frozen=True, gc=False):
@@ -352,7 +341,7 @@ class _Search:
     def _may_pool(self, found: list[InstanceHealth]) -> bool:
         """Whether to encode all instances. Host names would each need a lookup."""
         is_large = self.rdtype == RdataType.SRV and len(found) > SRV_POOL_MAX
-        if not self.is_reusable or self.rules.filtering or is_large:
+        if not self.is_reusable or is_large:
             return False
         return all(records.ip_of(records.place_of(each, wan=self.is_wan).address) for each in found)
 
@@ -389,9 +378,6 @@ class _Search:
 
         `port` is the name of a port.
         """
-        if self.rules.filtering and found:
-            places = [records.place_of(each, wan=self.is_wan, port_name=port) for each in found]
-            found = yield Choose(self.question, self.datacenter, found, places)
         limit = len(found) if self.is_reusable else self.question.records_max + 1
         answers, most = [], limit
         if self.rdtype == RdataType.SRV:

@@ -17,7 +17,7 @@ UDP_RECORDS_MAX = 8
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """TTLs are in seconds. `filtering`: at least one plugin filters DNS answers.
+    """TTLs are in seconds.
 
     `age_max_s` is the age up to which a view or a follower may answer. If it is None, only the
     leader may. `caches_lookups`: results of prepared queries are kept up to that age.
@@ -41,10 +41,9 @@ class Rules:
     age_max_s: float | None
     caches_lookups: bool
     shuffles_recursors: bool = False
-    filtering: bool = False
 
     @classmethod
-    def from_config(cls, config: AgentConfig, *, filtering: bool = False) -> Rules:
+    def from_config(cls, config: AgentConfig) -> Rules:
         """Raise `ValueError` if a domain name is invalid."""
         given = config.dns_config
         ttls = {name.lower(): ttl_seconds(ttl) for name, ttl in given.service_ttl_ns.items()}
@@ -69,7 +68,6 @@ class Rules:
             age_max_s=_age_max_s(given),
             caches_lookups=given.use_cache and given.cache_max_age_ns > 0,
             shuffles_recursors=given.recursor_strategy == "random",
-            filtering=filtering,
         )
 
     def service_ttl(self, service: str) -> int:

@@ -14,10 +14,8 @@ began before cannot leave an outdated response behind.
 from __future__ import annotations
 
 import time
-from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from copy import copy
 
 import msgspec
 from msgspec.structs import replace
@@ -74,9 +72,9 @@ class ResponseCache:
     def __init__(
         self,
         agent: AgentFacade,
-        finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]] | None,
+        finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]],
     ) -> None:
-        """`finish` gives a response its final bytes. It is None if plugins may change responses."""
+        """`finish` gives a response its final bytes."""
         self._datacenter, self._finish = agent.datacenter, finish
         self._validator = agent.cache_validator
         self._table = ResponseTable(agent.config.performance.response_cache_mb << 20)
@@ -139,8 +137,7 @@ class ResponseCache:
         if (cached := self.find(key)) is None:
             read = _Read(request, view.query, render, key)
             cached = await self._shared.together((view, key), lambda: self._store_view(read, view))
-        response = _response_of(cached)
-        return response if self._finish is not None else _copy_for_plugins(response)
+        return _response_of(cached)
 
     async def _store_view(self, read: _Read, view: View) -> CachedResponse:
         self._misses += 1
@@ -158,7 +155,7 @@ class ResponseCache:
             response = await self._watch(read, options)
         else:
             response = _response_of(await self._current(read, options))
-        return response if self._finish is not None else _copy_for_plugins(response)
+        return response
 
     async def _current(self, read: _Read, options: ReadOptions) -> CachedResponse:
         """Return the response to a read that does not block."""
@@ -215,8 +212,7 @@ class ResponseCache:
 
     def _complete(self, cached: CachedResponse, validity: Validity) -> None:
         cached.validity = validity
-        if self._finish is not None:
-            _response_of(cached).headers.clear()  # saves memory: `head` has them
+        _response_of(cached).headers.clear()  # saves memory: `head` has them
         self._table.complete(cached)
 
     async def _read_uncached(self, read: _Read, options: ReadOptions) -> CachedResponse:
@@ -229,8 +225,7 @@ class ResponseCache:
         cached.index, cached.is_empty = result.index, not result.value
         cached.is_lock = type(result.value) is KvEntry and bool(result.value.session)
         response = await read.render(result)
-        if self._finish is not None:
-            await self._finish(read.request, response)
+        await self._finish(read.request, response)
         cached.response = response
         return cached
 
@@ -290,10 +285,3 @@ class ResponseCache:
 def _response_of(cached: CachedResponse) -> ApiResponse:
     assert cached.response is not None, "the read has finished"
     return cached.response
-
-
-def _copy_for_plugins(shared: ApiResponse) -> ApiResponse:
-    response = copy(shared)
-    response.headers = shared.headers.copy()
-    response.pieces = None if shared.pieces is None else deque(shared.pieces)
-    return response

@@ -8,6 +8,7 @@ A line of the record is a thing and its parts, such as a route and its parameter
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -21,6 +22,7 @@ from registry.config.values import AgentConfig
 from registry.http import openapi
 from registry.http.app import build_routes
 from registry.testing.serving import make_facade
+from support.manual import DOCS
 from support.upgrades.stored import DIRECTORY, RELEASE
 
 Interface = dict[str, set[str]]
@@ -30,7 +32,7 @@ RECORD = DIRECTORY / "interface.txt"
 
 
 def _routes() -> _Things:
-    router, _ = build_routes(make_facade())
+    router = build_routes(make_facade())
     document = openapi.document(router.endpoints())
 
     def resolved(reference: str) -> Any:
@@ -122,9 +124,28 @@ def removed(old: Interface, new: Interface) -> list[str]:
     return things + parts
 
 
+def next_major_changes() -> str:
+    """Return the changelog's section for the major version after the record; "" without one."""
+    major = int(RECORD.read_text().split()[2].partition(".")[0]) + 1
+    return (DOCS / "changelog.md").read_text().partition(f"\n## {major}.0.0")[2].split("\n## ")[0]
+
+
+def unannounced(gone: list[str], changes: str) -> list[str]:
+    """Leave out of `gone` the Python names that `changes` has in backticks, as `Class.member`."""
+
+    def is_announced(thing: str) -> bool:
+        name = re.sub(r"^python [a-z_]+(\.(hooks|plugin_api|errors|client))?\.", "", thing)
+        steps = name.replace(": ", ".").split(".")
+        named = (".".join(steps[: count + 1]) for count in range(len(steps)))
+        return name != thing and any(f"`{each}`" in changes for each in named)
+
+    return [thing for thing in gone if not is_announced(thing)]
+
+
 def main() -> None:
     interface = present()
-    if RECORD.exists() and (missing := removed(recorded(), interface)):
+    gone = removed(recorded(), interface) if RECORD.exists() else []
+    if gone and (missing := unannounced(gone, next_major_changes())):
         raise SystemExit("the record may only grow, but this is gone:\n" + "\n".join(missing))
     lines = [" ".join([f"{thing}:", *sorted(parts)]) for thing, parts in sorted(interface.items())]
     RECORD.write_text(

@@ -72,7 +72,7 @@ def test_the_document_is_valid() -> None:
 
 def test_every_reference_leads_somewhere() -> None:
     """The validator does not follow the references to headers."""
-    router, _ = build_routes(make_facade())  # with the features
+    router = build_routes(make_facade())  # with the features
     document = openapi.document(router.endpoints())
     references = set(re.findall(r'"#/components/(\w+)/([^"]+)"', json.dumps(document)))
     assert ("headers", "X-Consul-Index") in references

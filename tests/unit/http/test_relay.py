@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from registry.hooks import HttpCall, HttpMiddleware, HttpResponse, hookimpl
 from registry.http.api import ApiResponse
 from registry.http.formatting import format_body
 from registry.plugin_api import RelayedRequest, RelayedResponse
@@ -70,24 +69,16 @@ async def test_only_agents_pass_the_rules_of_the_port() -> None:
             assert (await agent.http.get("/v1/kv/secret")).status_code == 403
 
 
-async def test_limits_and_middleware_apply() -> None:
-    class Guard(ContextKeeper):
-        @hookimpl
-        def registry_http_middleware(self) -> list[HttpMiddleware]:
-            async def before(call: HttpCall) -> HttpResponse | None:
-                return HttpResponse(status=418) if call.client == CLIENT else None
+async def test_limits_apply() -> None:
 
-            return [HttpMiddleware(name="guard", before=before)]
-
-    async with agent_in_process({"guard": (guard := Guard())}):
+    async with agent_in_process({"keeper": (keeper := ContextKeeper())}):
         for status, request in (
-            (418, RelayedRequest("GET", "/v1/kv/a", client=CLIENT, is_from_agent=True)),
             (413, RelayedRequest("PUT", "/v1/kv/a", body=bytes(600_000))),
             (414, RelayedRequest("GET", "/v1/kv/" + "a" * 70_000)),
             (431, RelayedRequest("GET", "/v1/kv/a", token="a" * 140_000)),
             (404, RelayedRequest("GET", "/v1/unknown")),
         ):
-            assert (await guard.context.http.send(request)).status == status
+            assert (await keeper.context.http.send(request)).status == status
 
 
 async def test_the_requests_of_a_client_share_a_slice_of_each_iteration(

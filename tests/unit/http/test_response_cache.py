@@ -17,7 +17,6 @@ import pytest
 
 from registry.config.values import AgentConfig, Performance
 from registry.errors import OutcomeUnknown
-from registry.hooks import HttpCall, HttpMiddleware, hookimpl
 from registry.http.cache.table import ResponseTable
 from registry.http.pipeline import RequestPipeline
 from registry.http.server import HttpServer
@@ -510,20 +509,3 @@ async def test_watchers_end_with_the_permissions_of_their_own_token() -> None:
         await api.ok("PUT kv/a", body=2)
     assert [each.result().status_code for each in watchers] == [403, 200] * 3
     assert {each.result().json()[0]["Value"] for each in watchers[1::2]} == {"Mg=="}
-
-
-async def test_middleware_sees_each_request() -> None:
-    seen: list[HttpCall] = []
-
-    class Plugin:
-        @hookimpl
-        def registry_http_middleware(self) -> list[HttpMiddleware]:
-            return [HttpMiddleware(name="count", prefix="/v1/kv/", before=seen.append)]
-
-    async with agent_in_process({"count": Plugin()}) as agent:
-        await agent.http.put("/v1/kv/a", content=b"1")
-        with counted_reads() as run:
-            answers = [await agent.http.get("/v1/kv/a?raw") for _ in range(3)]
-        assert {(each.text, each.headers["Vary"]) for each in answers} == {("1", "Accept-Encoding")}
-        assert (len(seen), run.call_count) == (4, 2)
-        assert "http.cache.hit_rate" in (await agent.http.get("/v1/agent/metrics")).text

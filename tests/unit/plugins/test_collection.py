@@ -421,6 +421,23 @@ def test_an_unknown_hook_is_reported_and_the_others_are_used(plugins: Plugins) -
     ]
 
 
+@pytest.mark.parametrize(
+    "code",
+    [
+        "from registry.hooks import DnsFilter",
+        "from registry.hooks import hookimpl\n@hookimpl\ndef registry_dns_filters(): ...",
+    ],
+    ids=["its type", "the hook"],
+)
+def test_a_removed_hook_gets_one_line_with_the_replacement(
+    code: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "old.py").write_text(code)
+    (error,) = reported(Plugins.load([tmp_path], builtins={}), "old")["Errors"]
+    assert ": the hook registry_dns_filters was removed in 2.0; use a prepared query" in error
+    assert "Traceback" not in caplog.text
+
+
 def test_a_hook_without_a_mark_is_reported(plugins: Plugins) -> None:
     class Plugin:
         def registry_check_types(self) -> list[CheckType]:

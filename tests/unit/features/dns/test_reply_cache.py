@@ -8,8 +8,7 @@ import random
 import time
 import weakref
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
-from contextlib import closing
+from collections.abc import AsyncIterator
 from typing import Any
 
 import dns.edns
@@ -24,7 +23,6 @@ from registry.errors import NoLeader
 from registry.features.dns import reply_cache, resolver
 from registry.features.dns.answering import Answerer
 from registry.features.dns.messages import DnsRequest
-from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion, hookimpl
 from registry.plugins import Plugins
 from registry.server.server import Server
 from registry.state.catalog.commands import Register
@@ -188,24 +186,6 @@ async def test_an_alias_follows_its_target(server: Server) -> None:
     for address in ("10.3.0.1", "10.3.0.2"):
         await server.write(Register(node="n1", address=address))
         assert await client.data("alias.node.consul") == {"n1.node.consul.", address}
-
-
-async def test_filters_see_every_question(server: Server) -> None:
-    nodes = itertools.cycle(["n1", "n2"])
-
-    class InTurn:
-        @hookimpl
-        def registry_dns_filters(self) -> list[DnsFilter]:
-            def choose(question: DnsQuestion, answers: Sequence[DnsAnswer]) -> list[DnsAnswer]:
-                node = next(nodes)
-                return [each for each in answers if each.node == node]
-
-            return [DnsFilter(name="in-turn", filter=choose)]
-
-    with closing(Plugins()) as plugins:
-        plugins.add("in-turn", InTurn())
-        client = Client(server, plugins)
-        assert [await client.data() for _ in range(2)] == [{"10.0.0.1"}, {"10.0.0.2"}]
 
 
 async def test_the_serial_of_a_negative_answer_follows_the_clock(

@@ -499,20 +499,6 @@ def test_another_datacenter(core: DnsCore) -> None:
 # Plugins
 
 
-def test_plugins_filter_instances(core: DnsCore) -> None:
-    name = "web.service.consul"
-    core.chosen = [0, 1]
-    usual = core.answer(name)
-    assert len(usual) == 2
-    core.chosen = [1, 0]
-    assert core.answer(name) == usual[::-1]
-    core.chosen = [1]
-    assert core.answer(name) == usual[1:]
-    assert len(core.answer(name, "SRV")) == 1
-    core.chosen = []
-    assert core.answer(name) == []
-
-
 def test_read_errors_are_raised(replica: Replica) -> None:
     class Broken(Replica):
         def ask(self, query: Any) -> Any:

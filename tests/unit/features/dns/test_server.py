@@ -8,7 +8,7 @@ import os
 import random
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -29,8 +29,6 @@ from registry.config.values import AgentConfig, DnsConfig, Ports
 from registry.errors import ConfigError, NoLeader
 from registry.features.dns import answering, server
 from registry.features.dns.server import DnsServer, open_socket
-from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion, hookimpl
-from registry.plugins import Plugins
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.testing.consensus import InstantBackend
@@ -494,41 +492,3 @@ async def test_an_alias_is_resolved_by_a_recursor() -> None:
         "far.node.consul. 0 IN CNAME host.example.com.",
         "host.example.com. 30 IN A 192.0.2.1",
     ]
-
-
-# Plugins
-
-
-async def test_a_plugin_gets_the_question_and_filters_the_answers() -> None:
-    seen: list[tuple[DnsQuestion, list[DnsAnswer]]] = []
-
-    class Odd:
-        @hookimpl
-        def registry_dns_filters(self) -> list[DnsFilter]:
-            def odd(question: DnsQuestion, answers: Sequence[DnsAnswer]) -> list[DnsAnswer]:
-                seen.append((question, list(answers)))
-                return [each for each in answers if int(each.meta["number"]) % 2]
-
-            return [DnsFilter(name="odd", filter=odd)]
-
-    plugins = Plugins()
-    plugins.add("odd", Odd())
-    try:
-        facade = make_facade(backend=await backend_with(), plugins=plugins)
-        async with serving(facade) as running:
-            answer = await ask(running.port)
-    finally:
-        plugins.close()
-    assert answer.answer[0].to_text() == f"{WEB} 0 IN A 10.0.0.1"
-    ((question, answers),) = seen
-    assert question == DnsQuestion(name=WEB, type="A", client=HOST)
-    (one,) = [each for each in answers if each.node == "n1"]
-    assert one == DnsAnswer(
-        node="n1",
-        service="web",
-        service_id="web",
-        datacenter="dc1",
-        address="10.0.0.1",
-        port=80,
-        meta={"number": "1"},
-    )
