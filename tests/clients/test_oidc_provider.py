@@ -17,7 +17,8 @@ import httpx
 import pytest
 
 from registry.testing.process import wait_until
-from support.leaks.cluster import GuardedAgent, guarded_cluster
+from support.guarded import GuardedThread
+from support.leaks.cluster import guarded_cluster
 from support.oidc_provider import SECRET, running_provider
 
 pytestmark = pytest.mark.slow
@@ -34,7 +35,7 @@ def issuer() -> Iterator[str]:
 
 
 @pytest.fixture(scope="module")
-def agents(issuer: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[GuardedAgent]]:
+def agents(issuer: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[GuardedThread]]:
     """Two servers and a client agent. Members of the group `ada-team` may log in."""
     config = {
         "OIDCDiscoveryURL": issuer,
@@ -47,9 +48,15 @@ def agents(issuer: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[li
     }
     rule = {"Selector": '"ada-team" in list.groups', "BindName": "${value.name}"}
     with guarded_cluster(tmp_path_factory.mktemp("oidc")) as agents:
-        agents[0].do("PUT /v1/operator/autopilot/configuration", {"ServerStabilizationTime": "1ms"})
-        agents[0].do("PUT /v1/acl/auth-method", {"Name": "sso", "Type": "oidc", "Config": config})
-        agents[0].do("PUT /v1/acl/binding-rule", rule | {"AuthMethod": "sso", "BindType": "node"})
+        agents[0].ok(
+            "PUT /v1/operator/autopilot/configuration", body={"ServerStabilizationTime": "1ms"}
+        )
+        agents[0].ok(
+            "PUT /v1/acl/auth-method", body={"Name": "sso", "Type": "oidc", "Config": config}
+        )
+        agents[0].ok(
+            "PUT /v1/acl/binding-rule", body=rule | {"AuthMethod": "sso", "BindType": "node"}
+        )
         yield agents
 
 
@@ -66,8 +73,8 @@ def sign_in(url: str, name: str = "ada") -> httpx.URL:
     return httpx.URL(page.headers["Location"])
 
 
-def started(agent: GuardedAgent) -> str:
-    return str(agent.do(START, COMMON | {"RedirectURI": REDIRECT}, "")["AuthURL"])
+def started(agent: GuardedThread) -> str:
+    return str(agent.ok(START, "", COMMON | {"RedirectURI": REDIRECT})["AuthURL"])
 
 
 def callback_after(url: str, name: str = "ada") -> dict[str, Any]:
@@ -75,7 +82,7 @@ def callback_after(url: str, name: str = "ada") -> dict[str, Any]:
     return COMMON | {"State": query["state"], "Code": query["code"]}
 
 
-def test_the_command_logs_in(agents: list[GuardedAgent], tmp_path: Path) -> None:
+def test_the_command_logs_in(agents: list[GuardedThread], tmp_path: Path) -> None:
     client, opened, sink = agents[2], tmp_path / "opened", tmp_path / "token"
     words = "login -type=oidc -method=sso -meta=a=b -oidc-callback-listen-addr=localhost:0"
     browser = f"""sh -c 'echo "$0" > {opened}' %s"""
@@ -98,37 +105,37 @@ def test_the_command_logs_in(agents: list[GuardedAgent], tmp_path: Path) -> None
         finally:
             command.kill()
     assert (command.returncode, printed.split()[-1]) == (0, url)
-    token = client.do("GET /v1/acl/token/self", token=sink.read_text())
+    token = client.ok("GET /v1/acl/token/self", sink.read_text())
     assert token["NodeIdentities"][0]["NodeName"] == "ada"
     assert token["Description"] == 'token created via OIDC login: {"a":"b"}'
 
 
-def test_a_person_outside_the_group_gets_no_token(agents: list[GuardedAgent]) -> None:
-    assert agents[2].send(CALLBACK, callback_after(started(agents[2]), "bob"), "").status == 403
+def test_a_person_outside_the_group_gets_no_token(agents: list[GuardedThread]) -> None:
+    assert agents[2].send(CALLBACK, "", callback_after(started(agents[2]), "bob")).status == 403
 
 
-def test_a_stolen_code_is_useless_in_another_login(agents: list[GuardedAgent]) -> None:
+def test_a_stolen_code_is_useless_in_another_login(agents: list[GuardedThread]) -> None:
     victim, thief = [callback_after(started(agents[2]), name) for name in ("ada", "bob")]
-    reply = agents[2].send(CALLBACK, thief | {"Code": victim["Code"]}, "")
+    reply = agents[2].send(CALLBACK, "", thief | {"Code": victim["Code"]})
     assert reply.text.startswith("error redeeming the code")
 
 
-def test_a_login_outlasts_its_leader_and_cannot_be_repeated(agents: list[GuardedAgent]) -> None:
+def test_a_login_outlasts_its_leader_and_cannot_be_repeated(agents: list[GuardedThread]) -> None:
     first, second, client = agents
 
     def servers() -> list[Any]:
-        return list(first.do("GET /v1/operator/raft/configuration")["Servers"])
+        return list(first.ok("GET /v1/operator/raft/configuration")["Servers"])
 
     def leader() -> str:
         return next((each["ID"] for each in servers() if each["Leader"]), "")
 
     used, pending = [callback_after(started(client)) for _ in range(2)]
-    client.do(CALLBACK, used, "")
+    client.ok(CALLBACK, "", used)
     wait_until(lambda: [each["Voter"] for each in servers()] == [True, True], lambda: "two voters")
     former = leader()
-    first.do("POST /v1/operator/raft/transfer-leader")
+    first.ok("POST /v1/operator/raft/transfer-leader")
     wait_until(lambda: leader() not in ("", former), lambda: "another leader")
-    assert second.do(CALLBACK, pending, "")["AuthMethod"] == "sso"
+    assert second.ok(CALLBACK, "", pending)["AuthMethod"] == "sso"
     for repeated in (pending, used):  # refused by the leader that knows it, or by the provider
-        refusal = client.send(CALLBACK, repeated, "").text
+        refusal = client.send(CALLBACK, "", repeated).text
         assert refusal.startswith(("the OIDC state is unknown", "error redeeming the code"))

@@ -12,7 +12,8 @@ from registry.cli.main import main
 from registry.client import Client, Settings
 from registry.runtime.wall_clock import now_ms
 from registry.testing.process import wait_until
-from support.leaks.cluster import MASTER, guarded_cluster
+from support.guarded import ROOT
+from support.leaks.cluster import guarded_cluster
 
 
 @pytest.mark.slow
@@ -20,13 +21,11 @@ def test_a_client_agent_rolls_back_a_restored_prefix_with_a_secret(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     with guarded_cluster(tmp_path) as (_, _, agent):
-        client = Client(Settings(agent.address, token=MASTER))
+        client = Client(Settings(agent.address, token=ROOT))
 
         def kv(verb: str, *words: str) -> str:
             capfd.readouterr()
-            assert (
-                main(["kv", verb, f"-http-addr={agent.address}", f"-token={MASTER}", *words]) == 0
-            )
+            assert main(["kv", verb, f"-http-addr={agent.address}", f"-token={ROOT}", *words]) == 0
             return capfd.readouterr().out
 
         def write(value: str, reason: str) -> None:
@@ -34,7 +33,7 @@ def test_a_client_agent_rolls_back_a_restored_prefix_with_a_secret(
             kv("put", "-secret", "db/password", f"password {value}")
 
         write("1", "good")
-        good = agent.do("GET /v1/history/db/password")["Versions"][0]["Time"]
+        good = agent.ok("GET /v1/history/db/password")["Versions"][0]["Time"]
         wait_until(lambda: now_ms() > datetime.fromisoformat(good).timestamp() * 1000 + 1, "later")
         write("2", "bad")
         before = json.loads(kv("history", "-format=json", "db/"))
@@ -49,4 +48,4 @@ def test_a_client_agent_rolls_back_a_restored_prefix_with_a_secret(
 
         assert "Rolled back 2 keys" in kv("rollback", "db/", good)
         assert kv("get", "-recurse", "db/") == "db/password:password 1\ndb/pool:1\n"
-        assert agent.do("GET /v1/kv/db/password")[0]["Secret"]
+        assert agent.ok("GET /v1/kv/db/password")[0]["Secret"]

@@ -23,7 +23,7 @@ from registry.testing.process import free_ports
 from registry.values.metric_specs import MetricSpec
 from support.authorities import VERIFY, FileAuthority
 from support.client_packages import need
-from support.holders import ACL, MASTER, ROOT, new_holder
+from support.guarded import ACL, AS_ROOT, Guarded
 from support.waiting import until
 
 FOLDER = Path(__file__).resolve().parents[2] / "examples/deploy/monitoring"
@@ -83,7 +83,7 @@ async def secured(
         **VERIFY,
         "node_name": role,
         "ports": ports,
-        "acl": {**ACL, "tokens": {"master": MASTER, "agent": MASTER}},
+        "acl": ACL,
     }
     if server:
         config["start_join"] = [f"127.0.0.1:{server.node.config.ports.serf_lan}"]
@@ -94,7 +94,7 @@ async def secured(
     async with started as agent:
 
         async def can_write() -> bool:
-            return (await agent.http.put("/v1/kv/a", headers=ROOT, timeout=60)).is_success
+            return (await agent.http.put("/v1/kv/a", headers=AS_ROOT, timeout=60)).is_success
 
         await until(can_write, seconds=60)
         yield agent
@@ -168,7 +168,7 @@ async def test_all_queries_find_their_metrics_and_labels(tmp_path: Path) -> None
         secured(tmp_path, authority, None) as server,
         secured(tmp_path, authority, server) as client,
     ):
-        token = await new_holder(server, (folder / "policy.hcl").read_text())
+        token = await Guarded(server).issue((folder / "policy.hcl").read_text())
         (folder / "registry.token").write_text(f"{token.secret}\n")
         assert (await server.http.get("/v1/kv/a", headers=token.headers)).status_code == 403
         async with prometheus(folder, [server, client]) as api:

@@ -13,8 +13,9 @@ from pathlib import Path
 from random import Random
 
 from registry.testing.process import wait_until
+from support.guarded import GuardedThread
 from support.leaks.canaries import Site, fill, new_site, plant
-from support.leaks.cluster import GuardedAgent, guarded_cluster
+from support.leaks.cluster import guarded_cluster
 from support.leaks.operations import ROWS, AccessRow
 from support.leaks.oracle import NAMED, UNNAMED, OracleRule, parse_needs
 
@@ -25,7 +26,7 @@ LOGIN, SELF, LOGOUT = "POST /v1/acl/login", "GET /v1/acl/token/self", "POST /v1/
 def test_each_operation_needs_the_permissions_of_its_row(tmp_path: Path) -> None:
     with guarded_cluster(tmp_path) as (_, follower, _):
         errors = [f"no row for {each}" for each in operations_without_row(follower)]
-        random, token_with = Random(1), cache(follower.token_with)
+        random, token_with = Random(1), cache(lambda text: follower.issue(text).secret)
         site = planted(follower, random)
         walk_own_token(follower, site)
         wait_until(lambda: follower.send("GET /v1/status/ready").status == 200, "its vote")
@@ -36,8 +37,8 @@ def test_each_operation_needs_the_permissions_of_its_row(tmp_path: Path) -> None
     assert not errors, "\n".join(errors)
 
 
-def operations_without_row(agent: GuardedAgent) -> list[str]:
-    paths = agent.do("GET /v1/openapi.json")["paths"]
+def operations_without_row(agent: GuardedThread) -> list[str]:
+    paths = agent.ok("GET /v1/openapi.json")["paths"]
     operations = [f"{method.upper()} {path}" for path in paths for method in paths[path]]
     assert len(operations) > 150
     operations.sort(key=lambda each: each.count("{"))  # a row counts for its closest operation
@@ -49,33 +50,33 @@ def operations_without_row(agent: GuardedAgent) -> list[str]:
     return sorted({*operations} - covered)
 
 
-def planted(agent: GuardedAgent, random: Random) -> Site:
-    index = agent.do("GET /v1/agent/self")["Stats"]["raft"]["applied_index"]
+def planted(agent: GuardedThread, random: Random) -> Site:
+    index = agent.ok("GET /v1/agent/self")["Stats"]["raft"]["applied_index"]
     site = plant(new_site(random, f"s{index}-"), [agent])
     return {**site, "agent": agent.name, "index": index}
 
 
-def walk_own_token(agent: GuardedAgent, site: Site) -> None:
+def walk_own_token(agent: GuardedThread, site: Site) -> None:
     login = {"AuthMethod": site["method"], "BearerToken": site["jwt"]}
-    assert agent.send(LOGIN, {**login, "BearerToken": site["jwt"][:-8]}, "").status in (403, 500)
-    token = agent.do(LOGIN, login, "")["SecretID"]
+    assert agent.send(LOGIN, "", {**login, "BearerToken": site["jwt"][:-8]}).status in (403, 500)
+    token = agent.ok(LOGIN, "", login)["SecretID"]
     tokens = ("", site["token"], token)
-    assert [agent.send(SELF, "", each).status for each in tokens] == [403, 200, 200]
-    assert [agent.send(LOGOUT, "", each).status for each in tokens] == [403, 403, 200]
+    assert [agent.send(SELF, each, "").status for each in tokens] == [403, 200, 200]
+    assert [agent.send(LOGOUT, each, "").status for each in tokens] == [403, 403, 200]
 
 
 def walk(
-    row: AccessRow, agent: GuardedAgent, site: Site, token_with: Callable[[str], str]
+    row: AccessRow, agent: GuardedThread, site: Site, token_with: Callable[[str], str]
 ) -> Iterator[str]:
     line, body, shows = (fill(each, site) for each in (row.line, row.body, row.shows))
     needs = parse_needs(fill(row.needs, site))
     weak = {"no token": "", **{f"no {need}": token_with(all_except(*need)) for need in needs}}
     for name, token in weak.items():
-        reply = agent.send(line, body, token)
+        reply = agent.send(line, token, body)
         expected = row.refused if needs else (row.allowed,)
         if shows in reply.text if shows else reply.status not in expected:
             yield f"{row.line} {row.body} with {name}: {reply.status} {reply.text[:200]!r}"
-    reply = agent.send(line, body, token_with("\n".join(only(*need) for need in needs)))
+    reply = agent.send(line, token_with("\n".join(only(*need) for need in needs)), body)
     if reply.status != row.allowed or shows not in reply.text:
         yield f"{row.line} {row.body} with its rights: {reply.status} {reply.text[:200]!r}"
 

@@ -11,43 +11,42 @@ import pytest
 from registry.cli.main import main
 from registry.testing.command_line import Outcome
 from registry.testing.process import wait_until
-from support.guarded import rules
-from support.leaks.cluster import MASTER, GuardedAgent, guarded_agent
+from support.guarded import ROOT, GuardedThread, guarded_thread, rules
 
 FILTERED, MAYBE = "x-consul-results-filtered-by-acls", "x-registry-results-may-be-filtered"
 
-Agents = dict[str, GuardedAgent]
+Agents = dict[str, GuardedThread]
 
 
 @pytest.fixture(scope="module")
 def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
     root = tmp_path_factory.mktemp("filtered")
-    with guarded_agent(root, "server", "-server", "-bootstrap") as server:
-        join = f"-retry-join=127.0.0.1:{server.do('GET /v1/agent/self')['Member']['Port']}"
-        with guarded_agent(root, "client", join) as client:
+    with guarded_thread(root, "server", "-server", "-bootstrap") as server:
+        join = f"-retry-join=127.0.0.1:{server.ok('GET /v1/agent/self')['Member']['Port']}"
+        with guarded_thread(root, "client", join) as client:
             for key in ("app/a", "app/hidden/b", "open/c"):
-                server.do(f"PUT /v1/kv/{key}", "1")
+                server.ok(f"PUT /v1/kv/{key}", body="1")
             for agent in (server, client):
                 for name in ("web", "db"):
                     check = {"TTL": "1h", "Status": "passing"}
-                    agent.do("PUT /v1/agent/service/register", {"Name": name, "Check": check})
-                agent.do("PUT /v1/agent/check/register", {"Name": "disk", **check})
-                agent.do("PUT /v1/event/fire/deploy")
-            server.do("PUT /v1/session/create")
-            server.do("POST /v1/query", {"Name": "q", "Service": {"Service": "web"}})
-            server.do("PUT /v1/config", {"Kind": "service-defaults", "Name": "db"})
-            wait_until(lambda: len(server.do("GET /v1/health/service/web")) == 2, lambda: "web")
+                    agent.ok("PUT /v1/agent/service/register", body={"Name": name, "Check": check})
+                agent.ok("PUT /v1/agent/check/register", body={"Name": "disk", **check})
+                agent.ok("PUT /v1/event/fire/deploy")
+            server.ok("PUT /v1/session/create")
+            server.ok("POST /v1/query", body={"Name": "q", "Service": {"Service": "web"}})
+            server.ok("PUT /v1/config", body={"Kind": "service-defaults", "Name": "db"})
+            wait_until(lambda: len(server.ok("GET /v1/health/service/web")) == 2, lambda: "web")
             yield {"server": server, "client": client}
 
 
 @pytest.fixture(scope="module")
 def weak(agents: Agents) -> str:
     text = rules(key="app/:read app/hidden/:deny open/:read", service="web:read")
-    return agents["server"].token_with(text)
+    return agents["server"].issue(text).secret
 
 
-def told(agent: GuardedAgent, line: str, token: str, body: object = None) -> list[str]:
-    reply = agent.send(line, body, token)
+def told(agent: GuardedThread, line: str, token: str, body: object = None) -> list[str]:
+    reply = agent.send(line, token, body)
     assert reply.status in (200, 404, 503), reply
     return [name for name in (FILTERED, MAYBE) if reply.headers.get(name) == "true"]
 
@@ -88,7 +87,7 @@ def test_a_filtered_response_says_so(agents: Agents, weak: str, path: str) -> No
     for agent in agents.values():
         for _ in range(3):  # the third answer may come from the response cache
             assert told(agent, line, weak) == [FILTERED]
-            assert told(agent, line, MASTER) == []
+            assert told(agent, line, ROOT) == []
             if not path.startswith("agent/health"):  # it refuses
                 assert told(agent, line, "") == told(agent, line, "anonymous") == [MAYBE]
 
@@ -116,13 +115,13 @@ def test_a_transaction_that_reads_says_so(agents: Agents, weak: str) -> None:
 
 def test_the_first_hidden_key_changes_cached_and_blocking_responses(agents: Agents) -> None:
     server, line = agents["server"], "GET /v1/kv/late/?recurse"
-    token = server.token_with(rules(key="late/:read late/hidden:deny"))
-    server.do("PUT /v1/kv/late/a", "1")
+    token = server.token(key="late/:read late/hidden:deny")
+    server.ok("PUT /v1/kv/late/a", body="1")
     assert told(server, line, token) == told(server, line, token) == []
     blocking = f"{line}&index={server.send(line).headers['x-consul-index']}"
     with ThreadPoolExecutor() as pool:
         woken = [pool.submit(told, agent, blocking, token) for agent in agents.values()]
-        server.do("PUT /v1/kv/late/hidden", "1")
+        server.ok("PUT /v1/kv/late/hidden", body="1")
     assert [each.result() for each in woken] == [[FILTERED]] * 2
     assert told(server, line, token) == [FILTERED]
 
@@ -146,7 +145,7 @@ def test_an_incomplete_export_fails(run: Callable[..., Outcome], weak: str, pref
 
 
 def test_an_export_of_what_is_readable(run: Callable[..., Outcome], weak: str) -> None:
-    assert run("kv export", weak, "open") == (0, run("kv export", MASTER, "open").out, "")
+    assert run("kv export", weak, "open") == (0, run("kv export", ROOT, "open").out, "")
     status, out, err = run("kv export -partial", weak, "app/")
     assert (status, [each["key"] for each in json.loads(out)]) == (0, ["app/a"])
     assert err.startswith("Warning! ACLs hide")
@@ -158,13 +157,13 @@ def test_an_export_of_what_is_readable(run: Callable[..., Outcome], weak: str) -
 def test_a_command_warns(run: Callable[..., Outcome], weak: str, command: str) -> None:
     assert run(command, weak).err.count("Warning! ACLs hide") == 1
     assert run(command, "").err.count("Warning! ACLs may hide") == 1
-    assert run(command, MASTER).err == ""
+    assert run(command, ROOT).err == ""
 
 
 def test_an_import_with_one_denied_key_writes_nothing(
     run: Callable[..., Outcome], agents: Agents
 ) -> None:
-    token = agents["server"].token_with(rules(key="new/:write new/z:read"))
+    token = agents["server"].token(key="new/:write new/z:read")
     keys = [*(f"new/{number}" for number in range(150)), "new/z"]
     done = run("kv import", token, json.dumps([{"key": key} for key in keys]))
     assert (done.status, done.out) == (1, "")
@@ -173,10 +172,10 @@ def test_an_import_with_one_denied_key_writes_nothing(
 
 
 def test_usage_needs_operator_read_and_counts_everything(agents: Agents, weak: str) -> None:
-    line, token = "GET /v1/operator/usage", agents["server"].token_with('operator = "read"')
+    line, token = "GET /v1/operator/usage", agents["server"].issue('operator = "read"').secret
     for agent in agents.values():
-        assert [agent.send(line, None, each).status for each in ("", weak)] == [403, 403]
+        assert [agent.send(line, each).status for each in ("", weak)] == [403, 403]
         assert told(agent, line, token) == []
-        (usage,) = json.loads(agent.send(line, None, token).text)["Usage"].values()
+        (usage,) = json.loads(agent.send(line, token).text)["Usage"].values()
         assert usage["Nodes"] == 2
         assert usage["Services"] >= 2

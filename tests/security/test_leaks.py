@@ -19,8 +19,9 @@ from registry.state.key_listings import KvKeys
 from registry.state.kv import KvGet, KvSet
 from registry.testing.process import wait_until
 from support.campaign import size
+from support.guarded import ROOT
 from support.leaks.canaries import SHOWN_BY, fill
-from support.leaks.cluster import MASTER, guarded_cluster
+from support.leaks.cluster import guarded_cluster
 from support.leaks.search import ALL_ROWS, LeakSearch, canaries_in
 from support.seeds import seed_from
 
@@ -67,15 +68,15 @@ def test_a_name_that_starts_in_the_own_prefix_reaches_nothing_else(
 ) -> None:
     agent, site = search.agents[0], search.sites[0][0]
     kinds = ("key", "service", "node", "session", "query", "event")
-    token = agent.token_with(
+    token = agent.issue(
         "\n".join(f'{each}_prefix "own" {{ policy = "write" }}' for each in kinds)
-    )
+    ).secret
     before, names = search.state(), "|".join(SHOWN_BY)
     for row in ALL_ROWS:
         line, found = re.subn(rf"(?<=[/:=])(?=<({names})>)", detour, row.line, count=1)
         # These would create objects in the own prefix.
         if found and not line.startswith(("PUT /v1/kv/", "PUT /v1/event/")):
-            reply = agent.send(fill(line, site), fill(row.body, site), token)
+            reply = agent.send(fill(line, site), token, fill(row.body, site))
             sent = canaries_in(fill([line, row.body], site))
             assert reply.status != 301 or not row.writes, line
             assert canaries_in(reply.text) <= sent, line
@@ -88,16 +89,16 @@ def _is_last_handler(search: LeakSearch) -> bool:
 
 def test_the_live_log_hides_names_from_a_weak_token(search: LeakSearch) -> None:
     agent, key = search.agents[0], search.sites[0][0]["key"]
-    for token in (agent.token_with('agent_prefix "" { policy = "read" }'), MASTER):
+    for token in (agent.issue('agent_prefix "" { policy = "read" }').secret, ROOT):
         with closing(HTTPConnection(agent.address, timeout=30)) as connection:
             connection.request("GET", f"/v1/agent/monitor?loglevel=debug&token={token}")
             with connection.getresponse() as log:
                 wait_until(lambda: not _is_last_handler(search), lambda: "the live log")
                 for _ in range(2):  # a request may be logged after its response
-                    agent.do(f"GET /v1/kv/{key}")
+                    agent.ok(f"GET /v1/kv/{key}")
                 logging.getLogger("registry.test").info("the end")
                 text = b"".join(takewhile(lambda line: b"the end" not in line, log)).decode()
-        assert ("Request finished" in text, key in text) == (True, token == MASTER)
+        assert ("Request finished" in text, key in text) == (True, token == ROOT)
         wait_until(lambda: _is_last_handler(search), lambda: "its end")
 
 

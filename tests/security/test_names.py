@@ -16,7 +16,7 @@ from registry.client import Client, key_path
 from registry.testing.agent_thread import agent_thread
 from registry.testing.plain_http import plain_client
 from registry.testing.process import wait_until
-from support.closed_agent import ROOT, closed_agent
+from support.guarded import guarded_agent
 from support.hostile_names import HOSTILE_NAMES
 
 each_name = pytest.mark.parametrize("name", HOSTILE_NAMES)
@@ -248,15 +248,15 @@ def test_agent_and_catalog_agree_that_the_case_of_an_id_does_not_matter(client: 
 
 
 async def test_another_spelling_does_not_take_over_a_foreign_id() -> None:
-    async with closed_agent({}, {"agent": ROOT}) as agent:
-        token = await agent.grant("service:mine:write")
+    async with guarded_agent() as agent:
+        token = await agent.token(service="=mine:write")
         register = "PUT /v1/agent/service/register"
         theirs = {"ID": "db", "Name": "db", "Check": {"CheckID": "up", "TTL": "1h"}}
-        assert (await agent.ask(ROOT, register, theirs)).status_code == 200
+        assert (await agent.send(register, body=theirs)).status_code == 200
         for more in ({"ID": "DB"}, {"Check": {"CheckID": "UP", "TTL": "1h"}}):
-            assert (await agent.ask(token, register, {"Name": "mine", **more})).status_code == 403
+            assert (await agent.send(register, token, {"Name": "mine", **more})).status_code == 403
         for path in ("service/deregister/DB", "check/deregister/UP", "check/pass/UP"):
-            assert await agent.status(token, f"PUT /v1/agent/{path}") == 403
+            assert await agent.status(f"PUT /v1/agent/{path}", token) == 403
 
 
 def test_an_empty_name_does_not_select_the_whole_node(client: Client) -> None:

@@ -16,7 +16,7 @@ from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
 from support.acting_plugin import EVERYTHING, ActingPlugin
-from support.closed_agent import ROOT, ClosedAgent
+from support.guarded import ROOT, Guarded, rules
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ class Agents:
 
     async def start(
         self, name: str, plugin: ActingPlugin, *arguments: str, http: bool = True, **tokens: str
-    ) -> tuple[ClosedAgent, Api]:
+    ) -> tuple[Guarded, Api]:
         ports = dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))
         config: dict[str, Any] = {
             "node_name": name,
@@ -47,9 +47,9 @@ class Agents:
         starting = agent_in_process(
             {"mine": plugin}, config=config, arguments=arguments, data_dir=self._root / name
         )
-        return ClosedAgent(await self._stack.enter_async_context(starting)), await plugin.api()
+        return Guarded(await self._stack.enter_async_context(starting)), await plugin.api()
 
-    async def leader(self) -> tuple[ClosedAgent, Api]:
+    async def leader(self) -> tuple[Guarded, Api]:
         plugin = ActingPlugin(*EVERYTHING)
         agent, api = await self.start("s1", plugin, "-server", "-bootstrap", master=ROOT)
         await agent.until("/v1/catalog/nodes")
@@ -70,18 +70,18 @@ async def test_a_follower_needs_no_token_and_its_own_cannot_be_forged(tmp_path: 
         path.write_bytes(b"".join([part async for part in api.snapshots.save()]))
         assert (await api.snapshots.verify(path)).index > 0
 
-        peers = (await leader.root(f"GET {CONFIGURATION}"))["Servers"]
+        peers = (await leader.ok(f"GET {CONFIGURATION}"))["Servers"]
         for server_id in (*(each["ID"] for each in peers), "unknown", ""):
             for agent in (leader, follower):
                 for request in ("GET /v1/kv/a", "PUT /v1/kv/a", "GET /v1/snapshot"):
-                    assert await agent.status(f"server:{server_id}:{'0' * 64}", request) == 403
+                    assert await agent.status(request, f"server:{server_id}:{'0' * 64}") == 403
         assert await api.kv.put("b", b"3")
 
         # The former leader now needs the confirmation, and a waiting watch moves with the lead.
         await leader.until(CONFIGURATION, lambda found: all(s["Voter"] for s in found["Servers"]))
         async with asyncio.TaskGroup() as group:
             waiting = group.create_task(anext(changes))
-            await leader.root("POST /v1/operator/raft/transfer-leader")
+            await leader.ok("POST /v1/operator/raft/transfer-leader")
             assert await at_leader.kv.delete("a")
         assert waiting.result() is None
 
@@ -90,7 +90,7 @@ async def test_the_authority_of_a_server_ends_with_its_datacenter(tmp_path: Path
     async with AsyncExitStack() as stack:
         agents = Agents(stack, tmp_path)
         primary, at_primary = await agents.leader()
-        wan = (await primary.root("GET /v1/agent/self"))["DebugConfig"]["SerfPortWAN"]
+        wan = (await primary.ok("GET /v1/agent/self"))["DebugConfig"]["SerfPortWAN"]
         arguments = "-server", "-bootstrap", "-datacenter=dc2", f"-retry-join-wan=127.0.0.1:{wan}"
         plugin = ActingPlugin(*EVERYTHING)
         _, api = await Agents(stack, tmp_path).start("t1", plugin, *arguments, replication=ROOT)
@@ -111,11 +111,15 @@ async def test_a_client_agent_has_the_declared_permissions_that_its_token_has(
         agents = Agents(stack, tmp_path)
         leader, at_leader = await agents.leader()
         token = str(uuid.uuid4())
-        await leader.grant("key:both:write", "key:granted:write", secret=token)
-        rules = Rule("key", "write", "both"), Rule("key", "write", "declared"), Rule("acl", "write")
+        await leader.issue(rules(key="=both:write =granted:write"), SecretID=token)
+        declared = (
+            Rule("key", "write", "both"),
+            Rule("key", "write", "declared"),
+            Rule("acl", "write"),
+        )
         # The setting is `acl.tokens.plugins`.
         _, api = await agents.start(
-            "c1", ActingPlugin(*rules), http=False, agent=ROOT, plugins=token
+            "c1", ActingPlugin(*declared), http=False, agent=ROOT, plugins=token
         )
         changes = api.kv.list("").watch()
         assert await anext(changes) == []
@@ -140,16 +144,16 @@ async def test_the_store_needs_a_permission_only_on_a_client_agent(tmp_path: Pat
         leader, _ = await agents.start("s1", on_server, "-server", "-bootstrap", master=ROOT)
         await leader.until("/v1/catalog/nodes")
         assert await (await on_server.context()).store.put("a", b"1")
-        token = await leader.grant("key_prefix:_plugins/other/:write", "operator:write")
+        token = await leader.token(key="_plugins/other/:write", operator="write")
         await agents.start("c1", on_client, agent=ROOT, plugins=token)
         store = (await on_client.context()).store
         with pytest.raises(PermissionDenied):
             await anext(store.list().watch())  # it waits until the agent has joined
         with pytest.raises(PermissionDenied):
             await store.get("a")
-        await leader.change(token, "key_prefix:_plugins/mine/:read")
+        await leader.change(token, key="_plugins/mine/:read")
         assert [each.value for each in await store.list()] == [b"1"]
         with pytest.raises(PermissionDenied):
             await store.delete("a")
-        await leader.change(token, "key_prefix:_plugins/mine/:write")
+        await leader.change(token, key="_plugins/mine/:write")
         assert await store.delete("a")

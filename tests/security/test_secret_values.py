@@ -30,15 +30,8 @@ from registry.server.reading import long_reads
 from registry.server.secrets.encryption import Encryptor
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
-from support.leaks.cluster import (
-    ACL,
-    MASTER,
-    GuardedAgent,
-    guarded_agent,
-    guarded_cluster,
-    new_key,
-    write_keys,
-)
+from support.guarded import ACL, ROOT, GuardedThread, guarded_thread
+from support.leaks.cluster import guarded_cluster, new_key, write_keys
 
 TEXT = os.urandom(12).hex()  # random, so that compression cannot hide it in a file
 ENCODED = b64encode(TEXT.encode()).decode()
@@ -69,7 +62,7 @@ class CarelessPlugin:
 
 class World(NamedTuple):
     root: Path
-    agents: list[GuardedAgent]
+    agents: list[GuardedThread]
     plugin: CarelessPlugin
     writer: str  # a token that writes all keys, without read-secret
     reader: str  # a token that reads all keys, with read-secret
@@ -79,18 +72,18 @@ class World(NamedTuple):
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     root, plugin = tmp_path_factory.mktemp("secrets"), CarelessPlugin()
     with guarded_cluster(root, {"careless": plugin}) as agents:
-        writer = agents[0].token_with('key_prefix "" { policy = "write" }')
-        reader = agents[0].token_with('key_prefix "" {\npolicy = "read"\nsecrets = "read"\n}')
+        writer = agents[0].issue('key_prefix "" { policy = "write" }').secret
+        reader = agents[0].issue('key_prefix "" {\npolicy = "read"\nsecrets = "read"\n}').secret
         yield World(root, agents, plugin, writer, reader)
 
 
 @pytest.fixture
-def agent(world: World) -> GuardedAgent:
+def agent(world: World) -> GuardedThread:
     return world.agents[1]
 
 
-def shown(agent: GuardedAgent, key: str, token: str = MASTER) -> tuple[str | None, bool]:
-    entry = agent.do(f"GET /v1/kv/{key}", token=token)[0]
+def shown(agent: GuardedThread, key: str, token: str = ROOT) -> tuple[str | None, bool]:
+    entry = agent.ok(f"GET /v1/kv/{key}", token)[0]
     return entry["Value"], entry.get("Secret", False)
 
 
@@ -105,50 +98,55 @@ def files(directory: Path) -> bytes:
 def test_only_read_secret_shows_the_value(world: World) -> None:
     for agent in world.agents:
         key = f"shown/{agent.name}"
-        agent.do(f"PUT /v1/kv/{key}?secret", TEXT, world.writer)
+        agent.ok(f"PUT /v1/kv/{key}?secret", world.writer, TEXT)
         for token, value in ((world.writer, None), (world.reader, ENCODED)):
             for form in ("", "?recurse", "?consistent"):
                 assert shown(agent, key + form, token) == (value, True)
-            found = agent.do("PUT /v1/txn", [op("get", key), op("get-tree", key)], token)
+            found = agent.ok("PUT /v1/txn", token, [op("get", key), op("get-tree", key)])
             assert [each["KV"]["Value"] for each in found["Results"]] == [value, value]
-        for token, value in ((world.writer, None), (MASTER, ENCODED)):
-            found = agent.do(
-                "PUT /v1/txn", [op("delete", "none"), op("get", key, Value="YQ==")], token
+        for token, value in ((world.writer, None), (ROOT, ENCODED)):
+            found = agent.ok(
+                "PUT /v1/txn", token, [op("delete", "none"), op("get", key, Value="YQ==")]
             )
             assert found["Results"][0]["KV"]["Value"] == value
-        assert agent.send(f"GET /v1/kv/{key}?raw", token=world.reader).text == TEXT
-        assert agent.send(f"GET /v1/kv/{key}?raw", token=world.writer).status == 403
+        assert agent.send(f"GET /v1/kv/{key}?raw", world.reader).text == TEXT
+        assert agent.send(f"GET /v1/kv/{key}?raw", world.writer).status == 403
 
 
 def test_secrets_in_a_long_listing(
-    world: World, agent: GuardedAgent, monkeypatch: pytest.MonkeyPatch
+    world: World, agent: GuardedThread, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(long_reads, "FIRST_SLICE_S", 0)
-    agent.do(
-        "PUT /v1/txn", [op("set", f"long/{n:02}", Value=ENCODED, Secret=n > 9) for n in range(64)]
+    agent.ok(
+        "PUT /v1/txn",
+        body=[op("set", f"long/{n:02}", Value=ENCODED, Secret=n > 9) for n in range(64)],
     )
     for token, value in ((world.writer, None), (world.reader, ENCODED)):
-        entries = agent.do("GET /v1/kv/long/?recurse", token=token)
+        entries = agent.ok("GET /v1/kv/long/?recurse", token)
         assert [each["Value"] for each in entries] == [ENCODED] * 10 + [value] * 54
-    agent.do("DELETE /v1/kv/long/?recurse")
+    agent.ok("DELETE /v1/kv/long/?recurse")
 
 
-def test_a_cached_list_does_not_keep_plain_text(world: World, agent: GuardedAgent) -> None:
-    agent.do("PUT /v1/txn", [op("set", f"kept/{n}", Value=ENCODED, Secret=n > 0) for n in range(2)])
+def test_a_cached_list_does_not_keep_plain_text(world: World, agent: GuardedThread) -> None:
+    agent.ok(
+        "PUT /v1/txn", body=[op("set", f"kept/{n}", Value=ENCODED, Secret=n > 0) for n in range(2)]
+    )
     for token, value in ((world.reader, ENCODED), (world.writer, None), (world.reader, ENCODED)):
-        entries = agent.do("GET /v1/kv/kept/?recurse", token=token)
+        entries = agent.ok("GET /v1/kv/kept/?recurse", token)
         assert [each["Value"] for each in entries] == [ENCODED, value]
-    agent.do("DELETE /v1/kv/kept/?recurse")
+    agent.ok("DELETE /v1/kv/kept/?recurse")
 
 
-def test_no_file_and_no_snapshot_has_the_plain_text(world: World, agent: GuardedAgent) -> None:
+def test_no_file_and_no_snapshot_has_the_plain_text(world: World, agent: GuardedThread) -> None:
     secret, plain = os.urandom(12).hex(), os.urandom(12).hex()
     value = b64encode(secret.encode()).decode()
-    session = agent.do("PUT /v1/session/create")["ID"]
+    session = agent.ok("PUT /v1/session/create")["ID"]
     for target in ("a?secret", "a", "b?secret&cas=0", f"c?secret&acquire={session}", "vault/d"):
-        assert agent.do(f"PUT /v1/kv/{target}", secret)
-    agent.do("PUT /v1/txn", [op("set", "e", Value=value, Secret=True), op("set", "e", Value=value)])
-    agent.do("PUT /v1/kv/plain", plain)
+        assert agent.ok(f"PUT /v1/kv/{target}", body=secret)
+    agent.ok(
+        "PUT /v1/txn", body=[op("set", "e", Value=value, Secret=True), op("set", "e", Value=value)]
+    )
+    agent.ok("PUT /v1/kv/plain", body=plain)
     assert {shown(agent, key) for key in ("a", "b", "c", "vault/d", "e")} == {(value, True)}
     stored = files(world.root)
     snapshot = gzip.decompress(agent.send("GET /v1/snapshot").text.encode("latin-1"))
@@ -156,9 +154,11 @@ def test_no_file_and_no_snapshot_has_the_plain_text(world: World, agent: Guarded
         assert [each.encode() in content for each in (plain, secret, value)] == [True, False, False]
 
 
-def test_writing_back_a_hidden_value_does_not_destroy_it(world: World, agent: GuardedAgent) -> None:
-    agent.do("PUT /v1/kv/kept?secret", TEXT)
-    index = agent.do("GET /v1/kv/kept")[0]["ModifyIndex"]
+def test_writing_back_a_hidden_value_does_not_destroy_it(
+    world: World, agent: GuardedThread
+) -> None:
+    agent.ok("PUT /v1/kv/kept?secret", body=TEXT)
+    index = agent.ok("GET /v1/kv/kept")[0]["ModifyIndex"]
     for line, body, status in (
         ("kv/kept", "", 409),
         ("kv/kept?secret", "", 400),
@@ -166,22 +166,22 @@ def test_writing_back_a_hidden_value_does_not_destroy_it(world: World, agent: Gu
         ("txn", [op("set", "kept", Value=None)], 409),
         ("txn", [op("set", "kept", Value=None, Secret=True)], 400),
     ):
-        reply = agent.send(f"PUT /v1/{line}", body, world.writer)
+        reply = agent.send(f"PUT /v1/{line}", world.writer, body)
         assert (reply.status, "secret" in reply.text) == (status, True)
-    assert not agent.do("PUT /v1/kv/kept?secret&cas=1", "stale", world.writer)
-    session = agent.do("PUT /v1/session/create")["ID"]
+    assert not agent.ok("PUT /v1/kv/kept?secret&cas=1", world.writer, "stale")
+    session = agent.ok("PUT /v1/session/create")["ID"]
     for verb in ("acquire", "release", "acquire"):
-        assert agent.do(f"PUT /v1/kv/kept?{verb}={session}", "", world.writer)
-    agent.do(f"PUT /v1/session/destroy/{session}")
+        assert agent.ok(f"PUT /v1/kv/kept?{verb}={session}", world.writer, "")
+    agent.ok(f"PUT /v1/session/destroy/{session}")
     assert shown(agent, "kept") == (ENCODED, True)
 
 
 def test_streams_search_sinks_and_history_hide_it_from_all(
-    world: World, agent: GuardedAgent
+    world: World, agent: GuardedThread
 ) -> None:
-    agent.do("PUT /v1/kv/hidden", TEXT)
-    index = agent.do("GET /v1/kv/hidden")[0]["ModifyIndex"]
-    agent.do("PUT /v1/kv/hidden?secret", TEXT)
+    agent.ok("PUT /v1/kv/hidden", body=TEXT)
+    index = agent.ok("GET /v1/kv/hidden")[0]["ModifyIndex"]
+    agent.ok("PUT /v1/kv/hidden?secret", body=TEXT)
     wait_until(lambda: "Secret" in world.plugin.changes.get("hidden", ()), lambda: "the change")
     assert world.plugin.changes["hidden"]["Value"] is None
     for path in ("stream?topic=key:hidden", "stream?topic=prefix:hidden", "history/hidden"):
@@ -192,24 +192,24 @@ def test_streams_search_sinks_and_history_hide_it_from_all(
     assert shown(agent, "hidden") == (ENCODED, True)
 
 
-def test_appconfig_needs_read_secret(world: World, agent: GuardedAgent) -> None:
-    agent.do("PUT /v1/kv/config/shop/default/password?secret", "a${b}$${")
-    assert agent.do("GET /v1/appconfig/shop", token=world.reader) == {"password": "a${b}$${"}
-    reply = agent.send("GET /v1/appconfig/shop", token=world.writer)
+def test_appconfig_needs_read_secret(world: World, agent: GuardedThread) -> None:
+    agent.ok("PUT /v1/kv/config/shop/default/password?secret", body="a${b}$${")
+    assert agent.ok("GET /v1/appconfig/shop", world.reader) == {"password": "a${b}$${"}
+    reply = agent.send("GET /v1/appconfig/shop", world.writer)
     assert (reply.status, "lacks read-secret" in reply.text) == (403, True)
 
 
 @pytest.mark.parametrize(("key", "status"), [("refused", 400), ("fails", 403)])
 def test_validators_cannot_quote_it(
-    agent: GuardedAgent, caplog: pytest.LogCaptureFixture, key: str, status: int
+    agent: GuardedThread, caplog: pytest.LogCaptureFixture, key: str, status: int
 ) -> None:
-    reply = agent.send(f"PUT /v1/kv/vault/bad/{key}", TEXT)
+    reply = agent.send(f"PUT /v1/kv/vault/bad/{key}", body=TEXT)
     assert reply.status == status
     assert TEXT not in reply.text + caplog.text + agent.send("GET /v1/agent/plugins").text
 
 
 def test_export_and_import(
-    world: World, agent: GuardedAgent, capfd: pytest.CaptureFixture[str]
+    world: World, agent: GuardedThread, capfd: pytest.CaptureFixture[str]
 ) -> None:
     def kv(token: str, verb: str, *words: str) -> tuple[int, str]:
         status = main(["kv", verb, f"-http-addr={agent.address}", f"-token={token}", *words])
@@ -217,7 +217,7 @@ def test_export_and_import(
 
     kv(world.writer, "put", "-secret", "cli/a", TEXT)
     assert kv(world.writer, "get", "cli/a") == kv(world.writer, "export", "-secrets") == (1, "")
-    _, without = kv(MASTER, "export", "cli/")
+    _, without = kv(ROOT, "export", "cli/")
     assert json.loads(without) == [{"key": "cli/a", "flags": 0, "value": None, "secret": True}]
     assert kv(world.writer, "import", without) == (0, "")
     assert kv(world.reader, "get", "cli/a") == (0, f"{TEXT}\n")
@@ -232,28 +232,28 @@ def test_export_and_import(
 @pytest.mark.slow
 def test_rotation_and_a_missing_key(tmp_path: Path) -> None:
     old, new, path = new_key(), new_key(), tmp_path / "keys"
-    with guarded_agent(
+    with guarded_thread(
         tmp_path, "a", *SERVER, secrets={"key_file": write_keys(path, old)}
     ) as agent:
-        agent.do("PUT /v1/kv/old?secret", TEXT)
+        agent.ok("PUT /v1/kv/old?secret", body=TEXT)
         write_keys(path, new, old)
-        agent.do("PUT /v1/agent/reload")
-        agent.do("PUT /v1/kv/new?secret", TEXT)
+        agent.ok("PUT /v1/agent/reload")
+        agent.ok("PUT /v1/kv/new?secret", body=TEXT)
         assert shown(agent, "old") == (ENCODED, True)
         write_keys(path, new)
-        agent.do("PUT /v1/agent/reload")
+        agent.ok("PUT /v1/agent/reload")
         assert shown(agent, "new") == (ENCODED, True)
         assert "lacks the key whose SHA-256" in agent.send("GET /v1/kv/old").text
-    with guarded_agent(tmp_path, "a", *SERVER) as agent:
+    with guarded_thread(tmp_path, "a", *SERVER) as agent:
         for method in ("GET", "PUT"):
-            assert "set secrets.key_file" in agent.send(f"{method} /v1/kv/new", "a").text
-    with guarded_agent(tmp_path, "a", *SERVER, acl={}) as agent:
+            assert "set secrets.key_file" in agent.send(f"{method} /v1/kv/new", body="a").text
+    with guarded_thread(tmp_path, "a", *SERVER, acl={}) as agent:
         assert shown(agent, "new") == (None, True)
-        assert agent.send("PUT /v1/kv/new", "a").status == 409
-        assert "set acl.enabled" in agent.send("PUT /v1/kv/b?secret", TEXT).text
+        assert agent.send("PUT /v1/kv/new", body="a").status == 409
+        assert "set acl.enabled" in agent.send("PUT /v1/kv/b?secret", body=TEXT).text
         assert (
             "set acl.enabled"
-            in agent.send("PUT /v1/txn", [op("set", "b", Value=ENCODED, Secret=True)]).text
+            in agent.send("PUT /v1/txn", body=[op("set", "b", Value=ENCODED, Secret=True)]).text
         )
     assert TEXT.encode() not in files(tmp_path)
 
@@ -280,13 +280,13 @@ class SlowKeys:
 
 def test_registry_key_services_and_a_plain_write_at_the_same_time(tmp_path: Path) -> None:
     keys = SlowKeys()
-    running = guarded_agent(
+    running = guarded_thread(
         tmp_path, "a", *SERVER, plugins={"keys": keys}, secrets={"key_service": "slow"}
     )
     with running as agent, ThreadPoolExecutor() as pool:
-        first = pool.submit(agent.do, "PUT /v1/kv/a?secret", "first")
+        first = pool.submit(agent.ok, "PUT /v1/kv/a?secret", body="first")
         assert keys.asked.wait(30)
-        agent.do("PUT /v1/kv/a?flags=1", TEXT)
+        agent.ok("PUT /v1/kv/a?flags=1", body=TEXT)
         assert first.result()
         assert shown(agent, "a") == (ENCODED, True)
         assert TEXT.encode() not in files(tmp_path)
@@ -295,8 +295,8 @@ def test_registry_key_services_and_a_plain_write_at_the_same_time(tmp_path: Path
 def test_neither_default_allow_nor_observing_shows_it(tmp_path: Path) -> None:
     acl = {**ACL, "default_policy": "allow", "mode": "observe"}
     secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
-    with guarded_agent(tmp_path, "a", *SERVER, acl=acl, secrets=secrets) as agent:
-        agent.do("PUT /v1/kv/a?secret", TEXT, "")
+    with guarded_thread(tmp_path, "a", *SERVER, acl=acl, secrets=secrets) as agent:
+        agent.ok("PUT /v1/kv/a?secret", "", TEXT)
         assert shown(agent, "a", "") == (None, True)
 
 

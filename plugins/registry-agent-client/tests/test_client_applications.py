@@ -21,10 +21,9 @@ from registry_agent_client import ConfigRejected, Registry, SyncRegistry, Unavai
 
 from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster
-from registry.testing.agent_thread import agent_thread
 from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
-from support.consul import MASTER_TOKEN
+from support.guarded import ROOT, guarded_thread
 from support.waiting import until
 
 PACKAGE = Path(__file__).resolve().parents[1]
@@ -42,21 +41,13 @@ def examples(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.fixture
-def guarded_agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    """An agent with access control. The environment has a token with the README's rules."""
-    tokens = {"master": MASTER_TOKEN, "agent": MASTER_TOKEN}
-    acl = {"enabled": True, "default_policy": "deny", "tokens": tokens}
-    with agent_thread(config={"acl": acl}) as agent:
-        master = Client(Settings(address=agent.http_address, token=MASTER_TOKEN))
-        wait_until(
-            lambda: master.get("/v1/acl/token/self", accept=(200, 403, 500)).status == 200, "ACLs"
-        )
+def master(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    """A client with the master token. The environment has a token with the README's rules."""
+    with guarded_thread(tmp_path, "test-node", "-dev") as agent:
         (rules,) = re.findall(r"(?ms)^```hcl\n(.*?)^```", README)
-        master.put("/v1/acl/policy", json_body={"Name": "web", "Rules": rules})
-        token = master.put("/v1/acl/token", json_body={"Policies": [{"Name": "web"}]}).json()
-        monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.http_address)
-        monkeypatch.setenv("REGISTRY_HTTP_TOKEN", token["SecretID"])
-        yield master
+        monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.address)
+        monkeypatch.setenv("REGISTRY_HTTP_TOKEN", agent.issue(rules).secret)
+        yield Client(Settings(address=agent.address, token=ROOT))
 
 
 def test_the_service_of_the_readme_is_short() -> None:
@@ -67,11 +58,11 @@ def test_the_service_of_the_readme_is_short() -> None:
 
 @pytest.mark.slow
 def test_a_fastapi_service_registers_discovers_follows_and_locks(
-    examples: Path, guarded_agent: Client
+    examples: Path, master: Client
 ) -> None:
     def run(command: str) -> None:
         words = [sys.executable, "-m", *shlex.split(command, comments=True)]
-        subprocess.run(words, check=True, env=os.environ | {"REGISTRY_HTTP_TOKEN": MASTER_TOKEN})
+        subprocess.run(words, check=True, env=os.environ | {"REGISTRY_HTTP_TOKEN": ROOT})
 
     def answer() -> Any:
         assert service.poll() is None
@@ -79,7 +70,7 @@ def test_a_fastapi_service_registers_discovers_follows_and_locks(
             return httpx.get(f"http://127.0.0.1:{port}", timeout=60, trust_env=False).json()
 
     def instances() -> list[int]:
-        rows = guarded_agent.get("/v1/health/service/web", {"passing": True}).json()
+        rows = master.get("/v1/health/service/web", {"passing": True}).json()
         return [row["Service"]["Port"] for row in rows]
 
     *preparation, change, _ = re.findall(r"(?m)^    (registry .*)", README)
@@ -100,7 +91,7 @@ def test_a_fastapi_service_registers_discovers_follows_and_locks(
             assert service.wait(60) == 0
         finally:
             service.kill()
-    assert list(guarded_agent.get("/v1/agent/services").json()) == ["db"]
+    assert list(master.get("/v1/agent/services").json()) == ["db"]
 
 
 @pytest.mark.slow

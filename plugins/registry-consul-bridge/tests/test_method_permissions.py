@@ -15,9 +15,10 @@ from registry_consul_bridge.methods import METHODS, CallError, absent, answer
 
 from support.bridge_calls import caller
 from support.campaign import size
+from support.guarded import ACL, ROOT, guarded_thread
 from support.leaks import canaries
 from support.leaks.canaries import Site, fill
-from support.leaks.cluster import ACL, GOSSIP_KEY, MASTER, guarded_agent, new_key, write_keys
+from support.leaks.cluster import GOSSIP_KEY, new_key, write_keys
 from support.leaks.oracle import OracleRule, permits
 from support.leaks.search import LeakSearch, canaries_in
 from support.plugin_context import ContextKeeper
@@ -150,10 +151,10 @@ def search(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BridgeSearch]:
         "encrypt": GOSSIP_KEY,
         "secrets": {"key_file": write_keys(root / "keys", new_key())},
         # A call without a token must not get the default token of the server.
-        "acl": ACL | {"tokens": dict.fromkeys(("master", "agent", "default"), MASTER)},
+        "acl": ACL | {"tokens": dict.fromkeys(("master", "agent", "default"), ROOT)},
     }
     arguments = ("server", "-server", "-bootstrap")
-    with guarded_agent(root, *arguments, plugins={"keeper": keeper}, **keys) as agent:
+    with guarded_thread(root, *arguments, plugins={"keeper": keeper}, **keys) as agent:
         search = BridgeSearch([agent], SEED)
         search.keeper = keeper
         search.prepare()
@@ -182,7 +183,7 @@ async def test_the_rows_work_for_the_master_token(search: BridgeSearch) -> None:
     site = search.sites[-1][0]
     seen: set[str] = set()
     for row in (*READS, *WRITES):
-        is_done, learned = await search.call(row, site, MASTER)
+        is_done, learned = await search.call(row, site, ROOT)
         assert is_done, row
         seen |= learned
     hidden = {kind for kind in canaries.SHOWN_BY if site[kind][-12:] not in seen}

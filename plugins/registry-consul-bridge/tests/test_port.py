@@ -27,7 +27,7 @@ from registry.plugins.settings import read_settings
 from registry.runtime.certificates import new_key
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.authorities import ENCRYPT, VERIFY, FileAuthority
-from support.closed_agent import closed_agent
+from support.guarded import guarded_agent
 from support.waiting import until
 
 BRIDGE = {"consul-bridge": registry_consul_bridge}
@@ -136,9 +136,10 @@ async def test_a_bridge_that_is_not_enabled_serves_nothing() -> None:
 async def test_certificates(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     ours, old, strange = (FileAuthority(tmp_path / name) for name in ("ours", "old", "strange"))
     tls = {"tls": {"internal_rpc": VERIFY | ours.issue()}, "auto_encrypt": {"allow_tls": True}}
-    async with closed_agent(BRIDGE, **tls, **turned_on(client_ca_file=str(old.file))) as closed:
-        agent, applicant, key = closed.running, tls_client(ours), new_key()
-        token = await closed.grant("node:web1:write")
+    selection = turned_on(client_ca_file=str(old.file))["plugins"]
+    async with guarded_agent(BRIDGE, selection=selection, tokens={}, **tls) as closed:
+        agent, applicant, key = closed.agent, tls_client(ours), new_key()
+        token = await closed.token(node="=web1:write")
 
         async def is_served(context: ssl.SSLContext | None) -> bool:
             first = Kind.TLS if context else Kind.PLAIN

@@ -17,7 +17,8 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from support.leaks.cluster import GOSSIP_KEY, GuardedAgent, new_key
+from support.guarded import GuardedThread
+from support.leaks.cluster import GOSSIP_KEY, new_key
 
 Site = dict[str, str]
 
@@ -145,18 +146,18 @@ def fill(template: Any, site: Site) -> str:
     return re.sub(r"<(\w+)>", lambda found: site[found[1]], text)
 
 
-def plant(site: Site, agents: Sequence[GuardedAgent]) -> Site:
+def plant(site: Site, agents: Sequence[GuardedThread]) -> Site:
     """Create the objects of a site. Ids that the servers choose replace those in `site`."""
-    agents[0].do("PUT /v1/catalog/register", fill({**_REGISTRATION, "Checks": []}, site))
-    site["trial"] = str(agents[0].do("PUT /v1/release/apply", fill(_TRIAL, site))["Number"])
-    agents[0].do(fill("PUT /v1/release/abort/<trial>", site))
+    agents[0].ok("PUT /v1/catalog/register", body=fill({**_REGISTRATION, "Checks": []}, site))
+    site["trial"] = str(agents[0].ok("PUT /v1/release/apply", body=fill(_TRIAL, site))["Number"])
+    agents[0].ok(fill("PUT /v1/release/abort/<trial>", site))
     for line, body, name in _PLANTING:
-        answer = agents[0].do(fill(line, site), fill(body, site))
+        answer = agents[0].ok(fill(line, site), body=fill(body, site))
         if name:
             site[name] = answer["ID"]
-    site["release"] = str(agents[0].do("PUT /v1/release/apply", fill(RELEASE, site))["Number"])
-    legacy = agents[0].do("GET /v1/acl/token/self", token=site["legacy"])
+    site["release"] = str(agents[0].ok("PUT /v1/release/apply", body=fill(RELEASE, site))["Number"])
+    legacy = agents[0].ok("GET /v1/acl/token/self", site["legacy"])
     site["legacy_accessor"] = legacy["AccessorID"]
     for agent in agents:
-        agent.do("PUT /v1/agent/service/register", fill(LOCAL, site))
+        agent.ok("PUT /v1/agent/service/register", body=fill(LOCAL, site))
     return site

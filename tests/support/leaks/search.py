@@ -14,8 +14,9 @@ from collections.abc import Iterator, Sequence
 from random import Random
 
 from registry.testing.process import wait_until
+from support.guarded import ROOT, GuardedThread, HttpReply
 from support.leaks.canaries import SECRETS, SHOWN_BY, Site, fill, new_site, plant
-from support.leaks.cluster import GOSSIP_KEY, MASTER, GuardedAgent, HttpReply
+from support.leaks.cluster import GOSSIP_KEY
 from support.leaks.operations import READ_TRICKS, ROWS, TRICKS, AccessRow
 from support.leaks.oracle import NAMED, UNNAMED, OracleRule, permits
 
@@ -56,27 +57,27 @@ def canaries_in(text: str) -> set[str]:
 class LeakSearch(logging.Handler):
     """Add it to the agents' logger, then call `prepare` and `run`."""
 
-    def __init__(self, agents: Sequence[GuardedAgent], seed: int) -> None:
+    def __init__(self, agents: Sequence[GuardedThread], seed: int) -> None:
         super().__init__()
         self.agents, self.random = agents, Random(seed)
         self.sites: list[tuple[Site, Site]] = []
         self.counts: Counter[str] = Counter()
         self._lines: list[str] = []
         self._canaries: dict[str, tuple[str, str]] = {}  # -> kind, and the permissions that show it
-        self._secrets = {MASTER[-12:]}
+        self._secrets = {ROOT[-12:]}
 
     def emit(self, record: logging.LogRecord) -> None:
         self._lines.append(self.format(record))
 
     def prepare(self) -> None:
-        index = {"index": self.agents[0].do("GET /v1/agent/self")["Stats"]["raft"]["applied_index"]}
+        index = {"index": self.agents[0].ok("GET /v1/agent/self")["Stats"]["raft"]["applied_index"]}
         for prefix in _PREFIXES:
             site = plant(new_site(self.random, prefix), self.agents)
             self.sites.append((site | index, new_site(self.random, prefix) | index))
             self._secrets |= {site[kind][-12:] for kind in SECRETS}
             for kind, needs in SHOWN_BY.items():
                 self._canaries[site[kind][-12:]] = kind, fill(needs, site)
-        self._canaries[MASTER[-12:]] = "master token", "acl::write"
+        self._canaries[ROOT[-12:]] = "master token", "acl::write"
         wait_until(self._is_synced, lambda: "the local services in the catalog")
 
     def _is_synced(self) -> bool:
@@ -108,7 +109,7 @@ class LeakSearch(logging.Handler):
 
     def _next(
         self, queue: Iterator[AccessRow], rules: list[OracleRule]
-    ) -> tuple[AccessRow, GuardedAgent, list[Site]]:
+    ) -> tuple[AccessRow, GuardedThread, list[Site]]:
         while True:
             row = next(queue)
             agent = self.random.choice(self.agents)
@@ -139,16 +140,16 @@ class LeakSearch(logging.Handler):
     def _token(self, rules: list[OracleRule]) -> str:
         if not rules:
             return ""
-        token = self.agents[0].token_with(*("\n".join(map(str, rules[at::2])) for at in (0, 1)))
+        token = self.agents[0].issue(*("\n".join(map(str, rules[at::2])) for at in (0, 1))).secret
         self._secrets.add(token[-12:])
         return token
 
     def _delete(self, token: str) -> None:
         if token:
-            own = self.agents[0].do("GET /v1/acl/token/self", token=token)
-            self.agents[0].do(f"DELETE /v1/acl/token/{own['AccessorID']}")
+            own = self.agents[0].ok("GET /v1/acl/token/self", token)
+            self.agents[0].ok(f"DELETE /v1/acl/token/{own['AccessorID']}")
             for policy in own["Policies"]:
-                self.agents[0].do(f"DELETE /v1/acl/policy/{policy['ID']}")
+                self.agents[0].ok(f"DELETE /v1/acl/policy/{policy['ID']}")
 
     def state(self) -> dict[str, str]:
         asked = [(self.agents[0], path) for path in _STATE]
@@ -170,7 +171,7 @@ class LeakSearch(logging.Handler):
     def _try(
         self,
         row: AccessRow,
-        agent: GuardedAgent,
+        agent: GuardedThread,
         sites: list[Site],
         rules: list[OracleRule],
         token: str,
@@ -181,7 +182,7 @@ class LeakSearch(logging.Handler):
 
         def send(names: Site) -> HttpReply:
             return agent.send(
-                fill(line, names), fill(row.body, names), "" if "token=" in line else token
+                fill(line, names), "" if "token=" in line else token, fill(row.body, names)
             )
 
         logged = len(self._lines)

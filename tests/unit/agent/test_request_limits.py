@@ -14,7 +14,7 @@ from registry.server.peers.calls import DatacentersCall, FactsCall
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.holders import ROOT, agent_with_acl
+from support.guarded import AS_ROOT, guarded_agent
 from support.servers import LocalServer, client_of, cluster_of
 
 READ, WRITE = KvGet(key=b"a"), KvSet(key=b"a", value=b"1")
@@ -61,7 +61,7 @@ def test_modes(mode: str, admitted: int, counted: int) -> None:
 
 async def reload_with(agent: InProcessAgent, **limits: Any) -> None:
     agent.write_config("limits.json", {"limits": {"request_limits": limits}})
-    (await agent.http.put("/v1/agent/reload", headers=ROOT)).raise_for_status()
+    (await agent.http.put("/v1/agent/reload", headers=AS_ROOT)).raise_for_status()
 
 
 async def test_a_server_limits_its_own_clients_until_a_reload() -> None:
@@ -87,13 +87,13 @@ async def test_a_server_limits_its_own_clients_until_a_reload() -> None:
 
 
 async def test_a_server_that_takes_nothing_can_be_inspected_and_repaired() -> None:
-    async with agent_with_acl() as agent:
-        await reload_with(agent, mode="enforcing", read_rate=0, write_rate=0)
+    async with guarded_agent() as agent:
+        await reload_with(agent.agent, mode="enforcing", read_rate=0, write_rate=0)
         for path in ("status/leader", "operator/raft/configuration", "snapshot", "agent/metrics"):
-            assert (await agent.http.get(f"/v1/{path}", headers=ROOT)).status_code == 200, path
-        assert (await agent.http.get("/v1/catalog/nodes", headers=ROOT)).status_code == 429
-        await reload_with(agent, mode="permissive")
-        assert (await agent.http.get("/v1/catalog/nodes", headers=ROOT)).status_code == 200
+            assert (await agent.http.get(f"/v1/{path}", headers=AS_ROOT)).status_code == 200, path
+        assert (await agent.http.get("/v1/catalog/nodes", headers=AS_ROOT)).status_code == 429
+        await reload_with(agent.agent, mode="permissive")
+        assert (await agent.http.get("/v1/catalog/nodes", headers=AS_ROOT)).status_code == 200
 
 
 def close(*servers: LocalServer) -> None:

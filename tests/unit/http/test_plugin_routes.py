@@ -35,7 +35,7 @@ from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import NoDatacenters, make_facade, serving
-from support.closed_agent import ROOT, closed_agent
+from support.guarded import ROOT, guarded_agent
 from support.waiting import until
 
 Serve = Callable[..., Awaitable[httpx.AsyncClient]]
@@ -161,20 +161,21 @@ async def test_the_rules_of_the_api_apply_to_a_mount(protocol: str, tmp_path: Pa
     mount = Mount("/v1/mine", Starlette(routes=[Route("/{key}", show)]))
     plugin = plugin_with(HttpRoute(mount, needs=("key", "{argument}", "read")))
     log = tmp_path / "audit.json"
-    async with closed_agent(
+    async with guarded_agent(
         {"mine": plugin},
+        tokens={},
         http_config={"protocol": protocol, "block_endpoints": ["/v1/mine/c", "/v1/kv/d"]},
         audit={"enabled": True, "sink": {"file": {"path": str(log)}}},
         telemetry={"prometheus_retention_time": "1m"},
     ) as agent:
-        token = await agent.grant("key:a:read")
-        assert (await agent.ask(token, "GET /v1/mine/a")).json() == [token, False]
-        assert (await agent.ask(ROOT, "GET /v1/mine/a")).json() == [ROOT, True]
-        assert await agent.status(token, "GET /v1/mine/b") == 403
-        assert [await agent.status(ROOT, f"GET /v1/mine/{key}") for key in "cd"] == [403, 403]
+        token = await agent.token(key="=a:read")
+        assert (await agent.send("GET /v1/mine/a", token)).json() == [token, False]
+        assert (await agent.send("GET /v1/mine/a")).json() == [ROOT, True]
+        assert await agent.status("GET /v1/mine/b", token) == 403
+        assert [await agent.status(f"GET /v1/mine/{key}") for key in "cd"] == [403, 403]
         foreign = {"Host": "evil.example.com", "X-Consul-Token": ROOT}
-        assert (await agent.running.http.put("/v1/mine/a", headers=foreign)).status_code == 403
-        metrics = await agent.ask(ROOT, "GET /v1/agent/metrics?format=prometheus")
+        assert (await agent.http.put("/v1/mine/a", headers=foreign)).status_code == 403
+        metrics = await agent.send("GET /v1/agent/metrics?format=prometheus")
         assert 'path="v1_mine_"' in metrics.text
     events = [json.loads(line)["payload"] for line in log.read_text().splitlines()]
     assert any(
@@ -208,9 +209,9 @@ async def test_an_application_gets_no_path_with_a_second_meaning(
         "pub/secret/%2e": 400,
         "pub/secret%0a": 400,  # the `$` of Starlette's patterns matches before a line break
     }
-    async with closed_agent({"mine": plugin}, http_config=http_config) as agent:
-        token = await agent.grant("key_prefix:pub/:read", "key:pub/secret:deny")
-        found = {path: await agent.status(token, f"GET /v1/files/{path}") for path in expected}
+    async with guarded_agent({"mine": plugin}, tokens={}, http_config=http_config) as agent:
+        token = await agent.token(key="pub/:read =pub/secret:deny")
+        found = {path: await agent.status(f"GET /v1/files/{path}", token) for path in expected}
     assert found == expected
 
 
@@ -247,10 +248,12 @@ async def test_a_stream_that_loses_its_permissions_is_incomplete(protocol: str) 
         return StreamingResponse(lines())
 
     plugin = plugin_with(HttpRoute(Route("/v1/mine", export), needs=("key", "a", "read")))
-    async with closed_agent({"mine": plugin}, http_config={"protocol": protocol}) as agent:
-        token = await agent.grant("key:a:read")
-        async with agent.running.http.stream("GET", f"/v1/mine?token={token}") as response:
-            await agent.change(token, "key:b:read")
+    async with guarded_agent(
+        {"mine": plugin}, tokens={}, http_config={"protocol": protocol}
+    ) as agent:
+        token = await agent.token(key="=a:read")
+        async with agent.http.stream("GET", f"/v1/mine?token={token}") as response:
+            await agent.change(token, key="=b:read")
             with pytest.raises(httpx.RemoteProtocolError):
                 await response.aread()
 

@@ -9,18 +9,20 @@ import pytest
 
 from registry.http.api import ApiRequest, Routes
 from registry.http.operations import EACH
-from support.closed_agent import LIMIT_S, ROOT, ClosedAgent, closed_agent
 from support.endpoints import TABLES
+from support.guarded import ROOT, Guarded, guarded_agent
 
 REGISTER = "PUT /v1/agent/service/register"
+#: Time limit for a condition, in seconds.
+LIMIT_S = 20
 TOKENS = {"agent": ROOT, "agent_master": "secret-towel", "replication": "secret-copier"}
 
 
 @pytest.fixture
-async def agent() -> AsyncIterator[ClosedAgent]:
+async def agent() -> AsyncIterator[Guarded]:
     service = {"name": "payroll", "id": "s1", "token": ROOT, "check": {"ttl": "1h"}}
     check = {"name": "disk", "ttl": "1h"}
-    async with closed_agent(tokens=TOKENS, service=service, check=check) as agent:
+    async with guarded_agent(tokens=TOKENS, service=service, check=check) as agent:
         yield agent
 
 
@@ -32,9 +34,9 @@ def test_an_endpoint_of_the_agent_cannot_omit_its_permission() -> None:
         Routes().put("/v1/agent/new")(forgetful)
 
 
-async def test_no_operation_serves_a_token_without_permissions(agent: ClosedAgent) -> None:
-    await agent.root("PUT /v1/event/fire/payroll")
-    token, asked = await agent.grant(), 0
+async def test_no_operation_serves_a_token_without_permissions(agent: Guarded) -> None:
+    await agent.ok("PUT /v1/event/fire/payroll")
+    token, asked = await agent.token(), 0
     tables = (item for routes in TABLES for item in routes.table.items())
     for pattern, method, route in ((path, *item) for path, each in tables for item in each.items()):
         guard = route.operations[0].requires if route.operations else None
@@ -47,23 +49,23 @@ async def test_no_operation_serves_a_token_without_permissions(agent: ClosedAgen
         }
         body = bodies.get(pattern.removeprefix("/v1/agent/"), {"Name": "x"})
         request = f"{method} {pattern}{name}?enable=true"
-        answer = await agent.ask(token, request, body)
+        answer = await agent.send(request, token, body)
         if answer.status_code == 200:
             assert (method, guard.name, len(answer.json())) == ("GET", EACH, 0), request
         else:
             assert answer.status_code == 403 or "denied" in answer.text, request
         assert "payroll" not in f"{answer.text} {answer.headers}", request
-        assert (await agent.ask("unknown", request, body)).text == "ACL not found", request
+        assert (await agent.send(request, "unknown", body)).text == "ACL not found", request
         asked += 1
     assert asked > 30
 
 
-async def test_a_registration_cannot_take_over_the_records_of_others(agent: ClosedAgent) -> None:
-    token = await agent.grant("service:web:write")
-    assert await agent.status(token, REGISTER, {"Name": "web"}) == 200
-    assert await agent.status(token, REGISTER, {"Name": "web", "ID": "s1"}) == 403
+async def test_a_registration_cannot_take_over_the_records_of_others(agent: Guarded) -> None:
+    token = await agent.token(service="=web:write")
+    assert await agent.status(REGISTER, token, {"Name": "web"}) == 200
+    assert await agent.status(REGISTER, token, {"Name": "web", "ID": "s1"}) == 403
     proxy = {"Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "payroll"}}
-    assert await agent.status(token, REGISTER, {"Name": "web", **proxy}) == 403
+    assert await agent.status(REGISTER, token, {"Name": "web", **proxy}) == 403
     for taken in (
         "disk",
         "service:s1",
@@ -72,33 +74,33 @@ async def test_a_registration_cannot_take_over_the_records_of_others(agent: Clos
         "_service_maintenance:s1",
     ):
         service = {"Name": "web", "Check": {"CheckID": taken, "TTL": "1h"}}
-        assert await agent.status(token, REGISTER, service) == 403
+        assert await agent.status(REGISTER, token, service) == 403
         check = {"Name": taken, "TTL": "1h", "ServiceID": "web"}
-        assert await agent.status(token, "PUT /v1/agent/check/register", check) == 403
-    assert (await agent.ask(token, "GET /v1/agent/health/service/id/web")).json()["Checks"] == []
+        assert await agent.status("PUT /v1/agent/check/register", token, check) == 403
+    assert (await agent.send("GET /v1/agent/health/service/id/web", token)).json()["Checks"] == []
 
 
-async def test_waits_and_streams_end_when_permissions_are_revoked(agent: ClosedAgent) -> None:
-    token = await agent.grant("agent_prefix::read", "service:payroll:read", "event:e:read")
-    await agent.root("PUT /v1/event/fire/e")
-    index = (await agent.ask(token, "GET /v1/event/list")).headers["X-Consul-Index"]
-    known = (await agent.root("GET /v1/agent/service/s1"))["ContentHash"]
+async def test_waits_and_streams_end_when_permissions_are_revoked(agent: Guarded) -> None:
+    token = await agent.token(agent=":read", service="=payroll:read", event="=e:read")
+    await agent.ok("PUT /v1/event/fire/e")
+    index = (await agent.send("GET /v1/event/list", token)).headers["X-Consul-Index"]
+    known = (await agent.ok("GET /v1/agent/service/s1"))["ContentHash"]
     async with asyncio.timeout(LIMIT_S), asyncio.TaskGroup() as group:
-        service = group.create_task(agent.status(token, f"GET /v1/agent/service/s1?hash={known}"))
-        events = group.create_task(agent.ask(token, f"GET /v1/event/list?index={index}"))
-        async with agent.running.http.stream("GET", f"/v1/agent/monitor?token={token}") as log:
+        service = group.create_task(agent.status(f"GET /v1/agent/service/s1?hash={known}", token))
+        events = group.create_task(agent.send(f"GET /v1/event/list?index={index}", token))
+        async with agent.http.stream("GET", f"/v1/agent/monitor?token={token}") as log:
             ended = group.create_task(log.aread())
-            await agent.grant()  # the permissions of another token end nothing
+            await agent.token()  # the permissions of another token end nothing
             assert not any(task.done() for task in (service, events, ended))
             await agent.change(token)
             await ended
-        async with agent.running.http.stream("GET", "/v1/agent/monitor?token=secret-towel") as log:
-            await agent.root("PUT /v1/agent/token/agent_master", {"Token": "new"})
+        async with agent.http.stream("GET", "/v1/agent/monitor?token=secret-towel") as log:
+            await agent.ok("PUT /v1/agent/token/agent_master", body={"Token": "new"})
             await log.aread()
     assert (service.result(), events.result().json(), log.status_code) == (403, [], 200)
 
 
-async def test_no_answer_shows_a_token(agent: ClosedAgent, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_answer_shows_a_token(agent: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "sys.argv", ["registry", "-hcl", f'acl_token="{ROOT}"', "-encrypt=secret-k"]
     )
@@ -112,21 +114,21 @@ async def test_no_answer_shows_a_token(agent: ClosedAgent, monkeypatch: pytest.M
         "checks",
         "service/s1",
     ):
-        assert "secret-" not in str(await agent.root(f"GET /v1/agent/{name}"))
-    shown = (await agent.ask(ROOT, "GET /debug/pprof/cmdline")).text
+        assert "secret-" not in str(await agent.ok(f"GET /v1/agent/{name}"))
+    shown = (await agent.send("GET /debug/pprof/cmdline")).text
     assert shown.split("\0") == ["registry", "-hcl", "hidden", "-encrypt=hidden"]
 
 
 async def test_a_client_agent_passes_tokens_on_and_learns_of_revocations() -> None:
     key = "MDEyMzQ1Njc4OWFiY2RlZg=="
-    async with closed_agent(encrypt=key) as server:
-        token = await server.grant("agent:client:read", "keyring:read")
-        join = [f"127.0.0.1:{server.running.node.config.ports.serf_lan}"]
-        async with closed_agent(
-            server=False, node_name="client", encrypt=key, start_join=join
+    async with guarded_agent(tokens={}, encrypt=key) as server:
+        token = await server.token(agent="=client:read", keyring="read")
+        join = [f"127.0.0.1:{server.ports.serf_lan}"]
+        async with guarded_agent(
+            tokens={}, server=False, node_name="client", encrypt=key, start_join=join
         ) as client:
-            assert await client.status(token, "GET /v1/operator/keyring") == 200
-            async with client.running.http.stream("GET", f"/v1/agent/monitor?token={token}") as log:
+            assert await client.status("GET /v1/operator/keyring", token) == 200
+            async with client.http.stream("GET", f"/v1/agent/monitor?token={token}") as log:
                 await server.change(token)
                 await asyncio.wait_for(log.aread(), LIMIT_S)  # before the TTL has ended
-            assert (log.status_code, await client.status(token, "GET /v1/agent/self")) == (200, 403)
+            assert (log.status_code, await client.status("GET /v1/agent/self", token)) == (200, 403)

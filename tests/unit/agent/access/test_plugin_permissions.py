@@ -15,7 +15,7 @@ from starlette.routing import Route
 from registry.errors import PermissionDenied
 from registry.hooks import HttpRoute, PluginContext, UiPanel, hookimpl
 from registry.testing.command_line import Stub
-from support.closed_agent import ROOT, closed_agent
+from support.guarded import ROOT, guarded_agent
 from support.waiting import until
 
 PLUGINS = Path(__file__).parents[4] / "plugins"
@@ -52,42 +52,40 @@ class Careless:
 
 
 async def test_a_plugin_is_closed_by_default() -> None:
-    async with closed_agent({"careless": Careless()}, {"agent": ROOT}) as agent:
-        token = await agent.grant("operator:write", "key_prefix::write", "acl:read")
+    async with guarded_agent({"careless": Careless()}) as agent:
+        token = await agent.token(operator="write", key=":write", acl="read")
         for path in ("/v1/careless", "/ui/panels/careless/all", "/ui/panels/"):
-            assert [await agent.status(each, f"GET {path}") for each in ("", token, ROOT)] == [
+            assert [await agent.status(f"GET {path}", each) for each in ("", token, ROOT)] == [
                 403,
                 403,
                 200,
             ]
-        assert "careless" not in (await agent.ask(token, "GET /v1/internal/ui/panels")).text
-        assert (await agent.ask(ROOT, "GET /v1/careless")).text == "denied False"
+        assert "careless" not in (await agent.send("GET /v1/internal/ui/panels", token)).text
+        assert (await agent.send("GET /v1/careless")).text == "denied False"
 
 
 async def test_appconfig_and_prometheus_read_with_the_token_of_the_request(load: Load) -> None:
-    async with closed_agent(load("prometheus-sd")) as agent:
-        await agent.root("PUT /v1/kv/config/shop/default/port", 8080)
-        token = await agent.grant("key_prefix::read", "service_prefix::read", "node_prefix::read")
+    async with guarded_agent(load("prometheus-sd"), tokens={}) as agent:
+        await agent.ok("PUT /v1/kv/config/shop/default/port", body=8080)
+        token = await agent.token(key=":read", service=":read", node=":read")
         shown = {"/v1/appconfig/shop": "8080", "/v1/prometheus/sd?service=consul": "test-node"}
         for is_allowed in (True, False):
             for path, text in shown.items():
-                assert (text in (await agent.ask(token, f"GET {path}")).text) == is_allowed
+                assert (text in (await agent.send(f"GET {path}", token)).text) == is_allowed
             await agent.change(token)
 
 
 async def test_the_webhook_sends_what_it_declares(load: Load) -> None:
-    async with closed_agent(load("webhook")) as agent:
+    async with guarded_agent(load("webhook"), tokens={}) as agent:
         with Stub() as receiver:
             receiver.answers["POST /"] = (204, b"")
             settings: dict[str, object] = {"url": f"http://{receiver.address}/", "secret": "x" * 16}
             settings |= {"kinds": ["kv"], "prefixes": ["vis"]}
-            agent.running.write_config(
-                "hook.json", {"plugins": {"settings": {"webhook": settings}}}
-            )
+            agent.agent.write_config("hook.json", {"plugins": {"settings": {"webhook": settings}}})
             for key in ("payroll", "visible"):
-                await agent.root(f"PUT /v1/kv/{key}", 1)
+                await agent.ok(f"PUT /v1/kv/{key}", body=1)
             await until(lambda: "visible" in str(receiver.requests))
             assert "payroll" not in str(receiver.requests)
             assert "serfHealth" not in str(receiver.requests)
-            declared = agent.running.report("webhook")["Permissions"]
+            declared = agent.agent.report("webhook")["Permissions"]
             assert declared == ['key_prefix "vis" { policy = "read" }']

@@ -19,7 +19,7 @@ from registry.config.values import Acl, Tokens
 from registry.errors import StorageError
 from registry.runtime.backoff import Backoff
 from registry.testing.in_process import agent_in_process
-from support.closed_agent import ROOT, ClosedAgent, closed_agent
+from support.guarded import ROOT, Guarded, guarded_agent, rules
 from support.waiting import until
 
 REGISTER = "PUT /v1/agent/service/register"
@@ -49,9 +49,9 @@ async def test_the_initial_management_token(secret: str) -> None:
     tokens = {"initial_management": secret, "master": ROOT}
     acl = {"enabled": True, "default_policy": "deny", "tokens": tokens}
     async with agent_in_process(config={"acl": acl}) as running:
-        agent = ClosedAgent(running)
-        assert await agent.status(secret, "PUT /v1/kv/a") == 200
-        assert await agent.status(ROOT, "PUT /v1/kv/a") == 403
+        agent = Guarded(running)
+        assert await agent.status("PUT /v1/kv/a", secret) == 200
+        assert await agent.status("PUT /v1/kv/a") == 403
 
 
 async def test_dns_and_watches_use_the_default_token(tmp_path: Path) -> None:
@@ -62,33 +62,31 @@ async def test_dns_and_watches_use_the_default_token(tmp_path: Path) -> None:
         {"type": "services", "args": ["tee", str(own)], "token": ROOT},
         {"type": "services", "args": ["tee", str(default)]},
     ]
-    async with closed_agent(
-        tokens={"agent": ROOT}, services=[{"name": "web"}], watches=watches
-    ) as agent:
+    async with guarded_agent(services=[{"name": "web"}], watches=watches) as agent:
         question = dns.message.make_query("web.service.consul.", "A")
-        port = agent.running.node.config.ports.dns
+        port = agent.ports.dns
         await until(lambda: "web" in own.read_text() and default.read_text() == "{}\n")
         assert not (await dns.asyncquery.udp(question, "127.0.0.1", 10, port)).answer
-        token = await agent.grant("service:web:read", "node_prefix::read")
-        agent.running.write_config("token.json", {"acl_token": token})
+        token = await agent.token(service="=web:read", node=":read")
+        agent.agent.write_config("token.json", {"acl_token": token})
         await until(lambda: "web" in default.read_text())
         assert (await dns.asyncquery.udp(question, "127.0.0.1", 10, port)).answer
 
 
 async def test_the_dns_token_serves_only_dns() -> None:
-    async with closed_agent(tokens={"agent": ROOT, "dns": ROOT}, service={"name": "web"}) as agent:
+    async with guarded_agent(tokens={"agent": ROOT, "dns": ROOT}, service={"name": "web"}) as agent:
 
         async def is_found() -> bool:
             question = dns.message.make_query("web.service.consul.", "A")
-            port = agent.running.node.config.ports.dns
+            port = agent.ports.dns
             return bool((await dns.asyncquery.udp(question, "127.0.0.1", 10, port)).answer)
 
         await until(is_found)
-        assert (await agent.ask("", "GET /v1/catalog/services")).json() == {}
-        await agent.root("PUT /v1/agent/token/default", {"Token": ROOT})
-        await agent.root("PUT /v1/agent/token/dns", {"Token": await agent.grant("key:a:read")})
+        assert (await agent.send("GET /v1/catalog/services", "")).json() == {}
+        await agent.ok("PUT /v1/agent/token/default", body={"Token": ROOT})
+        await agent.ok("PUT /v1/agent/token/dns", body={"Token": await agent.token(key="=a:read")})
         assert not await is_found()
-        await agent.root("PUT /v1/agent/token/dns", {"Token": ""})
+        await agent.ok("PUT /v1/agent/token/dns", body={"Token": ""})
         assert await is_found()
 
 
@@ -96,33 +94,33 @@ async def test_files_without_a_token_use_the_registration_token(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     kind = "config_file_service_registration"
-    async with closed_agent(tokens={"agent": "unknown"}) as agent:
-        rules = ("service:web:write", "service:own:write", "service:api:write")
-        token = await agent.grant(*rules, "node:test-node:write")
-        blind = await agent.grant("key:a:read")
+    async with guarded_agent(tokens={"agent": "unknown"}) as agent:
+        own = "=web:write =own:write =api:write"
+        token = await agent.token(service=own, node="=test-node:write")
+        blind = await agent.token(key="=a:read")
         services = [{"name": "web", "check": {"ttl": "1h"}}, {"name": "own", "token": blind}]
         checks = [{"id": "disk", "ttl": "1h"}, {"id": "more", "service_id": "web", "ttl": "1h"}]
-        agent.running.write_config("token.json", {"acl": {"tokens": {kind: token}}})
-        agent.running.write_config("web.json", {"services": services, "checks": checks})
+        agent.agent.write_config("token.json", {"acl": {"tokens": {kind: token}}})
+        agent.agent.write_config("web.json", {"services": services, "checks": checks})
         await agent.until("/v1/health/node/test-node", lambda found: len(found) == 4)
-        await agent.root("PUT /v1/agent/check/pass/service:web")
-        await agent.root("PUT /v1/agent/check/pass/disk")
+        await agent.ok("PUT /v1/agent/check/pass/service:web")
+        await agent.ok("PUT /v1/agent/check/pass/disk")
         await agent.until("/v1/health/state/passing", lambda found: len(found) == 3)
         await until(lambda: "sync blocked by ACLs: service=own" in caplog.text)
 
         # Neither a request nor the service that it has registered gets the token.
-        assert await agent.status("", REGISTER, {"Name": "api"}) == 403
-        default = await agent.grant("service:api:write")
-        await agent.root("PUT /v1/agent/token/default", {"Token": default})
-        await agent.ask("", REGISTER, {"Name": "api"})
-        await agent.change(default, "key:a:read")
-        await agent.root("PUT /v1/catalog/deregister", {"Node": "test-node", "ServiceID": "api"})
-        await agent.root(f"PUT /v1/agent/token/{kind}", {"Token": token})  # starts a full sync
+        assert await agent.status(REGISTER, "", {"Name": "api"}) == 403
+        default = await agent.token(service="=api:write")
+        await agent.ok("PUT /v1/agent/token/default", body={"Token": default})
+        await agent.send(REGISTER, "", {"Name": "api"})
+        await agent.change(default, key="=a:read")
+        await agent.ok("PUT /v1/catalog/deregister", body={"Node": "test-node", "ServiceID": "api"})
+        await agent.ok(f"PUT /v1/agent/token/{kind}", body={"Token": token})  # starts a full sync
         await until(lambda: "sync blocked by ACLs: service=api" in caplog.text)
 
-        agent.running.write_config("web.json", {})
+        agent.agent.write_config("web.json", {})
         await agent.until("/v1/health/node/test-node", lambda found: len(found) == 1)
-        assert list(await agent.root("GET /v1/catalog/services")) == ["consul"]
+        assert list(await agent.ok("GET /v1/catalog/services")) == ["consul"]
         assert token not in caplog.text
 
 
@@ -136,36 +134,36 @@ async def test_each_kind_is_stored_and_the_former_name_is_read(tmp_path: Path) -
 
 
 async def test_the_command_sets_each_kind() -> None:
-    async with closed_agent() as agent:
-        flags = [f"-http-addr=127.0.0.1:{agent.running.node.config.ports.http}", f"-token={ROOT}"]
+    async with guarded_agent(tokens={}) as agent:
+        flags = [f"-http-addr=127.0.0.1:{agent.ports.http}", f"-token={ROOT}"]
         for kind in ("recovery", "dns", "config_file_service_registration"):
             line = ["acl", "set-agent-token", *flags, kind, f"secret-{kind}"]
             assert await asyncio.to_thread(main, line) == 0
-        tokens = agent.running.node.resources.tokens
+        tokens = agent.agent.node.resources.tokens
         assert (tokens.agent_recovery, tokens.dns) == ("secret-recovery", "secret-dns")
         assert tokens.config_file_service_registration == f"secret-{kind}"
-        shown = await agent.ask("secret-recovery", "GET /v1/agent/self")
+        shown = await agent.send("GET /v1/agent/self", "secret-recovery")
         assert (shown.status_code, "secret-" in shown.text) == (200, False)
 
 
 async def test_the_old_interface_sees_the_configured_management_token() -> None:
-    async with closed_agent() as agent:
-        await agent.root("PUT /v1/acl/token", {"Policies": [{"Name": "global-management"}]})
-        (listed,) = await agent.root("GET /v1/acl/list")
+    async with guarded_agent(tokens={}) as agent:
+        await agent.ok("PUT /v1/acl/token", body={"Policies": [{"Name": "global-management"}]})
+        (listed,) = await agent.ok("GET /v1/acl/list")
         assert (listed["ID"], listed["Type"], listed["Rules"]) == (ROOT, "management", "")
-        assert await agent.root(f"GET /v1/acl/info/{ROOT}") == [listed]
-        copy = (await agent.root(f"PUT /v1/acl/clone/{ROOT}"))["ID"]
-        assert await agent.status(copy, "GET /v1/acl/list") == 200
+        assert await agent.ok(f"GET /v1/acl/info/{ROOT}") == [listed]
+        copy = (await agent.ok(f"PUT /v1/acl/clone/{ROOT}"))["ID"]
+        assert await agent.status("GET /v1/acl/list", copy) == 200
 
 
 async def test_the_node_and_remote_exec_use_the_agent_token() -> None:
-    async with closed_agent(acl_agent_token=ROOT, disable_remote_exec=False) as agent:
+    async with guarded_agent(tokens={}, acl_agent_token=ROOT, disable_remote_exec=False) as agent:
         await agent.until("/v1/coordinate/nodes")
-        session = (await agent.root("PUT /v1/session/create"))["ID"]
-        await agent.root(f"PUT /v1/kv/_rexec/{session}/job", {"Command": "exit 3"})
-        fire = "PUT /v1/event/fire/_rexec", {"Prefix": "_rexec", "Session": session}
-        assert await agent.status("", *fire) == 403
-        await agent.root(*fire)
+        session = (await agent.ok("PUT /v1/session/create"))["ID"]
+        await agent.ok(f"PUT /v1/kv/_rexec/{session}/job", body={"Command": "exit 3"})
+        fire, job = "PUT /v1/event/fire/_rexec", {"Prefix": "_rexec", "Session": session}
+        assert await agent.status(fire, "", job) == 403
+        await agent.ok(fire, body=job)
         assert await agent.until(f"/v1/kv/_rexec/{session}/test-node/exit?raw") == 3
 
 
@@ -178,15 +176,15 @@ async def test_a_denied_service_holds_up_no_other(
         {"name": "late", "token": late, "check": {"ttl": "1h"}},
         {"name": "web", "token": ROOT},
     ]
-    async with closed_agent(tokens={"agent": "unknown"}, services=services) as agent:
+    async with guarded_agent(tokens={"agent": "unknown"}, services=services) as agent:
         assert "late" not in await agent.until("/v1/catalog/services", lambda found: "web" in found)
-        await agent.root("PUT /v1/agent/check/pass/service:late")
-        token = await agent.grant("service:db:write")
-        await agent.ask(token, REGISTER, {"Name": "db"})
-        assert await agent.root("GET /v1/catalog/service/db")
-        await agent.ask(token, "PUT /v1/agent/service/deregister/db")
-        assert not await agent.root("GET /v1/catalog/service/db")
-        await agent.grant("service:late:write", secret=late)
+        await agent.ok("PUT /v1/agent/check/pass/service:late")
+        token = await agent.token(service="=db:write")
+        await agent.send(REGISTER, token, {"Name": "db"})
+        assert await agent.ok("GET /v1/catalog/service/db")
+        await agent.send("PUT /v1/agent/service/deregister/db", token)
+        assert not await agent.ok("GET /v1/catalog/service/db")
+        await agent.issue(rules(service="=late:write"), SecretID=late)
         await agent.until("/v1/health/service/late?passing")
     assert "sync blocked by ACLs: service=late" in caplog.text
     assert late not in caplog.text
@@ -202,11 +200,11 @@ async def test_a_denied_service_holds_up_no_other(
     ids=json.dumps,
 )
 async def test_an_alias_check_sees_what_its_token_may_read(alias: dict[str, str]) -> None:
-    async with closed_agent(tokens={"agent": ROOT}) as agent:
-        await agent.root(REGISTER, {"Name": "db"})
-        blind = await agent.grant("service:blind:write")
-        await agent.ask(blind, REGISTER, {"Name": "blind", "Check": alias})
-        await agent.root(REGISTER, {"Name": "seeing", "Check": alias})
+    async with guarded_agent() as agent:
+        await agent.ok(REGISTER, body={"Name": "db"})
+        blind = await agent.token(service="=blind:write")
+        await agent.send(REGISTER, blind, {"Name": "blind", "Check": alias})
+        await agent.ok(REGISTER, body={"Name": "seeing", "Check": alias})
         checks = await agent.until(
             "/v1/agent/checks", lambda found: all(each["Output"] for each in found.values())
         )

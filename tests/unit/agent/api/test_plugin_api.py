@@ -29,7 +29,7 @@ from registry.plugin_api import Api, KeyOperation, Rule
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.catalog import Check, Node, Service
 from support.acting_plugin import EVERYTHING, ActingPlugin
-from support.closed_agent import ROOT, closed_agent
+from support.guarded import ROOT, guarded_agent
 from support.waiting import until
 
 NODE = Node(node="db1", address="10.0.0.1")
@@ -173,7 +173,7 @@ async def test_a_registration_needs_the_rules_for_all_that_it_changes() -> None:
 
 async def test_an_alias_check_does_not_get_the_token_of_the_server() -> None:
     plugin = ActingPlugin(Rule("service", "write", "web"))
-    async with closed_agent({"mine": plugin}):
+    async with guarded_agent({"mine": plugin}, tokens={}):
         api = await plugin.api()
         for check in ({"AliasNode": "undeclared"}, {"AliasService": "undeclared"}):
             with pytest.raises(Rejected, match="alias check"):
@@ -183,7 +183,7 @@ async def test_an_alias_check_does_not_get_the_token_of_the_server() -> None:
 
 async def test_a_local_service_reaches_the_catalog_without_a_token() -> None:
     plugin = ActingPlugin(Rule("service", "write", "web"), Rule("node", "read"))
-    async with closed_agent({"mine": plugin}):
+    async with guarded_agent({"mine": plugin}, tokens={}):
         api = await plugin.api()
         with pytest.raises(PermissionDenied):
             await api.agent.register({"Name": "db"})
@@ -284,7 +284,7 @@ async def test_a_secret_needs_its_own_rule(tmp_path: Path) -> None:
     key_file = tmp_path / "key"
     key_file.write_text("A" * 43 + "=")
     key_file.chmod(0o600)
-    async with closed_agent({"mine": plugin}, secrets={"key_file": str(key_file)}):
+    async with guarded_agent({"mine": plugin}, tokens={}, secrets={"key_file": str(key_file)}):
         api = await plugin.api()
         for key in ("closed", "open"):
             await api.kv.put(key, b"plain", secret=True)
@@ -371,10 +371,12 @@ class WithRoute(ActingPlugin):
 
 async def test_a_route_has_the_permissions_of_its_client_and_not_those_of_the_plugin() -> None:
     blocked = {"block_endpoints": ["/v1/kv/blocked"]}
-    async with closed_agent({"mine": WithRoute(*EVERYTHING)}, http_config=blocked) as agent:
-        token = await agent.grant("key:a1:write")
-        assert await agent.status(ROOT, "PUT /v1/mine/a2") == 200
-        assert (await agent.ask(token, "PUT /v1/mine/a1")).json() == [token, ["a1"]]
-        assert await agent.status(token, "PUT /v1/mine/a3") == 403
-        assert await agent.status("", "PUT /v1/mine/a1") == 403
-        assert await agent.status(ROOT, "PUT /v1/mine/blocked") == 403
+    async with guarded_agent(
+        {"mine": WithRoute(*EVERYTHING)}, tokens={}, http_config=blocked
+    ) as agent:
+        token = await agent.token(key="=a1:write")
+        assert await agent.status("PUT /v1/mine/a2") == 200
+        assert (await agent.send("PUT /v1/mine/a1", token)).json() == [token, ["a1"]]
+        assert await agent.status("PUT /v1/mine/a3", token) == 403
+        assert await agent.status("PUT /v1/mine/a1", "") == 403
+        assert await agent.status("PUT /v1/mine/blocked") == 403

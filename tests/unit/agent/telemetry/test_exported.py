@@ -22,7 +22,7 @@ from registry.raft.ready import RaftRole
 from registry.raft.shell.measuring import EntryTimes, RaftMetrics
 from registry.server.members import lone_server
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.holders import ROOT, agent_with_acl
+from support.guarded import AS_ROOT, guarded_agent
 from support.waiting import until
 
 
@@ -90,8 +90,9 @@ async def test_a_server_has_the_key_metrics_without_any_setting() -> None:
 
 
 async def test_the_work_of_a_leader_is_timed() -> None:
-    async with agent_with_acl(session_ttl_min="100ms") as agent:
-        agent.http.headers.update(ROOT)
+    async with guarded_agent(session_ttl_min="100ms") as guarded:
+        agent = guarded.agent
+        agent.http.headers.update(AS_ROOT)
         await shows(agent, {"server_isLeader": 1, "raft_fsm_lastRestoreDuration": 0})
         await agent.http.put("/v1/session/create", json={"TTL": "100ms", "Checks": []})
         await agent.http.get("/v1/kv/a?consistent")
@@ -128,9 +129,9 @@ async def test_a_call_without_any_server_counts_as_failed(tmp_path: Path) -> Non
 
 
 async def test_the_short_path_has_the_protection_of_the_long_one() -> None:
-    async with agent_with_acl() as agent:
+    async with guarded_agent() as agent:
         assert (await agent.http.get("/metrics")).status_code == 403
-        bearer = {"Authorization": f"Bearer {ROOT['X-Consul-Token']}"}
+        bearer = {"Authorization": f"Bearer {AS_ROOT['X-Consul-Token']}"}
         assert (await agent.http.get("/metrics", headers=bearer)).status_code == 200
     blocked = {"http_config": {"block_endpoints": ["/v1/agent/metrics"]}}
     async with agent_in_process(config=blocked) as agent:

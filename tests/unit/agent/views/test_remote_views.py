@@ -55,7 +55,7 @@ from registry.state.machine import encode_query
 from registry.state.sessions import SessionList
 from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
-from support.guarded import Guarded, guarded_agent, rules
+from support.guarded import ROOT, Guarded, guarded_agent, rules
 from support.servers import LocalServer, cluster_of
 from support.waiting import until
 
@@ -523,11 +523,11 @@ async def test_the_steps_to_a_shared_result_have_no_hidden_rows(agent: Guarded) 
 async def test_a_secret_is_never_cached(agent: Guarded) -> None:
     query = KvList(prefix=b"", reveals=True)
     async with views_of(agent) as views:
-        view = await followed(views, query, "root")
+        view = await followed(views, query, ROOT)
         await agent.ok("PUT kv/s", body=42)
         await until(lambda: view.is_dropped)
         assert keys_of(view) == [b"a", b"b"]
-        once = await views.open(KvGet(key=b"s", reveals=True), "root")
+        once = await views.open(KvGet(key=b"s", reveals=True), ROOT)
         assert once.result.value.value.plain == b"42"
         assert not views.table
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from support.holders import MASTER, ROOT, agent_with_acl, new_holder, run_command
+from support.guarded import AS_ROOT, ROOT, guarded_agent
 
 READ = 'key_prefix "app/" { policy = "read" }'
 RULES = f"""{READ}
@@ -32,8 +32,8 @@ DENIALS: list[tuple[Any, ...]] = [
 
 
 async def test_a_denial_names_resource_access_token_and_rule() -> None:
-    async with agent_with_acl(service={"id": "id", "name": "unseen"}) as agent:
-        holder = await new_holder(agent, RULES)
+    async with guarded_agent(service={"id": "id", "name": "unseen"}) as agent:
+        holder = await agent.issue(RULES)
         for request, body, status, resource, name, access, rule in DENIALS:
             answer = await agent.http.request(*request.split(), json=body, headers=holder.headers)
             assert answer.status_code == status, request
@@ -43,13 +43,13 @@ async def test_a_denial_names_resource_access_token_and_rule() -> None:
                 "Access": access,
                 "AccessorID": holder.accessor,
                 "Rule": rule,
-                "Policy": rule and holder.policy,
+                "Policy": rule and holder.policy_name,
             }
 
 
 async def test_explain_decides_for_a_token_and_for_rules_to_try() -> None:
-    async with agent_with_acl() as agent:
-        holder = await new_holder(agent, RULES)
+    async with guarded_agent() as agent:
+        holder = await agent.issue(RULES)
         own, more = holder.headers, 'key "app/a" { policy = "write" }'
         writes = [{"Resource": "key", "Name": key, "Access": "write"} for key in ("app/a", "tmp/a")]
 
@@ -61,11 +61,11 @@ async def test_explain_decides_for_a_token_and_for_rules_to_try() -> None:
             return [each["Allowed"] for each in answer.json()["Decisions"]]
 
         assert await ask({}) == [False, False]
-        assert await ask(own) == await ask(ROOT, AccessorID=holder.accessor) == [False, True]
+        assert await ask(own) == await ask(AS_ROOT, AccessorID=holder.accessor) == [False, True]
         assert await ask(own, Rules=more) == [True, False]
         assert await ask(own, Rules=more, AccessorID=holder.accessor) == [True, True]
         assert await ask({}, AccessorID=holder.accessor) == 403
-        assert await ask(ROOT, AccessorID="nobody") == 403
+        assert await ask(AS_ROOT, AccessorID="nobody") == 403
         assert await ask(own, Rules="key {") == 400
         for wrong in (writes * 200, [{"Resource": "node", "Access": "list"}], [{}], [None], 7):
             assert await ask(own, Requests=wrong) == 400
@@ -74,16 +74,16 @@ async def test_explain_decides_for_a_token_and_for_rules_to_try() -> None:
 async def test_the_command_line_explains(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with agent_with_acl() as agent:
-        holder = await new_holder(agent, RULES)
-        why = f'policy "{holder.policy}" has {READ}\n'
-        assert await run_command(agent, holder.secret, "kv put", "app/a") == 1
+    async with guarded_agent() as agent:
+        holder = await agent.issue(RULES)
+        why = f'policy "{holder.policy_name}" has {READ}\n'
+        assert await agent.run_command(holder.secret, "kv put", "app/a") == 1
         assert capsys.readouterr().err.endswith("403 (Permission denied)\n")
         monkeypatch.setenv("REGISTRY_EXPLAIN", "1")
-        assert await run_command(agent, holder.secret, "kv put", "app/a") == 1
+        assert await agent.run_command(holder.secret, "kv put", "app/a") == 1
         assert f'{holder.accessor} lacks key:write on "app/a": {why}' in capsys.readouterr().err
         flag = f"-accessor={holder.accessor[:8]}"
-        assert await run_command(agent, MASTER, "acl explain", flag, "key:write:app/a:b") == 2
+        assert await agent.run_command(ROOT, "acl explain", flag, "key:write:app/a:b") == 2
         assert f'denied  key:write on "app/a:b"  {why}' in capsys.readouterr().out
-        assert await run_command(agent, holder.secret, "acl explain") == 0
+        assert await agent.run_command(holder.secret, "acl explain") == 0
         assert 'key_prefix  "tmp/"' in capsys.readouterr().out

@@ -15,7 +15,7 @@ from registry.errors import ConfigError
 from registry.hooks import Origin
 from registry.testing.change_recorder import ChangeRecorder
 from registry.testing.in_process import agent_in_process
-from support.holders import MASTER, ROOT, agent_with_acl, new_holder
+from support.guarded import AS_ROOT, ROOT, guarded_agent
 
 
 def section(path: Path | str, **sink: Any) -> dict[str, Any]:
@@ -29,8 +29,8 @@ def events(path: Path, prefix: str = "/v1/kv/") -> list[Any]:
 
 async def test_a_write_is_logged_with_its_origin(tmp_path: Path) -> None:
     path, recorder = tmp_path / "new" / "audit.json", ChangeRecorder()
-    async with agent_with_acl(plugins={"recorder": recorder}, audit=section(path)) as agent:
-        holder = await new_holder(agent, 'key "a" { policy = "write" }')
+    async with guarded_agent(plugins={"recorder": recorder}, audit=section(path)) as agent:
+        holder = await agent.issue('key "a" { policy = "write" }')
         await agent.http.put("/v1/kv/a?reason=why%0Anot&cas=0", headers=holder.headers)
         await agent.http.put("/v1/kv/b", headers=holder.headers)
         await agent.http.put("/v1/kv/c%ff", headers={"X-Consul-Token": "wrong"})
@@ -59,15 +59,15 @@ URLS_WITH_SECRETS = """
 async def test_no_secret_is_logged(tmp_path: Path) -> None:
     path, secrets = tmp_path / "audit.json", ["hunter2", "0badc0de-1111-4222-8333-444444444444"]
     urls = [url.replace("@", each) for url in URLS_WITH_SECRETS.split() for each in secrets]
-    urls += [f"/v1/query/{secrets[1]}/execute", f"/v1/kv/{MASTER}?reason={MASTER}"]
-    async with agent_with_acl(audit=section(path)) as agent:
-        secrets += [MASTER, (await new_holder(agent)).secret]
+    urls += [f"/v1/query/{secrets[1]}/execute", f"/v1/kv/{ROOT}?reason={ROOT}"]
+    async with guarded_agent(audit=section(path)) as agent:
+        secrets += [ROOT, (await agent.issue()).secret]
         for url in urls:
             for method in ("GET", "PUT"):
-                await agent.http.request(method, url, content="hunter2", headers=ROOT)
+                await agent.http.request(method, url, content="hunter2", headers=AS_ROOT)
         # A client cannot hide a key by sending it as a second token.
         key = "a-key-that-is-long-enough"
-        await agent.http.put(f"/v1/kv/{key}?token={MASTER}", headers={"X-Consul-Token": key})
+        await agent.http.put(f"/v1/kv/{key}?token={ROOT}", headers={"X-Consul-Token": key})
     lines = path.read_text().splitlines()
     assert len(lines) > 4 * len(urls)
     assert [line for line in lines if any(each in line for each in secrets)] == []
