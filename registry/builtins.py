@@ -10,13 +10,10 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
-import pluggy
-
 from registry.agent.checks.builtin import CHECK_TYPES
 from registry.agent.watches.handlers import builtin_watch_handlers
 from registry.config.formats import load_hcl, load_json
 from registry.hooks import (
-    PROJECT,
     CheckType,
     DefinitionSource,
     KeyService,
@@ -24,9 +21,9 @@ from registry.hooks import (
     WatchHandler,
     hookimpl,
 )
-from registry.plugins import feature_hooks
 from registry.plugins.record import BUILTIN
 from registry.server.secrets.key_file import unwrap, wrap
+from registry.state.extensions import state_hook
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Store
 
@@ -56,11 +53,9 @@ def register_state() -> None:
     """Add the state of all features to the schema. Call it before any state is opened or read."""
     from registry.state.machine import SCHEMA  # an agent opens its ports before it loads this
 
-    manager = pluggy.PluginManager(PROJECT)
-    manager.add_hookspecs(feature_hooks)
-    for name, plugin in reversed(load().items()):  # pluggy calls the last one first
-        manager.register(plugin, name)
-    manager.hook.registry_state(schema=SCHEMA)
+    for plugin in load().values():
+        for modules in state_hook.functions_in(plugin):
+            SCHEMA.add(*modules())
 
 
 @hookimpl

@@ -31,6 +31,7 @@ from registry.agent.api.api import api_of_plugin, store_of_plugin
 from registry.agent.clock import LoopClock
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
+from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import NEW_LEADER, PREFIX, SYNC, GossipEvents, concerns
@@ -164,6 +165,7 @@ class AgentParts:
         config, tokens, metrics = resources.config, resources.tokens, resources.metrics
         node_id, data_dir, pools = resources.node_id, resources.data_dir, role.pools
         self._role, self._plugins = role, resources.plugins
+        self._extensions = self._plugins.from_features(agent_hook, config)
         used_permissions = (
             UsedPermissions(resources.observer, role.backend) if resources.observer else None
         )
@@ -188,12 +190,11 @@ class AgentParts:
             self._own_backend,
             node_id,
             cluster_size=self._cluster_size,
-            steps=self._plugins.from_features(
-                "registry_sync_steps",
-                local=self.local,
-                backend=self._own_backend,
-                service_files=self._service_files,
-            ),
+            steps=[
+                create(self.local, self._own_backend, self._service_files)
+                for each in self._extensions
+                for create in each.sync_steps
+            ],
             announce=pools.announce_outdated,
             has_caught_up=resources.has_caught_up,
         )
@@ -269,7 +270,7 @@ class AgentParts:
         config = self.facade.config
         for front_end in self.front_ends:
             yield front_end.run()
-        yield from self._plugins.from_features("registry_agent_tasks", agent=self.facade)
+        yield from (task(self.facade) for each in self._extensions for task in each.tasks)
         yield report(config, self.facade.metrics)
         if config.auto_encrypt.tls:
             yield self._role.keep_certificate(self.facade, self._certificate_renewed)

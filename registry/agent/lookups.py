@@ -1,7 +1,7 @@
 """How a front end finds service instances by a kind of name that a feature defines.
 
 DNS answers `NAME.query.consul` in this way, and knows nothing of prepared queries. Features offer
-lookups through the hook `registry_instance_lookups`.
+lookups in `AgentExtension.lookups`.
 """
 
 from __future__ import annotations

@@ -18,6 +18,7 @@ from registry.agent.autopilot import configured_autopilot
 from registry.agent.client_backend import ClientBackend
 from registry.agent.encryption.foreign import ForeignTls
 from registry.agent.encryption.rules import security_rules
+from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.cluster_file import ClusterFile
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
@@ -56,6 +57,7 @@ from registry.server.acl.settings import AclSettings
 from registry.server.build import build_server
 from registry.server.change_feed import RowView
 from registry.server.consensus import log_status
+from registry.server.extensions import server_hook
 from registry.server.host import Host, ServerPlugins
 from registry.server.members import server_of, servers_of
 from registry.server.peers.calls import WITH_TOKEN, CertificateCall
@@ -314,14 +316,15 @@ class ServerRole(AgentRole):
                 **{each.request: each.answer for each in plugins.call_handlers()},
                 **plugin_call_table(plugins),
             }
-            caches = plugins.from_features("registry_query_caches", config=config, machine=machine)
+            extensions = plugins.from_features(agent_hook, config)
+            caches = [create(machine) for each in extensions for create in each.query_caches]
             self.server = build_server(
                 settings,
                 store,
                 machine,
                 host,
                 calls=calls,
-                extend=lambda parts: plugins.from_features("registry_server", server=parts),
+                extend=lambda parts: plugins.from_features(server_hook, parts),
                 caches=caches,
             )
         except BaseException:
@@ -336,7 +339,8 @@ class ServerRole(AgentRole):
         )
         metrics.collectors.append(views.set_gauges)
         self.pools.member_changes.subscribe(self.server.member_changed)
-        ServerGauges(self.server, metrics, plugins.from_features("registry_state_gauges"))
+        gauges = [measure for each in extensions for measure in each.state_gauges]
+        ServerGauges(self.server, metrics, gauges)
         self._plugins = plugins
 
     async def run(self) -> None:

@@ -5,6 +5,7 @@ Every route hands its requests to the pipeline, so the same rules apply to all o
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, NoReturn
 
@@ -13,7 +14,6 @@ from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.types import Receive, Scope, Send
 
-from registry.agent.facade import AgentFacade
 from registry.http import openapi
 from registry.http.api import Routes
 from registry.http.asgi import ConnectionRules, respond
@@ -40,13 +40,14 @@ from registry.http.endpoints import (
     stream,
     txn,
 )
-from registry.http.mounts import ApiRoute, pattern_of
+from registry.http.extensions import HttpExtension
+from registry.http.mounts import pattern_of
 from registry.http.pipeline import RequestPipeline
 from registry.http.plugin_routes import plugin_route
 from registry.http.routing import Router
 from registry.values.limits import Limit
 
-#: The routes that every agent serves.
+#: The routes of the core that are the same on every agent.
 TABLES: tuple[Routes, ...] = (
     agent_checks.routes,
     agent_info.routes,
@@ -67,35 +68,42 @@ TABLES: tuple[Routes, ...] = (
     session.routes,
     snapshot.routes,
     status.routes,
-    stream.routes,
     txn.routes,
 )
 
 
-def build_routes(agent: AgentFacade) -> Router:
-    """Return the router with the endpoints of the core and of the features."""
-    router = Router(TABLES)
-    plugins = agent.plugins
-    for table in plugins.from_features("registry_endpoints", agent=agent):
-        router.include(table)
+def tables_of(extensions: Sequence[HttpExtension]) -> list[Routes]:
+    """Return the endpoints of the core and of these features."""
+    feeds = {name: feed for each in extensions for name, feed in each.feeds.items()}
+    of_features = (table for each in extensions for table in each.routes)
+    return [*TABLES, stream.routes_with(feeds), *of_features]
+
+
+def build_routes(extensions: Sequence[HttpExtension]) -> Router:
+    """Return the router with these endpoints, and with the document that describes them."""
+    router = Router(tables_of(extensions))
     router.include(openapi.routes_of(router))
     return router
 
 
-def create_application(pipeline: RequestPipeline, head_limit: Limit) -> Starlette:
+def create_application(
+    pipeline: RequestPipeline, extensions: Sequence[HttpExtension], head_limit: Limit
+) -> Starlette:
     """Return the API as an ASGI application."""
     middleware = [Middleware(ConnectionRules, head_limit)]
-    application = Starlette(routes=application_routes(pipeline), middleware=middleware)
+    application = Starlette(routes=application_routes(pipeline, extensions), middleware=middleware)
     # The pipeline has Consul's rules for redirects and unknown paths.
     application.router.redirect_slashes = False
     application.router.default = partial(respond, pipeline, None)
     return application
 
 
-def application_routes(pipeline: RequestPipeline) -> list[routing.BaseRoute]:
+def application_routes(
+    pipeline: RequestPipeline, extensions: Sequence[HttpExtension]
+) -> list[routing.BaseRoute]:
     """Return the routes for the pipeline's present router. A plugin cannot take the core's."""
     agent = pipeline.agent
-    mounts: list[ApiRoute] = agent.plugins.from_features("registry_mounts", pipeline=pipeline)
+    mounts = [create(pipeline) for each in extensions for create in each.mounts]
     routes: list[routing.BaseRoute] = [CoreEndpoints(pipeline), *mounts]
     for given in agent.plugins.http_routes():
         pattern = pattern_of(given.route)

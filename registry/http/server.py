@@ -29,6 +29,7 @@ from registry.config.tls import server_context
 from registry.errors import ConfigError
 from registry.http.app import application_routes, build_routes, create_application
 from registry.http.deadlines import Deadlines
+from registry.http.extensions import HttpExtension, http_hook
 from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import ApiProtocol, BurstQueue, ConnectionLimit
@@ -80,11 +81,12 @@ class HttpServer:
             head_s=given.read_header_timeout_ns / SECOND, idle_s=given.idle_timeout_ns / SECOND
         )
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
-        self.request_pipeline = request_pipeline or _create_pipeline(agent)
+        extensions = agent.plugins.from_features(http_hook, agent)
+        self.request_pipeline = request_pipeline or _create_pipeline(agent, extensions)
         self._bursts = BurstQueue()
         self.memory = ClientMemory()
         head_limit = _head_limit(given.max_header_bytes)
-        self.application = create_application(self.request_pipeline, head_limit)
+        self.application = create_application(self.request_pipeline, extensions, head_limit)
         self._is_stock = given.protocol == "uvicorn"
         self._protocol = partial(
             ApiProtocol,
@@ -127,8 +129,9 @@ class HttpServer:
         self.request_pipeline.configure(agent)
         plugins = agent.plugins
         if plugins.generation != self.request_pipeline.plugin_generation:
-            self.request_pipeline.install(build_routes(agent))
-            self.application.router.routes = application_routes(self.request_pipeline)
+            extensions = plugins.from_features(http_hook, agent)
+            self.request_pipeline.install(build_routes(extensions))
+            self.application.router.routes = application_routes(self.request_pipeline, extensions)
         if self._tls is not None:
             self._renew_certificate(self._tls)
 
@@ -263,11 +266,9 @@ def _close_expired(connections: list[Any]) -> None:
         loop.call_soon(_close_expired, connections)
 
 
-def _create_pipeline(agent: AgentFacade) -> RequestPipeline:
-    interceptors = []
-    if agent.plugins is not None:
-        interceptors = agent.plugins.from_features("registry_http_interceptors", agent=agent)
-    return RequestPipeline(agent, build_routes(agent), interceptors)
+def _create_pipeline(agent: AgentFacade, extensions: list[HttpExtension]) -> RequestPipeline:
+    interceptors = [create(agent) for each in extensions for create in each.interceptors]
+    return RequestPipeline(agent, build_routes(extensions), interceptors)
 
 
 def _head_limit(max_header_bytes: int) -> limits.Limit:

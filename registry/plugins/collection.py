@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
-from typing import Any, TypeVar, cast
+from typing import Any, ParamSpec, TypeVar, cast
 
 import msgspec
 import pluggy
@@ -18,10 +18,11 @@ from registry import hooks
 from registry.acl.permissions import Permissions
 from registry.errors import ConfigError, PluginError, RegistryError, closest_name, did_you_mean
 from registry.plugin_api import Rule
-from registry.plugins import feature_hooks, isolation
+from registry.plugins import isolation
 from registry.plugins.applications import IsolatedRoute
 from registry.plugins.calls import IsolatedCallHandler
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
+from registry.plugins.features import FeatureHook, former_plugins_hook, implementations_in
 from registry.plugins.fields import struct_error
 from registry.plugins.front_ends import IsolatedFrontEnd
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
@@ -44,13 +45,11 @@ COLLECT_LIMIT_S = 10.0
 AT_START = frozenset({"registry_storage_engines"})
 
 HOOK_NAMES = [name for name in vars(hooks) if name.startswith("registry_")]
-FEATURE_HOOK_NAMES = [name for name in vars(feature_hooks) if name.startswith("registry_")]
-_DECLARATIONS = {
-    **{name: getattr(hooks, name) for name in HOOK_NAMES},
-    **{name: getattr(feature_hooks, name) for name in FEATURE_HOOK_NAMES},
-}
+_DECLARATIONS = {name: getattr(hooks, name) for name in HOOK_NAMES}
 
 T = TypeVar("T", bound=msgspec.Struct)
+P = ParamSpec("P")
+R = TypeVar("R")
 
 
 class Plugins:
@@ -63,6 +62,8 @@ class Plugins:
         # half-way leaves nothing behind.
         self._managers: dict[str, pluggy.PluginManager] = {}
         self._records: dict[str, PluginRecord] = {}
+        #: The built-in ones among them, as they were given.
+        self._features: dict[str, object] = {}
         #: Empty records of the features and plugins that the selection leaves out.
         self._disabled: dict[str, PluginRecord] = {}
         #: The former plugins that features replace, each with a text for the operator.
@@ -100,7 +101,8 @@ class Plugins:
         plugins = cls()
         wanted = selection or PluginSelection()
         for name, plugin in builtins.items():
-            plugins._replaced |= getattr(plugin, "REPLACES", {})
+            for former_plugins in former_plugins_hook.functions_in(plugin):
+                plugins._replaced |= former_plugins()
             if _wants_builtin(wanted, name):
                 plugins.add(name, plugin, source=BUILTIN)
             else:
@@ -125,10 +127,9 @@ class Plugins:
         """Register a loaded module or object. Errors in its hooks are recorded, not raised."""
         record = self._record(name, source, version)
         manager = pluggy.PluginManager(hooks.PROJECT)
-        allowed = HOOK_NAMES + FEATURE_HOOK_NAMES if source == BUILTIN else HOOK_NAMES
         options = {name: manager.parse_hookimpl_opts(plugin, name) for name in dir(plugin)}
         marked = [found["specname"] or name for name, found in options.items() if found]
-        _record_hook_errors(plugin, marked, allowed, record)
+        _record_hook_errors(plugin, marked, record)
         # Only the hooks that it implements: declaring all of them takes milliseconds per plugin.
         if declared := _DECLARATIONS.keys() & marked:
             module = ModuleType(hooks.__name__)
@@ -140,7 +141,10 @@ class Plugins:
             record.failed("load", _last_line(error))
             return
         self._managers[record.name] = manager
-        record.hooks = [hook for hook in allowed if hook in marked]
+        record.hooks = [hook for hook in HOOK_NAMES if hook in marked]
+        if source == BUILTIN:
+            self._features[record.name] = plugin
+            record.hooks += [each.hook.name for each in implementations_in(plugin)]
         self._contributions.clear()
 
     def narrow(self, selection: PluginSelection) -> None:
@@ -355,12 +359,12 @@ class Plugins:
 
         return call
 
-    def from_features(self, hook: str, **arguments: Any) -> list[Any]:
-        """Call one of `feature_hooks` in the enabled features, and join what they return."""
+    def from_features(self, hook: FeatureHook[P, R], *args: P.args, **kwargs: P.kwargs) -> list[R]:
+        """Call a hook in each enabled feature that implements it, in order."""
         return [
-            item
-            for record in self.records(hook)
-            for item in self.hook_of(record, hook)(**arguments) or ()
+            function(*args, **kwargs)
+            for record in self.records(hook.name)
+            for function in hook.functions_in(self._features[record.name])
         ]
 
     def contributions_of(self, hook: str, record: PluginRecord) -> list[Any]:
@@ -599,27 +603,31 @@ def _wants_builtin(selection: PluginSelection, name: str) -> bool:
     return name == BUILTIN or name not in selection.disable
 
 
-def _record_hook_errors(
-    plugin: object, marked: list[str], allowed: list[str], record: PluginRecord
-) -> None:
+def _record_hook_errors(plugin: object, marked: list[str], record: PluginRecord) -> None:
     """Record likely mistakes: hooks that do not exist, and hooks without a mark."""
     for name in marked:
-        if name in allowed:
+        if name in HOOK_NAMES:
             continue
-        if name in FEATURE_HOOK_NAMES:
-            record.failed(name, "only built-in features may implement this hook")
-        elif text := removal_text(name):
+        if text := removal_text(name):
             record.failed(name, text)
         else:
             near = difflib.get_close_matches(name, HOOK_NAMES, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
             record.failed(name, f"there is no hook of this name{hint}")
+    of_features = [each.hook.name for each in implementations_in(plugin)]
+    if record.source != BUILTIN:
+        for name in of_features:
+            record.failed(name, "only built-in features may implement this hook")
+    else:
+        for name in set(dir(plugin)) - {*HOOK_NAMES, *marked}:
+            if name.startswith("registry_") and callable(getattr(plugin, name)):
+                record.failed(name, "lacks the decorator of its hook, so never called")
     for name in HOOK_NAMES:
         function = getattr(plugin, name, None)
         # An imported declaration is not an implementation: `from registry.hooks import *`.
         if name not in marked and callable(function) and function is not getattr(hooks, name):
             record.failed(name, "not marked with @hookimpl, so never called")
-    if not marked:
+    if not marked and not of_features:
         record.failed("load", "implements no hook")
 
 

@@ -1,22 +1,26 @@
-"""What a built-in feature receives of a server, and what it can add to it (`registry_server`)."""
+"""What a built-in feature receives of a server, and what it can add to it."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
-from registry.server.access.guards import WriteGuard
-from registry.server.access.observer import PermissionsObserver
-from registry.server.acl.secondary import SecondaryAcl
-from registry.server.consensus import ClusterConsensus
-from registry.server.host import ReplicatedState, ServerPlugins
-from registry.server.leader import Task
-from registry.server.members import Members
-from registry.server.peers.calls import CallHandlers
-from registry.server.peers.peers import Peers
-from registry.server.proposals import Preparations
-from registry.server.settings import ServerSettings
-from registry.values.recorder import Recorder
+from registry.plugins.features import FeatureHook
+
+if TYPE_CHECKING:  # features import this module before the agent opens its ports
+    from registry.server.access.guards import WriteGuard
+    from registry.server.access.observer import PermissionsObserver
+    from registry.server.acl.secondary import SecondaryAcl
+    from registry.server.consensus import ClusterConsensus
+    from registry.server.host import ReplicatedState, ServerPlugins
+    from registry.server.leader import Task
+    from registry.server.members import Members
+    from registry.server.peers.calls import CallHandlers
+    from registry.server.peers.peers import Peers
+    from registry.server.proposals import Preparations
+    from registry.server.settings import ServerSettings
+    from registry.values.recorder import Recorder
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,5 +55,8 @@ class ServerExtension:
     write_guards: Sequence[WriteGuard] = ()
     leader_tasks: Sequence[Task] = ()
 
+
+#: Called once on each server, before it runs.
+server_hook: FeatureHook[[ServerParts], ServerExtension] = FeatureHook("registry_server")
 
 Extender = Callable[[ServerParts], Sequence[ServerExtension]]

@@ -1,7 +1,7 @@
 """`Schema`: the tables, commands and queries that make up the replicated state.
 
 The one instance is `registry.state.machine.SCHEMA`. It starts with the core's modules. Built-in
-features add theirs through the hook `registry_state`, before any state is opened. That includes
+features add theirs through their `state_hook`, before any state is opened. That includes
 disabled features, so all servers of one version have the same schema.
 """
 

@@ -42,9 +42,10 @@ from support.state import Replica
 NOW_S = 1_700_000_000
 
 
-_LOOKUPS: dict[str, InstanceLookup] = dict(
-    mesh.registry_instance_lookups() + queries.registry_instance_lookups()
-)
+_LOOKUPS: dict[str, InstanceLookup] = {
+    **mesh.registry_agent.function(AgentConfig()).lookups,
+    **queries.registry_agent.function(AgentConfig()).lookups,
+}
 
 
 @dataclass(slots=True)

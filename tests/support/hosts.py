@@ -10,11 +10,13 @@ from typing import Any
 
 import msgspec
 
+from registry.agent.extensions import agent_hook
 from registry.agent.plugin_calls import plugin_call_table
 from registry.config.values import AgentConfig
 from registry.hooks import ExternalLog
 from registry.rpc.pool import RpcPoolSettings
 from registry.server.build import build_server
+from registry.server.extensions import server_hook
 from registry.server.host import Host, ServerPlugins
 from registry.server.members import MemberPool
 from registry.server.peers.calls import KeysCall
@@ -118,15 +120,14 @@ def server_without_agent(
     machine = StateMachine(store, report=log_failure)
     plugins = shared_builtin_plugins()
     of_features = {each.request: each.answer for each in plugins.call_handlers()}
+    extensions = plugins.from_features(agent_hook, AgentConfig(server=True))
     return build_server(
         settings,
         store,
         machine,
         replace(host, **of_host),
         calls={**of_features, **plugin_call_table(plugins)},
-        extend=lambda parts: plugins.from_features("registry_server", server=parts),
-        caches=plugins.from_features(
-            "registry_query_caches", config=AgentConfig(), machine=machine
-        ),
+        extend=lambda parts: plugins.from_features(server_hook, parts),
+        caches=[create(machine) for each in extensions for create in each.query_caches],
         rng=rng,
     )

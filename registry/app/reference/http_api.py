@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from registry.app.reference.writing import blocks, escaped, link, table
 from registry.http import openapi
 from registry.http.app import build_routes
+from registry.http.extensions import http_hook
 from registry.http.params import ABSENT, PRETTY
 from registry.testing.serving import make_facade
 
@@ -53,7 +54,8 @@ class _Operation(NamedTuple):
 
 
 def page() -> str:
-    router = build_routes(make_facade())
+    agent = make_facade()
+    router = build_routes(agent.plugins.from_features(http_hook, agent))
     return blocks(_Page(openapi.document(router.endpoints())).parts())
 
 

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from importlib import import_module
-from importlib.util import find_spec
 
 from registry import builtins
+from registry.agent.extensions import agent_hook
 from registry.agent.telemetry import specs
 from registry.app.reference.writing import blocks, table
+from registry.config.values import AgentConfig
 from registry.values.metric_specs import MetricSpec
 
 
 def sections() -> dict[str, Sequence[MetricSpec]]:
     """Return all metrics by the heading that says which agents have them."""
     builtins.register_state()
-    modules = (f"registry.features.{name}.metrics" for name in builtins.FEATURES)
-    features = [each for name in modules if find_spec(name) for each in import_module(name).METRICS]
+    extensions = (
+        extend(AgentConfig())
+        for plugin in builtins.load().values()
+        for extend in agent_hook.functions_in(plugin)
+    )
+    features = [spec for each in extensions for spec in each.metrics]
     return {
         "Every agent": specs.AGENT,
         "Servers": specs.SERVER,

@@ -2,28 +2,45 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Iterator
+from types import ModuleType
 from typing import TYPE_CHECKING
 
-from registry.hooks import hookimpl
+from registry.agent.extensions import AgentExtension, agent_hook
+from registry.config.values import AgentConfig
+from registry.http.extensions import HttpExtension, http_hook
+from registry.server.extensions import ServerExtension, ServerParts, server_hook
+from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
     from registry.agent.facade import AgentFacade
-    from registry.http.api import Routes
-    from registry.server.extensions import ServerExtension, ServerParts
-    from registry.state.schema import Schema
 
 
-@hookimpl
-def registry_state(schema: Schema) -> None:
+@state_hook
+def registry_state() -> list[ModuleType]:
     from registry.features.acl import consul_records
     from registry.features.acl.state import bootstrap, explaining, legacy, login, policies, tokens
 
-    schema.add(bootstrap, explaining, legacy, login, policies, tokens, consul_records)
+    return [bootstrap, explaining, legacy, login, policies, tokens, consul_records]
 
 
-@hookimpl
-def registry_endpoints() -> list[Routes]:
+@server_hook
+def registry_server(server: ServerParts) -> ServerExtension:
+    from registry.features.acl.server import extension
+
+    return extension(server)
+
+
+@agent_hook
+def registry_agent(config: AgentConfig) -> AgentExtension:
+    if not (config.acl.enabled and (config.acl.observes or config.acl.record_usage)):
+        return AgentExtension()
+    from registry.features.acl.usage_reports import report_usage
+
+    return AgentExtension(tasks=[report_usage])
+
+
+@http_hook
+def registry_http(agent: AgentFacade) -> HttpExtension:
     from registry.features.acl.http import (
         cluster,
         explain,
@@ -37,19 +54,4 @@ def registry_endpoints() -> list[Routes]:
     )
 
     modules = cluster, explain, legacy, login, oidc, policies, rules, templates, tokens
-    return [module.routes for module in modules]
-
-
-@hookimpl
-def registry_server(server: ServerParts) -> list[ServerExtension]:
-    from registry.features.acl.server import extension
-
-    return [extension(server)]
-
-
-@hookimpl
-def registry_agent_tasks(agent: AgentFacade) -> Iterator[Coroutine[None, None, None]]:
-    if agent.used_permissions is not None:
-        from registry.features.acl.usage_reports import report_usage
-
-        yield report_usage(agent.used_permissions)
+    return HttpExtension(routes=[module.routes for module in modules])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from registry.agent.access.used_permissions import UsedPermissions
+from registry.agent.facade import AgentFacade
 from registry.agent.protocols import Backend
 from registry.errors import RegistryError, Unavailable
 from registry.features.acl.usage import REPORTED_MAX, ReportUsageCall
@@ -16,8 +16,10 @@ logger = logging.getLogger("registry.agent.acl")
 PAUSE_S, RETRY_S = 0.1, 1.0
 
 
-async def report_usage(uses: UsedPermissions) -> None:
+async def report_usage(agent: AgentFacade) -> None:
     """Report until cancelled. Each report is sent with the token that it is about."""
+    uses = agent.used_permissions
+    assert uses is not None, "the configuration asks for the use of permissions"
     while True:
         for token, used in (await uses.take()).items():
             for start in range(0, len(used), REPORTED_MAX):

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from registry.hooks import hookimpl
+from registry.agent.extensions import AgentExtension, agent_hook
+from registry.config.values import AgentConfig
+from registry.http.extensions import HttpExtension, http_hook
 
 if TYPE_CHECKING:
     from registry.agent.facade import AgentFacade
-    from registry.http.pipeline import Interceptor
 
 
-@hookimpl
-def registry_http_interceptors(agent: AgentFacade) -> Iterator[Interceptor]:
-    if agent.config.audit.enabled:
-        from registry.features.audit.log import AuditLog
+@agent_hook
+def registry_agent(config: AgentConfig) -> AgentExtension:
+    from registry.features.audit.metrics import METRICS
 
-        yield AuditLog(agent)
+    return AgentExtension(metrics=METRICS)
+
+
+@http_hook
+def registry_http(agent: AgentFacade) -> HttpExtension:
+    if not agent.config.audit.enabled:
+        return HttpExtension()
+    from registry.features.audit.log import AuditLog
+
+    return HttpExtension(interceptors=[AuditLog])

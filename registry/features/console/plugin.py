@@ -2,28 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from types import ModuleType
 from typing import TYPE_CHECKING
 
+from registry.agent.extensions import AgentExtension, agent_hook
+from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui
-from registry.hooks import hookimpl
+from registry.http.extensions import HttpExtension, http_hook
+from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
     from registry.agent.facade import AgentFacade
-    from registry.agent.local.anti_entropy import SyncStep
-    from registry.agent.local.state import LocalState
-    from registry.agent.protocols import Backend
-    from registry.config.values import AgentConfig
-    from registry.http.api import Routes
-    from registry.http.mounts import ApiRoute
-    from registry.http.pipeline import RequestPipeline
-    from registry.server.reading.query_cache import QueryCache
-    from registry.state.machine import StateMachine
-    from registry.state.schema import Schema
 
 
-@hookimpl
-def registry_state(schema: Schema) -> None:
+@state_hook
+def registry_state() -> list[ModuleType]:
     from registry.features.console.state import (
         agent_actions,
         catalog_search,
@@ -33,33 +26,34 @@ def registry_state(schema: Schema) -> None:
         times,
     )
 
-    schema.add(agent_actions, catalog_search, health, overview, search, times)
+    return [agent_actions, catalog_search, health, overview, search, times]
 
 
-@hookimpl
-def registry_query_caches(config: AgentConfig, machine: StateMachine) -> Iterator[QueryCache]:
+@agent_hook
+def registry_agent(config: AgentConfig) -> AgentExtension:
+    from registry.features.console.action_runner import ActionRunner
+
+    if not config.server:
+        return AgentExtension(sync_steps=[ActionRunner])
     from registry.features.console.health_cache import NodeHealthCache, ServiceHealthCache
     from registry.features.console.search_cache import SearchCache
     from registry.features.console.summary_cache import SummaryCache
     from registry.runtime.wall_clock import now_ms
 
-    yield SearchCache(machine)
-    yield from (ServiceHealthCache(machine, now_ms), NodeHealthCache(machine, now_ms))
-    # A development agent starts empty.
-    yield SummaryCache(machine, warms_up=config.ui_config.enabled and not config.dev_mode)
+    warms_up = config.ui_config.enabled and not config.dev_mode  # a development agent starts empty
+    return AgentExtension(
+        sync_steps=[ActionRunner],
+        query_caches=[
+            SearchCache,
+            lambda machine: ServiceHealthCache(machine, now_ms),
+            lambda machine: NodeHealthCache(machine, now_ms),
+            lambda machine: SummaryCache(machine, warms_up=warms_up),
+        ],
+    )
 
 
-@hookimpl
-def registry_sync_steps(
-    local: LocalState, backend: Backend, service_files: Callable[[], Mapping[str, str]]
-) -> Iterator[SyncStep]:
-    from registry.features.console.action_runner import ActionRunner
-
-    yield ActionRunner(local, backend, service_files)
-
-
-@hookimpl
-def registry_endpoints(agent: AgentFacade) -> Iterator[Routes]:
+@http_hook
+def registry_http(agent: AgentFacade) -> HttpExtension:
     from registry.features.console import panels
     from registry.features.console.endpoints import (
         actions,
@@ -70,16 +64,10 @@ def registry_endpoints(agent: AgentFacade) -> Iterator[Routes]:
         search,
     )
 
-    yield from (actions.routes, catalog.routes, overview.routes, search.routes, panels.routes)
-    yield from (health.routes, leader.routes)
-    if serves_ui(agent.config):
-        yield panels.pages_of(agent.config)
     agent.plugins.ui_panels()  # load the panels now instead of during the first page request
+    routes = [each.routes for each in (actions, catalog, overview, search, panels, health, leader)]
+    if not serves_ui(agent.config):
+        return HttpExtension(routes=routes)
+    from registry.features.console import files
 
-
-@hookimpl
-def registry_mounts(pipeline: RequestPipeline) -> Iterator[ApiRoute]:
-    if serves_ui(pipeline.agent.config):
-        from registry.features.console import files
-
-        yield files.route_of(pipeline)
+    return HttpExtension(routes=[*routes, panels.pages_of(agent.config)], mounts=[files.route_of])

@@ -23,6 +23,7 @@ from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import PTR, RdataType
 
+from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.lookups import InstanceLookup, LookupResult
 from registry.errors import ConfigError, NoPath, RegistryError, Unavailable
@@ -84,11 +85,10 @@ class Answerer:
             raise ConfigError(str(error), field="domain") from error
         self.agent, self.rules = agent, rules
         self._replies = ReplyCache()
-        self._lookups: dict[str, InstanceLookup] = dict(
-            agent.plugins.from_features("registry_instance_lookups")
-            if agent.plugins is not None
-            else ()
-        )
+        extensions = agent.plugins.from_features(agent_hook, agent.config) if agent.plugins else []
+        self._lookups: dict[str, InstanceLookup] = {
+            kind: lookup for each in extensions for kind, lookup in each.lookups.items()
+        }
         if rules.caches_lookups and (age_s := rules.age_max_s):
             self._lookups = {kind: LookupCache(each, age_s) for kind, each in self._lookups.items()}
         self._options = (

@@ -2,27 +2,38 @@
 
 from __future__ import annotations
 
+from types import ModuleType
 from typing import TYPE_CHECKING
 
+from registry.agent.extensions import AgentExtension, agent_hook
+from registry.config.values import AgentConfig
 from registry.hooks import FrontEnd, hookimpl
+from registry.http.extensions import HttpExtension, http_hook
+from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
-    from registry.http.api import Routes
-    from registry.state.schema import Schema
+    from registry.agent.facade import AgentFacade
 
 
-@hookimpl
-def registry_state(schema: Schema) -> None:
+@state_hook
+def registry_state() -> list[ModuleType]:
     from registry.features.dns import names_below
 
-    schema.add(names_below)
+    return [names_below]
 
 
-@hookimpl
-def registry_endpoints() -> list[Routes]:
+@agent_hook
+def registry_agent(config: AgentConfig) -> AgentExtension:
+    from registry.features.dns.metrics import METRICS
+
+    return AgentExtension(metrics=METRICS)
+
+
+@http_hook
+def registry_http(agent: AgentFacade) -> HttpExtension:
     from registry.features.dns.endpoints import routes
 
-    return [routes]
+    return HttpExtension(routes=[routes])
 
 
 @hookimpl

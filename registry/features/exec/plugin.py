@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Iterator
-from typing import TYPE_CHECKING
-
-from registry.hooks import hookimpl
-
-if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade
+from registry.agent.extensions import AgentExtension, agent_hook
+from registry.config.values import AgentConfig
 
 
-@hookimpl
-def registry_agent_tasks(agent: AgentFacade) -> Iterator[Coroutine[None, None, None]]:
-    if not agent.config.disable_remote_exec:
-        from registry.features.exec.jobs import RemoteExec
+@agent_hook
+def registry_agent(config: AgentConfig) -> AgentExtension:
+    if config.disable_remote_exec:
+        return AgentExtension()
+    from registry.features.exec.jobs import RemoteExec
 
-        yield RemoteExec(agent).run()
+    return AgentExtension(tasks=[lambda agent: RemoteExec(agent).run()])

@@ -2,40 +2,38 @@
 
 from __future__ import annotations
 
+from types import ModuleType
 from typing import TYPE_CHECKING
 
-from registry.hooks import hookimpl
+from registry.agent.extensions import AgentExtension, agent_hook
+from registry.config.values import AgentConfig
+from registry.http.extensions import HttpExtension, http_hook
+from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
-    from registry.agent.lookups import InstanceLookup
-    from registry.agent.telemetry.server_gauges import MeasureState
-    from registry.http.api import Routes
-    from registry.state.schema import Schema
+    from registry.agent.facade import AgentFacade
 
 
-@hookimpl
-def registry_state(schema: Schema) -> None:
+@state_hook
+def registry_state() -> list[ModuleType]:
     from registry.features.mesh import consul_records, entries
 
-    schema.add(entries, consul_records)
+    return [entries, consul_records]
 
 
-@hookimpl
-def registry_endpoints() -> list[Routes]:
+@agent_hook
+def registry_agent(config: AgentConfig) -> AgentExtension:
+    from registry.features.mesh.gauges import entry_gauges
+    from registry.features.mesh.lookup import find_gateways
+    from registry.features.mesh.metrics import METRICS
+
+    return AgentExtension(
+        lookups={"ingress": find_gateways}, state_gauges=[entry_gauges], metrics=METRICS
+    )
+
+
+@http_hook
+def registry_http(agent: AgentFacade) -> HttpExtension:
     from registry.features.mesh import ca_roots, entry_endpoints, gateway_endpoints
 
-    return [entry_endpoints.routes, gateway_endpoints.routes, ca_roots.routes]
-
-
-@hookimpl
-def registry_instance_lookups() -> list[tuple[str, InstanceLookup]]:
-    from registry.features.mesh.lookup import find_gateways
-
-    return [("ingress", find_gateways)]
-
-
-@hookimpl
-def registry_state_gauges() -> list[MeasureState]:
-    from registry.features.mesh.gauges import entry_gauges
-
-    return [entry_gauges]
+    return HttpExtension(routes=[entry_endpoints.routes, gateway_endpoints.routes, ca_roots.routes])

@@ -2,28 +2,38 @@
 
 from __future__ import annotations
 
+from types import ModuleType
 from typing import TYPE_CHECKING
 
+from registry.agent.extensions import AgentExtension, agent_hook
+from registry.config.values import AgentConfig
 from registry.hooks import CallHandler, hookimpl
+from registry.http.extensions import HttpExtension, http_hook
+from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
-    from registry.agent.lookups import InstanceLookup
-    from registry.http.api import Routes
-    from registry.state.schema import Schema
+    from registry.agent.facade import AgentFacade
 
 
-@hookimpl
-def registry_state(schema: Schema) -> None:
+@state_hook
+def registry_state() -> list[ModuleType]:
     from registry.features.queries import consul_records, state
 
-    schema.add(state, consul_records)
+    return [state, consul_records]
 
 
-@hookimpl
-def registry_endpoints() -> list[Routes]:
+@agent_hook
+def registry_agent(config: AgentConfig) -> AgentExtension:
+    from registry.features.queries.lookup import find_instances
+
+    return AgentExtension(lookups={"query": find_instances})
+
+
+@http_hook
+def registry_http(agent: AgentFacade) -> HttpExtension:
     from registry.features.queries.endpoints import routes
 
-    return [routes]
+    return HttpExtension(routes=[routes])
 
 
 @hookimpl
@@ -31,10 +41,3 @@ def registry_calls() -> list[CallHandler]:
     from registry.features.queries.execution import FailoverCall, fail_over
 
     return [CallHandler(name="failover", request=FailoverCall, answer=fail_over)]
-
-
-@hookimpl
-def registry_instance_lookups() -> list[tuple[str, InstanceLookup]]:
-    from registry.features.queries.lookup import find_instances
-
-    return [("query", find_instances)]

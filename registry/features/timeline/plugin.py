@@ -3,42 +3,34 @@
 from __future__ import annotations
 
 from functools import partial
+from types import ModuleType
 from typing import TYPE_CHECKING
 
-from registry.hooks import hookimpl
+from registry.http.extensions import HttpExtension, http_hook
+from registry.server.extensions import ServerExtension, ServerParts, server_hook
+from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
-    from registry.http.api import Routes
-    from registry.http.endpoints.stream_topics import Feed
-    from registry.server.extensions import ServerExtension, ServerParts
-    from registry.state.schema import Schema
+    from registry.agent.facade import AgentFacade
 
 
-@hookimpl
-def registry_state(schema: Schema) -> None:
+@state_hook
+def registry_state() -> list[ModuleType]:
     from registry.features.timeline import queries, recording, storage
 
-    schema.add(storage, recording, queries)
+    return [storage, recording, queries]
 
 
-@hookimpl
-def registry_endpoints() -> list[Routes]:
-    from registry.features.timeline.endpoints import routes
-
-    return [routes]
-
-
-@hookimpl
-def registry_stream_feeds() -> list[tuple[str, Feed]]:
-    from registry.features.timeline.endpoints import feed
-
-    return [("timeline", feed)]
-
-
-@hookimpl
-def registry_server(server: ServerParts) -> list[ServerExtension]:
+@server_hook
+def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.timeline.leader import record_events
-    from registry.server.extensions import ServerExtension
 
     task = partial(record_events, server.state, server.settings.facts.node_name)
-    return [ServerExtension(leader_tasks=[task])]
+    return ServerExtension(leader_tasks=[task])
+
+
+@http_hook
+def registry_http(agent: AgentFacade) -> HttpExtension:
+    from registry.features.timeline.endpoints import feed, routes
+
+    return HttpExtension(routes=[routes], feeds={"timeline": feed})

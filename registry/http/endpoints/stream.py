@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Final, TypeVar
 
 import msgspec
@@ -36,7 +36,7 @@ import msgspec
 from registry.errors import PermissionDenied, RegistryError, TokenNotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
 from registry.http.endpoints.kv import key_json
-from registry.http.endpoints.stream_topics import FollowedFeed, FollowedTopic, Item
+from registry.http.endpoints.stream_topics import Feed, FollowedFeed, FollowedTopic, Item
 from registry.http.formatting import batches
 from registry.http.operations import TEXT, ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import CONSISTENCY, DATACENTER, INDEX
@@ -49,8 +49,6 @@ from registry.state.pages import Pages
 from registry.state.recent import Followed
 from registry.state.recent_queries import Changed, ChangedAfter
 from registry.values import limits
-
-routes = Routes(is_namespaced=True)
 
 T = TypeVar("T")
 
@@ -104,24 +102,34 @@ _LAST_ID: Final = Parameter(
 )
 
 
-@routes.get(
-    "/v1/stream",
-    DATACENTER,
-    *CONSISTENCY,
-    _TOPIC,
-    _SEEN,
-    _LAST_ID,
-    SuccessResponse(TEXT, media=(EVENTS_TYPE,)),
-)
-async def stream(request: ApiRequest) -> ApiResponse:
-    """Stream changes of many things on one connection.
+def routes_with(feeds: Mapping[str, Feed]) -> Routes:
+    """Return the endpoint, with the further topics `feeds`."""
+    routes = Routes(is_namespaced=True)
 
-    Server-sent events. `reset`: the topic's items follow; forget all others. `change`: the value of
-    an item, null if deleted. `ready`: the client is up to date with this index; the event's id is
-    for `Last-Event-ID`. `error`: why reading fails.
-    """
+    @routes.get(
+        "/v1/stream",
+        DATACENTER,
+        *CONSISTENCY,
+        _TOPIC,
+        _SEEN,
+        _LAST_ID,
+        SuccessResponse(TEXT, media=(EVENTS_TYPE,)),
+    )
+    async def stream(request: ApiRequest) -> ApiResponse:
+        """Stream changes of many things on one connection.
+
+        Server-sent events. `reset`: the topic's items follow; forget all others. `change`: the
+        value of an item, null if deleted. `ready`: the client is up to date with this index; the
+        event's id is for `Last-Event-ID`. `error`: why reading fails.
+        """
+        return await _stream(request, feeds)
+
+    return routes
+
+
+async def _stream(request: ApiRequest, feeds: Mapping[str, Feed]) -> ApiResponse:
     validate_datacenter(request)
-    topics = [_topic(request, text) for text in dict.fromkeys(_TOPIC.of(request))]
+    topics = [_topic(text, feeds) for text in dict.fromkeys(_TOPIC.of(request))]
     if len(topics) > TOPICS_MAX:
         raise _TOO_MANY.error()
     own = [topic for topic in topics if isinstance(topic, FollowedTopic)]
@@ -138,10 +146,9 @@ async def stream(request: ApiRequest) -> ApiResponse:
     return ApiResponse(200, b"", EVENTS_TYPE, headers, stream=events, is_endless=True)
 
 
-def _topic(request: ApiRequest, text: str) -> FollowedTopic | FollowedFeed:
+def _topic(text: str, feeds: Mapping[str, Feed]) -> FollowedTopic | FollowedFeed:
     if (topic := FollowedTopic.parse(text)) is not None:
         return topic
-    feeds = dict(request.agent.plugins.from_features("registry_stream_feeds"))
     if text not in feeds:
         raise _UNKNOWN_TOPIC.error(repr(text))
     return FollowedFeed(encode_json(text), feeds[text], Followed("feed", text.encode()))

@@ -10,7 +10,7 @@ from registry.state.base import Query
 
 
 class QueryCache(ABC):
-    """A feature adds one with `registry_query_caches`. Without it, answers are the same.
+    """A feature adds one in `AgentExtension.query_caches`. Without it, answers are the same.
 
     `Reads` has checked the consistency mode and the token before it asks the cache.
     """

@@ -21,6 +21,7 @@ from registry.config.flags import AGENT_FLAGS
 from registry.config.values import AgentConfig
 from registry.http import openapi
 from registry.http.app import build_routes
+from registry.http.extensions import http_hook
 from registry.testing.serving import make_facade
 from support.manual import DOCS
 from support.upgrades.stored import DIRECTORY, RELEASE
@@ -32,7 +33,8 @@ RECORD = DIRECTORY / "interface.txt"
 
 
 def _routes() -> _Things:
-    router = build_routes(make_facade())
+    agent = make_facade()
+    router = build_routes(agent.plugins.from_features(http_hook, agent))
     document = openapi.document(router.endpoints())
 
     def resolved(reference: str) -> Any:

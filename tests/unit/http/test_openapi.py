@@ -20,6 +20,7 @@ import registry.http
 from registry import builtins
 from registry.http import openapi, pipeline
 from registry.http.app import build_routes
+from registry.http.extensions import http_hook
 from registry.http.operations import ErrorResponse, Operation, Parameter, matches
 from registry.http.query_string import Parameters
 from registry.http.routing import RoutedPattern, Router
@@ -72,7 +73,8 @@ def test_the_document_is_valid() -> None:
 
 def test_every_reference_leads_somewhere() -> None:
     """The validator does not follow the references to headers."""
-    router = build_routes(make_facade())  # with the features
+    agent = make_facade()
+    router = build_routes(agent.plugins.from_features(http_hook, agent))
     document = openapi.document(router.endpoints())
     references = set(re.findall(r'"#/components/(\w+)/([^"]+)"', json.dumps(document)))
     assert ("headers", "X-Consul-Index") in references

@@ -6,7 +6,8 @@ from functools import partial
 
 from registry.features.appconfig.layers.layout import as_text, folder_of
 from registry.features.appconfig.releases.applying import ApplyRelease
-from registry.server.extensions import ServerExtension, ServerParts
+from registry.server.extensions import ServerParts
+from registry.server.proposals import Preparations
 from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.validation import plugin_refusal
 from registry.state.base import Refused
@@ -14,8 +15,8 @@ from registry.state.txn import KvOperation, Txn
 from registry.storage.throttled import ThrottledReader
 
 
-def extension(server: ServerParts) -> ServerExtension:
-    return ServerExtension(preparations={ApplyRelease: partial(_checked, server)})
+def preparations(server: ServerParts) -> Preparations:
+    return {ApplyRelease: partial(_checked, server)}
 
 
 async def _checked(server: ServerParts, command: ApplyRelease) -> ApplyRelease | Refused:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import logging
-from functools import partial
 from typing import Final
 
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.features.appconfig.versions.recording import WORK_TOPIC, TidyVersions, next_work_ms
 from registry.runtime.tasks import is_set_within
 from registry.runtime.wall_clock import now_ms
-from registry.server.extensions import ServerExtension, ServerParts
 from registry.server.host import ReplicatedState
 from registry.state.base import Refused
 
@@ -19,10 +17,6 @@ logger = logging.getLogger("registry.appconfig")
 _RETRY_S: Final = 5.0
 #: Versions that expire within this time are dropped by one command.
 _GATHER_S: Final = 1.0
-
-
-def extension(server: ServerParts) -> ServerExtension:
-    return ServerExtension(leader_tasks=[partial(tidy, server.state)])
 
 
 async def tidy(state: ReplicatedState) -> None:

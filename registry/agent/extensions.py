@@ -1,0 +1,46 @@
+"""What a built-in feature can add to an agent."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from registry.plugins.features import FeatureHook
+
+if TYPE_CHECKING:  # features import this module before the agent opens its ports
+    from registry.agent.facade import AgentFacade
+    from registry.agent.local.anti_entropy import SyncStep
+    from registry.agent.local.state import LocalState
+    from registry.agent.lookups import InstanceLookup
+    from registry.agent.protocols import Backend
+    from registry.agent.telemetry.server_gauges import MeasureState
+    from registry.config.values import AgentConfig
+    from registry.server.reading.query_cache import QueryCache
+    from registry.state.machine import StateMachine
+    from registry.values.metric_specs import MetricSpec
+
+#: Returns the file that defines each service, by service id.
+ServiceFiles = Callable[[], Mapping[str, str]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AgentExtension:
+    """What one feature adds to one agent. The agent calls each function when it needs the part."""
+
+    #: Each runs from the start of the front ends until the agent stops. A failure ends the agent.
+    tasks: Sequence[Callable[[AgentFacade], Coroutine[None, None, None]]] = ()
+    #: Each creates work for every full sync. The backend acts with the agent's own token.
+    sync_steps: Sequence[Callable[[LocalState, Backend, ServiceFiles], SyncStep]] = ()
+    #: For front ends such as DNS, by the kind of name, such as "query".
+    lookups: Mapping[str, InstanceLookup] = field(default_factory=dict)
+    #: Each creates a cache for the agent's server. A server needs them before its `server_hook`.
+    query_caches: Sequence[Callable[[StateMachine], QueryCache]] = ()
+    #: They run on a server when its metrics are read and the state has changed.
+    state_gauges: Sequence[MeasureState] = ()
+    #: All metrics that the feature can record, for the reference in the manual.
+    metrics: Sequence[MetricSpec] = ()
+
+
+#: Called by each part of the agent that uses a field, so it must create nothing itself.
+agent_hook: FeatureHook[[AgentConfig], AgentExtension] = FeatureHook("registry_agent")

@@ -1,0 +1,33 @@
+"""What a built-in feature can add to the HTTP API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from registry.plugins.features import FeatureHook
+
+if TYPE_CHECKING:  # features import this module before the agent opens its ports
+    from registry.agent.facade import AgentFacade
+    from registry.http.api import Routes
+    from registry.http.endpoints.stream_topics import Feed
+    from registry.http.mounts import ApiRoute
+    from registry.http.pipeline import Interceptor, RequestPipeline
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HttpExtension:
+    """What one feature adds to the HTTP server of one agent."""
+
+    routes: Sequence[Routes] = ()
+    #: Each creates a Starlette mount. Plugins cannot add routes below its path.
+    mounts: Sequence[Callable[[RequestPipeline], ApiRoute]] = ()
+    #: Each creates an object that runs around every request. A reload keeps the first ones.
+    interceptors: Sequence[Callable[[AgentFacade], Interceptor]] = ()
+    #: Further topics of `/v1/stream`, by name.
+    feeds: Mapping[str, Feed] = field(default_factory=dict)
+
+
+#: Called when the HTTP server is created, and when a reload changes the plugins in use.
+http_hook: FeatureHook[[AgentFacade], HttpExtension] = FeatureHook("registry_http")

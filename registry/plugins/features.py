@@ -1,0 +1,50 @@
+"""`FeatureHook`: a hook that only built-in features (`registry.features`) may implement.
+
+Such a hook hands out the core's own objects and runs on the agent's event loop, without isolation.
+An exception is a bug of the registry, and stops the start. Code of others must not do this: inside
+`apply`, for example, it would make servers differ and break upgrades.
+
+The layers `state`, `server`, `agent` and `http` each declare one, in their module `extensions`.
+Features import these modules before the agent opens its ports, so they import only types.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Generic, ParamSpec, TypeVar
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class FeatureHook(Generic[P, R]):
+    """A hook with the parameters `P` and the result `R`. It is the decorator of its
+    implementations, so mypy checks each of them."""
+
+    def __init__(self, name: str) -> None:
+        #: For the report of the plugins.
+        self.name = name
+
+    def __call__(self, function: Callable[P, R]) -> Implementation[P, R]:
+        return Implementation(self, function)
+
+    def functions_in(self, plugin: object) -> list[Callable[P, R]]:
+        """Return the implementations of this hook in a feature's module `plugin`."""
+        return [each.function for each in implementations_in(plugin) if each.hook is self]
+
+
+class Implementation(Generic[P, R]):
+    def __init__(self, hook: FeatureHook[P, R], function: Callable[P, R]) -> None:
+        self.hook, self.function = hook, function
+
+
+def implementations_in(plugin: object) -> list[Implementation[..., Any]]:
+    """They are found by their type, so their names do not matter."""
+    members = getattr(plugin, "__dict__", {}).values()
+    return [each for each in members if isinstance(each, Implementation)]
+
+
+#: Returns the names of the plugins that a feature replaces, each with a text for the operator. Such
+#: a plugin is not loaded, and a configuration that names it is refused with that text. Called even
+#: if the feature is disabled.
+former_plugins_hook: FeatureHook[[], Mapping[str, str]] = FeatureHook("registry_former_plugins")

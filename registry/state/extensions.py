@@ -1,0 +1,13 @@
+"""What a built-in feature can add to the replicated state."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from types import ModuleType
+
+from registry.plugins.features import FeatureHook
+
+#: Returns the feature's modules for the schema (`registry.state.schema`), in the order in which
+#: their listeners run. Called before any state is opened, even if the feature is disabled: all
+#: servers must apply the same log.
+state_hook: FeatureHook[[], Sequence[ModuleType]] = FeatureHook("registry_state")
