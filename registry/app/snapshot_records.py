@@ -26,6 +26,7 @@ from registry.state.backup.consul.importer import Destination
 from registry.state.backup.consul.stream import is_consul_state
 from registry.state.backup.dump import read_dump
 from registry.state.machine import SCHEMA
+from registry.state.schema import declared_in
 from registry.state.tables import Table
 from registry.storage.keys import SEPARATOR
 from registry.values.catalog import Check, Node, Service
@@ -39,12 +40,8 @@ INTERNAL: Final = "Internal"
 def _tables() -> dict[bytes, Table[Any]]:
     """The tables whose rows are shown, by prefix."""
     register_state()
-    return {
-        table.prefix: table
-        for module in SCHEMA.modules
-        for table in vars(module).values()
-        if isinstance(table, Table) and table.snapshot_type
-    }
+    tables = declared_in(SCHEMA.modules, Table)
+    return {table.prefix: table for table in tables if table.snapshot_type}
 
 
 class SnapshotRow(NamedTuple):

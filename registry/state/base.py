@@ -2,16 +2,12 @@
 
 Each family module (`kv`, `sessions`, `locks`, …) defines its records, tables, commands and
 queries; the catalog, the largest family, has several modules. `registry.state.machine` lists them.
-
-A family that must follow the commands of others defines a function `after_command(tx)`. It is a
-part of every command that was not refused, so the rules of `Command.apply` hold for it. These
-functions run in the order of the families.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
-from typing import Any, ClassVar, Final, TypeVar
+from collections.abc import Callable, Generator, Iterator, Sequence
+from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -19,7 +15,7 @@ from registry.acl.filtering import Filtered
 from registry.acl.permissions import Permissions
 from registry.state.access import validate_declared
 from registry.state.overlay import Overlay
-from registry.state.tables import index_row
+from registry.state.tables import PlainRows, index_row
 from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
@@ -29,11 +25,11 @@ _Record = TypeVar("_Record", bound=msgspec.Struct)
 
 _INDEX_PREFIX = STATE + encode_parts("index")
 
-PLAIN_ROWS: Final = {_INDEX_PREFIX: index_row}
+PLAIN_ROWS: Final = PlainRows({_INDEX_PREFIX: index_row})
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
-    """A change that a command describes itself, for `after_command` of other families.
+    """A change that a command describes itself, for the listeners of other families.
 
     `kind` is a noun such as "acl", and `action` a participle such as "created". `is_routine` marks
     changes that programs make in great numbers, such as logins. `prefix` covers the keys that it
@@ -92,13 +88,13 @@ class Transaction(Overlay):
         #: The sender of the current command.
         self.origin: WriteOrigin | None = None
         #: The old and the new record of each node, service and check that the current command
-        #: changed, for `after_command`. None stands for a record that does not exist.
+        #: changed, for the listeners. None stands for a record that does not exist.
         self.catalog_changes: list[tuple[Any, Any]] = []
         #: Likewise each key with its old and new entry. A deleted tree is its prefix and two None.
         self.key_changes: list[tuple[bytes, Any, Any]] = []
         #: Its other changes that people want to know of.
         self.events: list[Event] = []
-        #: The ids of the sessions that the current command ended, for `after_command`.
+        #: The ids of the sessions that the current command ended, for the listeners.
         self.ended_sessions: list[str] = []
         #: The names of the nodes that it deleted, likewise.
         self.deleted_nodes: list[str] = []
@@ -167,6 +163,16 @@ class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     is_dry_run: bool = False  # the leader checks the command and returns `WOULD_SUCCEED`
     agent: str = ""  # the name of the node, if its agent syncs its own services and checks
     via: str = ""  # the name of the node whose agent has received the request of `client`
+
+
+class Listener(NamedTuple):
+    """The decorator of a function with which a family follows the commands of others.
+
+    It is a part of every command that was not refused, so the rules of `Command.apply` hold for it.
+    Listeners run in the order of the schema, also those of a disabled feature.
+    """
+
+    run: Callable[[Transaction], None]
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):

@@ -35,7 +35,7 @@ from registry.state.access import (
     unfiltered,
 )
 from registry.state.base import Command, Query, Refused, Transaction, max_index
-from registry.state.tables import any_row, prefixes_of, rows_under, u64_row
+from registry.state.tables import PlainRows, any_row, prefixes_of, rows_under, u64_row
 from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
@@ -159,15 +159,17 @@ def _read_release(key: bytes, value: bytes) -> int:
     return 0
 
 
-PLAIN_ROWS: Final = {
-    ENTRIES: lambda key, value: decode_entry(value).modify_index,
-    _TOMBSTONES: _read_tombstone,
-    _TREES: _read_tombstone,
-    _DELAYS: u64_row,
-    _EXPIRY: _read_due,
-    _LOCKS: any_row,
-    _RELEASES: _read_release,
-}
+PLAIN_ROWS: Final = PlainRows(
+    {
+        ENTRIES: lambda key, value: decode_entry(value).modify_index,
+        _TOMBSTONES: _read_tombstone,
+        _TREES: _read_tombstone,
+        _DELAYS: u64_row,
+        _EXPIRY: _read_due,
+        _LOCKS: any_row,
+        _RELEASES: _read_release,
+    }
+)
 
 
 # Reading

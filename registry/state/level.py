@@ -16,7 +16,7 @@ from typing import Final
 from registry.errors import NewerFormat
 from registry.state.access import servers_only
 from registry.state.base import Command, Transaction
-from registry.state.tables import u64_row
+from registry.state.tables import PlainRows, u64_row
 from registry.state.topics import table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
@@ -70,7 +70,7 @@ def _level_row(key: bytes, value: bytes) -> int:
     return index
 
 
-PLAIN_ROWS: Final = {_TABLE: _level_row}
+PLAIN_ROWS: Final = PlainRows({_TABLE: _level_row})
 
 
 def validate_state_level(reader: Reader, where: str) -> None:

@@ -3,19 +3,24 @@
 The one instance is `registry.state.machine.SCHEMA`. It starts with the core's modules. Built-in
 features add theirs through their `state_hook`, before any state is opened. That includes
 disabled features, so all servers of one version have the same schema.
+
+The parts of a module are found by their types, so their names do not matter: subclasses of
+`Command` and `Query`, and values of `Table`, `PlainRows`, `Listener` and `ConsulRecords`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cached_property
 from types import ModuleType
-from typing import Any, Union
+from typing import Any, TypeVar, Union
 
 import msgspec
 
 from registry.state.access.rechecked import Rechecked
-from registry.state.base import Command, Query, Transaction
+from registry.state.base import Command, Listener, Query, Transaction
+
+T = TypeVar("T")
 
 
 class Schema:
@@ -25,7 +30,7 @@ class Schema:
         self.modules: tuple[ModuleType, ...] = ()
         self.commands: tuple[type[Command], ...] = ()
         self.queries: tuple[type[Query], ...] = ()
-        #: The functions `after_command` of the modules. They run inside `apply`, in this order.
+        #: The function of each `Listener`. They run inside `apply`, in this order.
         self.listeners: tuple[Callable[[Transaction], None], ...] = ()
         #: What each encoded slow command, and no other, has after its first byte.
         self.slow_prefixes: tuple[bytes, ...] = ()
@@ -43,9 +48,7 @@ class Schema:
         self.slow_prefixes = tuple(
             msgspec.msgpack.encode({"type": _tag(kind)})[1:] for kind in commands if kind.is_slow
         )
-        self.listeners += tuple(
-            each.after_command for each in new if hasattr(each, "after_command")
-        )
+        self.listeners = tuple(each.run for each in declared_in(self.modules, Listener))
         for decoder in ("command_decoder", "query_decoder"):
             vars(self).pop(decoder, None)
 
@@ -59,6 +62,12 @@ class Schema:
 
     def has_command(self, tag: str) -> bool:
         return any(_tag(kind) == tag for kind in self.commands)
+
+
+def declared_in(modules: Iterable[ModuleType], kind: type[T]) -> list[T]:
+    """Return the values of this type in the modules, in order. An imported one counts once."""
+    values = (value for module in modules for value in vars(module).values())
+    return list({id(value): value for value in values if isinstance(value, kind)}.values())
 
 
 def _subclasses(base: type[Any], modules: tuple[ModuleType, ...]) -> list[type[Any]]:

@@ -39,7 +39,7 @@ from registry.state.access.catalog import (
 )
 from registry.state.base import Command, Query, Refused, Transaction, max_index
 from registry.state.catalog.records import fold, get_check, get_node
-from registry.state.tables import Table, rows_under, text_key, u64_row
+from registry.state.tables import PlainRows, Table, rows_under, text_key, u64_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
@@ -57,7 +57,7 @@ _NODES = STATE + encode_parts("session-nodes")
 _CHECKS = STATE + encode_parts("session-checks")
 _RENEWALS = STATE + encode_parts("session-renewals")
 
-PLAIN_ROWS: Final = {_NODES: text_key, _CHECKS: text_key, _RENEWALS: u64_row}
+PLAIN_ROWS: Final = PlainRows({_NODES: text_key, _CHECKS: text_key, _RENEWALS: u64_row})
 
 
 _sessions = Table("sessions", Session, snapshot_type="Session")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from os.path import commonprefix
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 import msgspec
 
@@ -109,7 +109,17 @@ def prefixes_of(
             rest = commonprefix([rest, key]) or b""  # noqa: RUF071 - keys, not paths
 
 
-# Readers of rows without a `Table`, for `PLAIN_ROWS` (`registry.state.backup.rows`).
+# Rows without a `Table`
+
+#: Reads a row: its key without the table's prefix, and its value. Returns the highest index in it,
+#: and raises `ValueError` if it is invalid.
+ReadRow = Callable[[bytes, bytes], int]
+
+
+class PlainRows(NamedTuple):
+    """The rows of a module that are in no `Table`. A restore refuses rows that are in neither."""
+
+    readers: Mapping[bytes, ReadRow]  # by prefix
 
 
 def u64_row(key: bytes, value: bytes) -> int:

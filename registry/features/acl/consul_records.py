@@ -39,7 +39,7 @@ from registry.state.acl.tables import (
 )
 from registry.state.backup.consul.fields import Fields, plain
 from registry.state.backup.consul.importer import (
-    Converters,
+    ConsulRecords,
     Importer,
     ImportTransaction,
     RecordRefused,
@@ -238,7 +238,7 @@ def _binding_rule(importer: Importer, record: Any) -> None:
         login.store_rule(importer.tx, importer.tx.with_indexes(rule, None))
 
 
-def after_consul_records(importer: Importer, throttle: Throttle) -> None:
+def _after_records(importer: Importer, throttle: Throttle) -> None:
     _add_read_only_policy(importer.tx)
     _validate_binding_rules(importer, throttle)
 
@@ -296,14 +296,17 @@ def _namespace(importer: Importer, record: Any) -> None:
         raise RecordSkipped("a feature of Consul Enterprise")
 
 
-CONSUL_RECORDS: Final[Converters] = {
-    4: _old_token,
-    11: _old_bootstrap,
-    16: _table_index,
-    17: _token,
-    19: _policy,
-    23: _role,
-    25: _binding_rule,
-    27: _auth_method,
-    65: _namespace,
-}
+CONSUL_RECORDS: Final = ConsulRecords(
+    {
+        4: _old_token,
+        11: _old_bootstrap,
+        16: _table_index,
+        17: _token,
+        19: _policy,
+        23: _role,
+        25: _binding_rule,
+        27: _auth_method,
+        65: _namespace,
+    },
+    finish=_after_records,
+)

@@ -8,7 +8,7 @@ from typing import Any, Final
 from registry.features.mesh.entries import ENTRY_KINDS, read_entry, store_entry
 from registry.features.mesh.settings import SETTINGS
 from registry.state.backup.consul.fields import Fields, plain
-from registry.state.backup.consul.importer import Converters, Importer, RecordSkipped
+from registry.state.backup.consul.importer import ConsulRecords, Importer, RecordSkipped
 from registry.state.backup.consul.stream import BadRecord, RecordStream
 from registry.values.consul_report import add_finding
 from registry.values.quote import quote
@@ -38,4 +38,4 @@ def _entry(importer: Importer, record: Any) -> None:
         store_entry(importer.tx, entry, None)
 
 
-CONSUL_RECORDS: Final[Converters] = {22: _entry}
+CONSUL_RECORDS: Final = ConsulRecords({22: _entry})

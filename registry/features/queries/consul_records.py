@@ -12,7 +12,7 @@ from registry.features.queries.definitions import PreparedQuery
 from registry.features.queries.state import CreateQuery, get_query
 from registry.features.queries.validation import query_error
 from registry.state.backup.consul.fields import Fields
-from registry.state.backup.consul.importer import Converters, Importer, refuse_on
+from registry.state.backup.consul.importer import ConsulRecords, Importer, refuse_on
 from registry.state.base import Refused
 from registry.values.uuids import strict_uuid_error
 
@@ -31,4 +31,4 @@ def _query(importer: Importer, record: Any) -> None:
             refuse_on(refused)
 
 
-CONSUL_RECORDS: Final[Converters] = {7: _query}
+CONSUL_RECORDS: Final = ConsulRecords({7: _query})

@@ -32,7 +32,15 @@ from registry.features.queries.templates import render_template
 from registry.state import sessions
 from registry.state.access import any_token, unfiltered
 from registry.state.access.catalog import may_read_instance
-from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
+from registry.state.base import (
+    Command,
+    DiscoveryQuery,
+    Listener,
+    Query,
+    Refused,
+    Transaction,
+    max_index,
+)
 from registry.state.catalog import coordinates
 from registry.state.catalog.health import with_checks
 from registry.state.catalog.lookup import find_instances, has_meta, instance_topics
@@ -197,6 +205,7 @@ def _mark_changed(tx: Transaction, query: PreparedQuery) -> None:
     tx.mark_changed(_INDEX, query_topic(query.id), table_topic("queries"))
 
 
+@Listener
 def after_command(tx: Transaction) -> None:
     """Delete the queries of the sessions that the command has ended."""
     for session_id in tx.ended_sessions:

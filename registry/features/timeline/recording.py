@@ -11,7 +11,7 @@ from typing import Any, Final
 from registry.features.timeline.storage import Entry, Source, Writer
 from registry.state.access import servers_only
 from registry.state.authors import author_of
-from registry.state.base import Command, Event, Transaction, WriteOrigin
+from registry.state.base import Command, Event, Listener, Transaction, WriteOrigin
 from registry.state.catalog.records import fold
 from registry.state.kv import KvEntry
 from registry.state.level import HISTORY_LEVEL, has_level
@@ -47,6 +47,7 @@ class RecordEvent(Command, tag="timeline-event", frozen=True, kw_only=True):
         tx.events.append(Event(self.kind, self.action, node=self.node))
 
 
+@Listener
 def after_command(tx: Transaction) -> None:
     """Record the changes of the current command."""
     if not (tx.key_changes or tx.catalog_changes or tx.events) or not has_level(tx, HISTORY_LEVEL):

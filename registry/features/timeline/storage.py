@@ -30,7 +30,7 @@ import msgspec
 
 from registry.state.authors import Author
 from registry.state.base import Transaction
-from registry.state.tables import Table, rows_under
+from registry.state.tables import PlainRows, Table, rows_under
 from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE, encode_parts
 from registry.storage.store import Reader, prefix_stop
@@ -150,11 +150,13 @@ def _read_activity(key: bytes, value: bytes) -> int:
     return 0
 
 
-PLAIN_ROWS: Final = {
-    _ENTRIES: lambda key, value: _read_entry(_decode_entry(value)),
-    _FOLDS: lambda key, value: _read_entry(_decode_fold(value).entry),
-    _RATES: _read_activity,
-}
+PLAIN_ROWS: Final = PlainRows(
+    {
+        _ENTRIES: lambda key, value: _read_entry(_decode_entry(value)),
+        _FOLDS: lambda key, value: _read_entry(_decode_fold(value).entry),
+        _RATES: _read_activity,
+    }
+)
 
 
 def kind_topic(kind: str) -> Topic:

@@ -48,7 +48,7 @@ from registry.state.cluster import (
     cluster_identity,
     restored_identity,
 )
-from registry.state.tables import any_row
+from registry.state.tables import PlainRows, any_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch, Reader, Staged, Store
@@ -71,7 +71,7 @@ _INDEXES = STATE + encode_parts("restored-indexes")
 
 _NOT_RESTORED = (_RESTORE_ROWS, APPLIED, *OBSOLETE_TABLES)
 
-PLAIN_ROWS: Final = dict.fromkeys((APPLIED, _PIECES, _PROGRESS, _INDEXES), any_row)
+PLAIN_ROWS: Final = PlainRows(dict.fromkeys((APPLIED, _PIECES, _PROGRESS, _INDEXES), any_row))
 
 CONFLICT: Final = Refused("another restore came in between; nothing was restored", "conflict")
 

@@ -1,13 +1,11 @@
 """Validates every row of a backup before it is restored.
 
-Typed tables of a family are found automatically. For other rows a family has `PLAIN_ROWS`: it maps
-each prefix to a function that returns the highest index in a row, and raises `ValueError` if the
-row is invalid.
+Each row must belong to a `Table` or to the `PlainRows` of a module of the schema.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from types import ModuleType
 from typing import Any, Final
 
@@ -16,11 +14,9 @@ import msgspec
 from registry.errors import Rejected
 from registry.state.backup.dump import Pair
 from registry.state.level import LEVEL_KEY
-from registry.state.tables import Table, any_row
+from registry.state.schema import declared_in
+from registry.state.tables import PlainRows, ReadRow, Table, any_row
 from registry.storage.keys import STATE, decode_u64, encode_parts
-
-#: Reads a row: its key without the table's prefix, and its value.
-ReadRow = Callable[[bytes, bytes], int]
 
 #: JavaScript clients cannot represent higher numbers exactly.
 INDEX_MAX: Final = 1 << 53
@@ -44,15 +40,14 @@ class BadRow(Rejected):
 class RowReader:
     """Validates rows, and notes their highest index and the feature level that they need."""
 
-    def __init__(self, families: Iterable[ModuleType]) -> None:
+    def __init__(self, families: Sequence[ModuleType]) -> None:
         self.highest_index = 0
         self.needed_level = 1
         self._tables: dict[bytes, ReadRow] = dict.fromkeys(OBSOLETE_TABLES, any_row)
-        for family in families:
-            self._tables.update(getattr(family, "PLAIN_ROWS", {}))
-            for value in vars(family).values():
-                if isinstance(value, Table):
-                    self._tables[value.prefix] = _record_reader(value)
+        for rows in declared_in(families, PlainRows):
+            self._tables.update(rows.readers)
+        for table in declared_in(families, Table):
+            self._tables[table.prefix] = _record_reader(table)
 
     def validate_rows(self, pairs: Iterable[Pair]) -> Iterator[Pair]:
         """Yield the same pairs. Raises `BadRow` at the first invalid one."""

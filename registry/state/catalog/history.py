@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from registry.state.base import Transaction
+from registry.state.base import Listener, Transaction
 from registry.state.catalog.records import fold
 from registry.state.level import HISTORY_LEVEL, has_level
 from registry.state.tables import Table
@@ -97,6 +97,7 @@ def past_of(reader: Reader, check: Check, now_ms: int) -> CheckPast:
     return history.past(check.status, now_ms) if history else CheckPast()
 
 
+@Listener
 def after_command(tx: Transaction) -> None:
     """Update the histories of the checks that the command has changed."""
     for old, new in tx.catalog_changes:

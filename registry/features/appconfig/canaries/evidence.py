@@ -33,7 +33,7 @@ from registry.features.appconfig.layers.layout import (
     schema_key,
     schema_owner,
 )
-from registry.state.base import Transaction
+from registry.state.base import Listener, Transaction
 from registry.state.catalog.records import (
     checks_of_instance,
     fold,
@@ -49,6 +49,7 @@ _PROBLEM_MAX: Final = 200
 _WRITTEN: Final = "a key that it would replace was written meanwhile"
 
 
+@Listener
 def after_command(tx: Transaction) -> None:
     has_keys = any(key.startswith(ROOT) or ROOT.startswith(key) for key, _, _ in tx.key_changes)
     if not (has_keys or tx.catalog_changes) or not (scopes := running_scopes(tx)):

@@ -19,7 +19,7 @@ from registry.features.appconfig.canaries.storage import canary_of, canary_topic
 from registry.features.appconfig.layers.layout import Layer, folder_of
 from registry.features.appconfig.releases.storage import served_release, served_topics
 from registry.state.access import unfiltered, validate_stored
-from registry.state.base import Command, Query, Refused, Transaction
+from registry.state.base import Command, Listener, Query, Refused, Transaction
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.records import fold, get_service, instances_of, service_topic
 from registry.state.level import CONFIG_LEVEL
@@ -129,6 +129,7 @@ class LacksReport(Query, tag="release-lacks-report", frozen=True, kw_only=True):
         return 0, old is None or (old.release, old.error) != (self.release, self.error)
 
 
+@Listener
 def after_command(tx: Transaction) -> None:
     """Remove the reports of instances that are gone, or that belong to another service now."""
     for old, new in tx.catalog_changes:

@@ -42,7 +42,7 @@ from registry.features.appconfig.versions.storage import (
 )
 from registry.state.access import needs, servers_only
 from registry.state.authors import author_of
-from registry.state.base import Command, Event, Refused, Transaction
+from registry.state.base import Command, Event, Listener, Refused, Transaction
 from registry.state.kv import ENTRIES, KvEntry, KvValue, SecretValue, decode_entry, get_entry
 from registry.state.level import CONFIG_LEVEL, has_level
 from registry.state.tables import rows_under
@@ -80,6 +80,7 @@ NOT_YET: Final = Refused(
 )
 
 
+@Listener
 def after_command(tx: Transaction) -> None:
     """Record the changes of the current command."""
     if (writer := tx.decoded.get(HEADS)) is None:

@@ -25,7 +25,7 @@ import msgspec
 
 from registry.state.authors import Author
 from registry.state.kv import KvValue
-from registry.state.tables import Table, any_row, rows_under, u64_row
+from registry.state.tables import PlainRows, Table, any_row, rows_under, u64_row
 from registry.storage.keys import STATE, encode_part, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 
@@ -179,14 +179,16 @@ def _read_value(key: bytes, value: bytes) -> int:
     return 0
 
 
-PLAIN_ROWS: Final = {
-    HEADS: _read_head,
-    VERSIONS: lambda key, value: _decode_version(value).index,
-    VALUES: _read_value,
-    LIVE: any_row,
-    QUEUE: u64_row,
-    TREES: lambda key, value: _decode_tree(value).version.index,
-}
+PLAIN_ROWS: Final = PlainRows(
+    {
+        HEADS: _read_head,
+        VERSIONS: lambda key, value: _decode_version(value).index,
+        VALUES: _read_value,
+        LIVE: any_row,
+        QUEUE: u64_row,
+        TREES: lambda key, value: _decode_tree(value).version.index,
+    }
+)
 
 
 def version_row(key: bytes, index: int) -> bytes:

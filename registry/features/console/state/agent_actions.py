@@ -28,7 +28,16 @@ from registry.state.access.catalog import (
     validate_owner_write,
     writes_node,
 )
-from registry.state.base import AgentRequest, Command, Event, Query, Refused, Transaction, max_index
+from registry.state.base import (
+    AgentRequest,
+    Command,
+    Event,
+    Listener,
+    Query,
+    Refused,
+    Transaction,
+    max_index,
+)
 from registry.state.catalog.commands import delete_service
 from registry.state.catalog.records import fold, get_node, get_service
 from registry.state.tables import Table
@@ -188,6 +197,7 @@ class ReportSources(Command, tag="sources-tell", frozen=True, kw_only=True):
         return True
 
 
+@Listener
 def after_command(tx: Transaction) -> None:
     """Delete the sources of removed nodes. Their actions stay, because a node may return."""
     for node in tx.deleted_nodes:

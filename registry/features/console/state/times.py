@@ -22,8 +22,8 @@ from registry.state.access import (
     any_token,
     unfiltered,
 )
-from registry.state.base import Query, Transaction
-from registry.state.tables import rows_under
+from registry.state.base import Listener, Query, Transaction
+from registry.state.tables import PlainRows, rows_under
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 
@@ -63,9 +63,10 @@ def _read_last(key: bytes, value: bytes) -> int:
     return 0
 
 
-PLAIN_ROWS: Final = {_TIMES: _read_time, _LAST_TABLE: _read_last}
+PLAIN_ROWS: Final = PlainRows({_TIMES: _read_time, _LAST_TABLE: _read_last})
 
 
+@Listener
 def after_command(tx: Transaction) -> None:
     """Record the time of the current command, unless one was recorded less than `GAP_MS` ago.
 

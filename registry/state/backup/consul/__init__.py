@@ -14,6 +14,5 @@ limits rights is never skipped, and neither is any of its fields.
     core         these functions for keys, sessions, the catalog and autopilot
     scratch      the temporary store
 
-A feature adds types with `CONSUL_RECORDS` in a module of the schema, as `core` does. Such a module
-may also have a function `after_consul_records(importer, throttle)`, which runs at the end.
+A feature adds types with a `ConsulRecords` in a module of the schema, as `core` does.
 """

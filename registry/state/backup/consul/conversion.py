@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from types import ModuleType
-from typing import IO, Any, Final
+from typing import IO, Final
 
 from registry.errors import Corrupt
 from registry.runtime.background import Throttle
 from registry.state.backup.consul import core
 from registry.state.backup.consul.fields import Fields
-from registry.state.backup.consul.importer import Destination, Importer, ImportTransaction
+from registry.state.backup.consul.importer import (
+    ConsulRecords,
+    Destination,
+    Importer,
+    ImportTransaction,
+)
 from registry.state.backup.consul.scratch import ScratchStore
 from registry.state.backup.consul.stream import BadRecord, RecordStream
 from registry.state.backup.rows import INDEX_MAX
+from registry.state.schema import declared_in
 from registry.values.consul_report import ConsulReport, add_finding
 
 #: The changes of records with this size are written together. They take many times the memory.
@@ -59,10 +65,8 @@ def convert_state(
     `modules` are those of the schema, and `index` is that of the snapshot. Raises `Corrupt` if the
     data is damaged.
     """
-    modules = (core, *modules)
-    converters: dict[int, Callable[[Importer, Any], None]] = {}
-    for module in modules:
-        converters |= getattr(module, "CONSUL_RECORDS", {})
+    declared = declared_in((core, *modules), ConsulRecords)
+    converters = {kind: convert for each in declared for kind, convert in each.converters.items()}
     stream = RecordStream(state)
     index = max(index, _last_index(stream))
     if index >= INDEX_MAX:
@@ -85,9 +89,8 @@ def convert_state(
             store.write(importer.tx.batch())
             importer.tx, written = ImportTransaction(store, index, now_ms), stream.position
             throttle.step()
-    for module in modules:
-        if hasattr(module, "after_consul_records"):
-            module.after_consul_records(importer, throttle)
+    for each in declared:
+        each.finish(importer, throttle)
     store.write(importer.tx.batch())
     return importer.report
 

@@ -14,7 +14,7 @@ from registry.errors import TooLarge
 from registry.state import kv, sessions
 from registry.state.backup.consul.fields import Fields
 from registry.state.backup.consul.importer import (
-    Converters,
+    ConsulRecords,
     Importer,
     RecordRefused,
     RecordSkipped,
@@ -203,10 +203,12 @@ def _autopilot(importer: Importer, record: Any) -> None:
         SetAutopilot(settings=fields.build(AutopilotSettings)).apply(importer.tx)
 
 
-CONSUL_RECORDS: Final[Converters] = {
-    0: _registration,
-    2: _key,
-    3: _session,
-    6: _coordinates,
-    9: _autopilot,
-}
+CONSUL_RECORDS: Final = ConsulRecords(
+    {
+        0: _registration,
+        2: _key,
+        3: _session,
+        6: _coordinates,
+        9: _autopilot,
+    }
+)

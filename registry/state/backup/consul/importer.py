@@ -11,6 +11,7 @@ import msgspec
 
 from registry.errors import Rejected
 from registry.hooks import LoginType
+from registry.runtime.background import Throttle
 from registry.state.backup.consul.fields import Fields
 from registry.state.backup.consul.stream import BadRecord
 from registry.state.backup.rows import INDEX_MAX
@@ -122,5 +123,11 @@ def _validate_scopes(fields: Fields) -> None:
         )
 
 
-#: Type of a record -> the function that converts its decoded value. It may raise `BadRecord`.
-Converters = Mapping[int, Callable[[Importer, Any], None]]
+@dataclass(frozen=True, slots=True)
+class ConsulRecords:
+    """The types of Consul's records that a module of the schema converts."""
+
+    #: Type of a record -> the function that converts its decoded value. It may raise `BadRecord`.
+    converters: Mapping[int, Callable[[Importer, Any], None]]
+    #: Runs after the last record of the snapshot.
+    finish: Callable[[Importer, Throttle], None] = lambda importer, throttle: None

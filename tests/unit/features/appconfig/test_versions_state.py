@@ -155,7 +155,7 @@ def test_a_deleted_tree_costs_the_same_for_any_size_and_is_complete_at_once() ->
         counter, before = RowCounter(replica.machine.reader), Point(replica.index)
         tx = Transaction(counter, replica.index + 1, replica.now_ms)
         KvDeleteTree(prefix=b"config/").apply(tx)
-        recording.after_command(tx)
+        recording.after_command.run(tx)
 
         replica.apply(KvDeleteTree(prefix=b"config/"))
         assert rows(replica, storage.TREES)

@@ -1,0 +1,87 @@
+"""The schema has every part that a module of the state defines."""
+
+import ast
+from importlib import import_module
+from pathlib import Path
+from types import ModuleType
+
+import registry
+from registry.state import kv
+from registry.state.backup.consul import core
+from registry.state.backup.consul.importer import ConsulRecords
+from registry.state.base import Command, Listener, Query
+from registry.state.machine import SCHEMA
+from registry.state.schema import Schema, declared_in
+from registry.state.tables import PlainRows, Table
+
+PACKAGE = Path(registry.__file__).parent
+PARTS = (Table, PlainRows, Listener, ConsulRecords)
+
+
+def test_the_listeners_run_in_the_order_of_the_first_release() -> None:
+    """A listener sees the writes of earlier ones, so another order would make replicas differ."""
+    assert [each.__module__.removeprefix("registry.") for each in SCHEMA.listeners] == [
+        "state.catalog.history",
+        "features.appconfig.versions.recording",
+        "features.appconfig.releases.running",
+        "features.appconfig.canaries.evidence",
+        "features.console.state.agent_actions",
+        "features.console.state.times",
+        "features.queries.state",
+        "features.timeline.recording",
+    ]
+
+
+def test_a_listener_runs_once_whatever_its_name() -> None:
+    own, importing = ModuleType("own"), ModuleType("importing")
+    vars(own)["after_comand"] = vars(importing)["imported"] = Listener(print)
+    schema = Schema(kv, own)
+    schema.add(importing)
+    assert schema.listeners == (print,)
+
+
+def test_each_module_with_parts_is_in_the_schema() -> None:
+    paths = (*(PACKAGE / "state").rglob("*.py"), *(PACKAGE / "features").rglob("*.py"))
+    names = (".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts) for path in paths)
+    modules = [import_module(name) for name in names if not name.endswith("__init__")]
+    others = [module for module in modules if module not in (*SCHEMA.modules, core)]
+    known = {id(part) for kind in PARTS for part in declared_in(SCHEMA.modules, kind)}
+    missing = [
+        f"{module.__name__}.{name}"
+        for module in others
+        for name, value in vars(module).items()
+        if (isinstance(value, PARTS) and id(value) not in known) or _is_unknown_request(value)
+    ]
+    assert not missing, "list the module in `machine.SCHEMA`, or in its feature's `state_hook`"
+
+
+def _is_unknown_request(value: object) -> bool:
+    if not (isinstance(value, type) and issubclass(value, Command | Query)):
+        return False
+    tags = {kind.__struct_config__.tag for kind in (*SCHEMA.commands, *SCHEMA.queries)}
+    return value.__struct_config__.tag not in {*tags, value.__name__}
+
+
+def test_no_part_lacks_its_type() -> None:
+    """Only the schema uses a part. Without its type, it would be a name that nothing uses."""
+    used = set()
+    for path in PACKAGE.rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load):
+                used.add(node.id)
+            elif isinstance(node, ast.Attribute):
+                used.add(node.attr)
+            elif isinstance(node, ast.alias):
+                used.add(node.name)
+    unused = [
+        f"{module.__name__}.{name}"
+        for module in SCHEMA.modules
+        for name, value in vars(module).items()
+        if name not in used and not name.startswith("__") and _could_be_a_part(value, module)
+    ]
+    assert not unused, "make it a `Listener`, `PlainRows` or `ConsulRecords`, or delete it"
+
+
+def _could_be_a_part(value: object, module: ModuleType) -> bool:
+    is_function = callable(value) and not isinstance(value, type)
+    return isinstance(value, dict) or (is_function and value.__module__ == module.__name__)
