@@ -267,6 +267,23 @@ class Refused(msgspec.Struct, frozen=True, tag=True):
 WOULD_SUCCEED: Final = Refused("", "dry-run")
 
 
+class Kept(msgspec.Struct, frozen=True, kw_only=True):
+    """Declares that agents may keep the results of a query: `kept = Kept()`.
+
+    The query then has views, shared waits and cached responses. Its `authorize` must not depend on
+    the state, and its topics must report every change of its result.
+    """
+
+    #: Whether a query with these arguments has a result that also changes without its topics, or
+    #: topics that cost as much as the read. Any write then drops its cached responses.
+    is_untracked: Callable[[Any], object] = lambda query: False
+    #: Whether this value may have a decrypted secret, which must not stay in memory.
+    shows_secret: Callable[[Any], object] = lambda value: False
+    #: Whether blocking reads in the default mode wait on a view too. The leader still answers each
+    #: of them, so this pays only if many clients of one agent watch the same result.
+    has_many_watchers: bool = False
+
+
 class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
     """One typed read. The answer depends only on the query and the state.
 
@@ -290,8 +307,8 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     rest_factor: ClassVar[int] = 0
     #: Whether the index of its topics (`registry.state.subjects`) replaces that of `run`.
     uses_subject_index: ClassVar[bool] = False
-    #: Whether agents may keep a view of a feature's query (`registry.server.views.rows`).
-    has_views: ClassVar[bool] = False
+    #: How its results may be kept; None = not at all. A subclass does not inherit this.
+    kept: ClassVar[Kept | None] = None
 
     #: Consul's name for the request, in metrics and logs; "" = the name of the class.
     rpc_name: ClassVar[str] = ""
@@ -307,6 +324,9 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     def __init_subclass__(cls) -> None:
         if cls.__module__ != __name__ and vars(cls).keys() & {"run", "rows"}:
             validate_declared(cls, Query, "authorize", "visible")
+        cls.kept = vars(cls).get("kept")
+        if cls.kept and not cls.waits_for and cls.topics is Query.topics:
+            raise TypeError(f"{cls.__name__} is kept, so it must declare `waits_for` or `topics`")
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Raise `PermissionDenied` unless the token may ask this (`registry.state.access`)."""

@@ -11,7 +11,7 @@ from registry.state.access import (
     any_token,
     unfiltered,
 )
-from registry.state.base import Listing, Rows
+from registry.state.base import Kept, Listing, Rows
 from registry.state.kv import ENTRIES, KvPair, decode_entry, list_entries, prefix_index, table_index
 from registry.state.tables import rows_under
 from registry.state.topics import Topic, kv_prefix_topic
@@ -53,6 +53,7 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     reveals: bool = False  # decrypt the secrets that the token may read
 
     rpc_name = "KVS.List"
+    kept = Kept(shows_secret=lambda rows: True)  # to find out, all pages would have to be decoded
     authorize = any_token
     visible = unfiltered
 
@@ -120,6 +121,7 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
     separator: bytes = b""
 
     rpc_name = "KVS.ListKeys"
+    kept = Kept()
     authorize = any_token
     visible = unfiltered
 

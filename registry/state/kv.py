@@ -34,7 +34,7 @@ from registry.state.access import (
     servers_only,
     unfiltered,
 )
-from registry.state.base import Command, Query, Refused, Transaction, max_index
+from registry.state.base import Command, Kept, Query, Refused, Transaction, max_index
 from registry.state.tables import PlainRows, any_row, prefixes_of, rows_under, u64_row
 from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
@@ -636,6 +636,7 @@ class KvGet(Query, tag="kv-get", frozen=True, kw_only=True):
     reveals: bool = False  # decrypt a secret if the token may read it
 
     rpc_name = "KVS.Get"
+    kept = Kept(shows_secret=lambda entry: entry and type(entry.value) is not bytes)
     authorize = needs("key", "read", "key")
     visible = unfiltered
 

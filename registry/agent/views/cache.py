@@ -9,7 +9,7 @@ from registry.agent.protocols import Backend
 from registry.agent.views.table import ViewKey, ViewTable
 from registry.agent.views.view import View, Views
 from registry.runtime.single_flight import SingleFlight
-from registry.server.views.rows import NotViewable, Version, content_of, is_viewed
+from registry.server.views.rows import NotViewable, Version, content_of
 from registry.state.base import Query, ReadResult
 from registry.state.machine import encode_query
 from registry.values import limits
@@ -61,7 +61,7 @@ class ViewCache(Views, Generic[V]):
         self._refused = BoundedDict[ViewKey, float](_REFUSED_BYTES_MAX)
 
     def covers(self, query: Query) -> bool:
-        return self._is_enabled and is_viewed(query)
+        return self._is_enabled and query.kept is not None
 
     def is_cacheable(self, query: Query, token: str) -> bool:
         if not self.covers(query):

@@ -17,8 +17,6 @@ from msgspec.structs import replace
 from registry.agent.facade import AgentFacade
 from registry.agent.views.view import View, Views
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.state.catalog.health import ServiceHealth
-from registry.state.catalog.queries import ServiceNodes
 from registry.state.kv import KvEntry
 from registry.state.results import result_type
 
@@ -81,7 +79,7 @@ async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> Vie
 def _may_wait(query: Query, options: ReadOptions) -> bool:
     """A default read is repeated at the leader, so a view only pays if many clients share it."""
     if options.mode == "default":
-        return isinstance(query, ServiceHealth | ServiceNodes)
+        return query.kept is not None and query.kept.has_many_watchers
     return options.mode == "stale"
 
 

@@ -29,7 +29,6 @@ from registry.http.cache.table import CachedResponse, CacheKey, ResponseTable, c
 from registry.http.cache.validity import ReadFromState, ReadFromView, Validity
 from registry.runtime.single_flight import SingleFlight
 from registry.server.reading.cache_validator import (
-    CACHED_QUERIES,
     invalidation_topics,
 )
 from registry.server.reading.reads import Reads
@@ -116,7 +115,7 @@ class ResponseCache:
     ) -> Awaitable[ApiResponse]:
         """The `Responder` of the cache: return `render` of the query's result."""
         agent = request.agent
-        if type(query) not in CACHED_QUERIES or agent.datacenter != self._datacenter:
+        if query.kept is None or agent.datacenter != self._datacenter:
             return read_and_render(request, query, options, render)
         path, _ = request.raw_target
         key = cache_key(path, request.query.unblocked, agent.token, request.headers)
@@ -198,8 +197,8 @@ class ResponseCache:
             is_usual = result.known_leader and result.mode == options.mode
             if not is_usual or validator.may_show_secret(read.query, result.value):
                 self._table.drop(cached)
-            elif topics and result.value:  # an empty result has the index of its whole table
-                index = None
+            elif topics and result.value and not read.query.further_topics(result.value):
+                index = None  # not for an empty result, which has the index of its whole table
             await self._fill(cached, read, result)
         except BaseException:
             self._table.drop(cached)

@@ -13,21 +13,10 @@ from registry.errors import TokenNotFound
 from registry.server.access.authorizer import Authorizer
 from registry.server.reading.reads import Reads
 from registry.state.base import Query, ReadOptions
-from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
-from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
-from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import REAPED_TOPIC, KvGet
+from registry.state.kv import REAPED_TOPIC
 from registry.state.machine import StateMachine
 from registry.state.topics import Topic, kv_prefix_topic
 from registry.storage.store import Reader
-
-#: The queries whose responses are cached and shared.
-CACHED_QUERIES: Final = frozenset(
-    {
-        *(KvGet, KvList, KvKeys, ListNodes, ListServices, ServiceNodes),
-        *(NodeChecks, ServiceChecks, ChecksInState, ServiceHealth),
-    }
-)
 
 #: Each written key is looked up once for each length of a cached prefix, and any client can add
 #: lengths. So a longer prefix is dropped by the changes under its first bytes.
@@ -42,14 +31,13 @@ def invalidation_topics(query: Query, reader: Reader) -> tuple[Topic, ...]:
 
     Without topics, any write drops it.
     """
-    # Coordinates wake no readers. Finding the topics of mesh proxies costs as much as the read.
-    if getattr(query, "near", "") or getattr(query, "connect", False):
+    if query.kept is None or query.kept.is_untracked(query):
         return ()
     match topics := query.topics(reader):
         case [("kv-prefix", bytes(prefix))]:
             # Removing a tombstone wakes no reader, but may change the index of a listing.
             return kv_prefix_topic(prefix[:PREFIX_BYTES_MAX]), REAPED_TOPIC
-    return topics
+    return tuple(dict.fromkeys(topics))
 
 
 class CacheValidator:
@@ -91,6 +79,4 @@ class CacheValidator:
         """Whether a result may contain a decrypted secret, which must not stay in memory."""
         if self._authorizer is None or not self._authorizer.secrets.is_needed:
             return False
-        if type(query) is KvGet:
-            return value is not None and type(value.value) is not bytes
-        return type(query) is KvList
+        return query.kept is None or bool(query.kept.shows_secret(value))

@@ -16,17 +16,13 @@ import msgspec
 from registry.acl.filtering import Filtered
 from registry.errors import RegistryError
 from registry.runtime.background import in_background
-from registry.server.reading.cache_validator import CACHED_QUERIES, invalidation_topics
+from registry.server.reading.cache_validator import invalidation_topics
 from registry.state.base import Query, ReadResult
-from registry.state.catalog.queries import NodeServices
 from registry.state.kv import KvEntry, SecretValue
 from registry.state.pages import Pages
 from registry.state.results import result_type
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-
-#: The core's queries that can have a view. Their `authorize` must not depend on the state.
-VIEWED_QUERIES: Final = CACHED_QUERIES | {NodeServices}
 
 #: The largest result of a view, in encoded bytes.
 RESULT_BYTES_MAX: Final = 8 << 20
@@ -55,11 +51,6 @@ class Content(NamedTuple):
 
     version: Version
     rows: list[bytes]
-
-
-def is_viewed(query: Query) -> bool:
-    """Whether the query can have a view."""
-    return type(query) in VIEWED_QUERIES or query.has_views
 
 
 def view_topics(query: Query, reader: Reader, further: Iterable[Topic]) -> tuple[Topic, ...]:

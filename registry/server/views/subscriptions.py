@@ -44,7 +44,7 @@ from registry.server.views.messages import (
     Updates,
 )
 from registry.server.views.results import Audience, SharedResults
-from registry.server.views.rows import NotViewable, is_viewed
+from registry.server.views.rows import NotViewable
 from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.acl.tables import acl_index
 from registry.state.base import Query, ReadOptions
@@ -468,4 +468,4 @@ def _viewed_query(raw: bytes) -> Query | None:
         query = decode_query(raw)
     except Corrupt:
         return None
-    return query if is_viewed(query) else None
+    return query if query.kept else None

@@ -21,9 +21,11 @@ from registry.state.access.catalog import (
     may_read_node,
     may_read_service,
 )
-from registry.state.base import DiscoveryQuery, Listing, max_index
+from registry.state.base import DiscoveryQuery, Kept, Listing, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.lookup import (
+    KEPT_BY_NODE,
+    KEPT_INSTANCES,
     find_instances,
     first_instance,
     has_meta,
@@ -83,6 +85,7 @@ class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
     node: str
 
     rpc_name = "Health.NodeChecks"
+    kept = Kept()
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_check)
@@ -109,6 +112,7 @@ class ServiceChecks(DiscoveryQuery, tag="health-checks", frozen=True, kw_only=Tr
     near: str = ""
 
     rpc_name = "Health.ServiceChecks"
+    kept = KEPT_BY_NODE
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_check)
@@ -133,6 +137,7 @@ class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=Tru
     near: str = ""
 
     rpc_name = "Health.ChecksInState"
+    kept = KEPT_BY_NODE
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_check)
@@ -181,6 +186,7 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     near: str = ""
 
     rpc_name = "Health.ServiceNodes"
+    kept = KEPT_INSTANCES
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_instance)

@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.base import Query, max_index
+from registry.state.base import Kept, Query, max_index
 from registry.state.catalog.records import (
     CONNECT,
     EXTINCTION_INDEX,
@@ -28,6 +28,13 @@ from registry.state.topics import Topic
 from registry.storage.keys import SEPARATOR, decode_part, encode_part
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Node, Service
+
+#: The order of `near` follows coordinates, which wake no readers.
+KEPT_BY_NODE = Kept(is_untracked=lambda query: query.near)
+#: Finding the topics of mesh proxies costs as much as the read.
+KEPT_INSTANCES = Kept(
+    is_untracked=lambda query: query.near or query.connect, has_many_watchers=True
+)
 
 
 def find_instances(reader: Reader, name: str, *, connect: bool) -> list[Service]:

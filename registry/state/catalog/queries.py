@@ -25,9 +25,11 @@ from registry.state.access.catalog import (
     may_read_service,
     reads_whole_catalog,
 )
-from registry.state.base import DiscoveryQuery, Query, max_index
+from registry.state.base import DiscoveryQuery, Kept, Query, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.lookup import (
+    KEPT_BY_NODE,
+    KEPT_INSTANCES,
     find_instances,
     first_instance,
     has_meta,
@@ -82,6 +84,7 @@ class ListNodes(DiscoveryQuery, tag="catalog-nodes", frozen=True, kw_only=True):
     """The nodes that have every key/value pair of `node_meta`: `list[Node]`."""
 
     rpc_name = "Catalog.ListNodes"
+    kept = KEPT_BY_NODE
     waits_for = (table_topic("nodes"),)
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
@@ -138,6 +141,7 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
     rpc_name = "Catalog.ListServices"
+    kept = Kept()
     uses_subject_index = True
     authorize = any_token
 
@@ -195,6 +199,7 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
     near: str = ""
 
     rpc_name = "Catalog.ServiceNodes"
+    kept = KEPT_INSTANCES
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_instance)
@@ -249,6 +254,7 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
     node: str
 
     rpc_name = "Catalog.NodeServices"
+    kept = Kept()
     uses_subject_index = True
     authorize = any_token
 

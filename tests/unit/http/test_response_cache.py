@@ -46,6 +46,7 @@ TARGETS = """
     catalog/services?node-meta=rack:1 catalog/service/web catalog/service/WEB?tag=v1
     catalog/connect/web health/service/web health/service/web?passing health/service/web?near=n1
     health/service/web?filter=Service.Port==80 health/service/none health/connect/web
+    catalog/node/n1 catalog/node-services/n2 catalog/node/none
     health/node/n1 health/checks/web health/state/any health/state/critical?node-meta=rack:1
 """
 

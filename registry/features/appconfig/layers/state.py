@@ -22,7 +22,7 @@ from registry.features.appconfig.layers.layout import (
 from registry.features.appconfig.layers.references import mentioned_keys
 from registry.features.appconfig.releases.storage import served_release, served_topics
 from registry.state.access import any_token, unfiltered
-from registry.state.base import Query
+from registry.state.base import Kept, Query
 from registry.state.catalog.records import fold
 from registry.state.kv import (
     KvEntry,
@@ -96,7 +96,7 @@ class ReadLayers(Query, tag="appconfig-layers", frozen=True, kw_only=True):
     instance: bytes = b""
     node: str = ""  # of the instance
 
-    has_views = True
+    kept = Kept()
     authorize = any_token
     visible = unfiltered
 

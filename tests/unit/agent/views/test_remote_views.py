@@ -44,14 +44,13 @@ from registry.server.views.messages import (
     Update,
     Updates,
 )
-from registry.server.views.rows import VIEWED_QUERIES
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvDelete, KvGet, KvSet
-from registry.state.machine import encode_query
+from registry.state.machine import SCHEMA, encode_query
 from registry.state.sessions import SessionList
 from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
@@ -454,7 +453,8 @@ async def test_each_token_sees_what_it_would_read(agent: Guarded) -> None:
     queries += [ListServices(), ListServices(node_meta={"rack": "1"}), NodeServices(node="n2")]
     queries += [ServiceHealth(name="web"), ServiceHealth(name="none"), ServiceNodes(name="web")]
     queries += [NodeChecks(node="none"), ServiceChecks(name="web"), ChecksInState(state="any")]
-    assert {KvGet, *map(type, queries)} == VIEWED_QUERIES  # `KvGet` is not filtered
+    kept = {each for each in SCHEMA.queries if each.kept and ".state." in each.__module__}
+    assert {KvGet, *map(type, queries)} == kept  # `KvGet` is not filtered
     tokens = [
         await agent.token(key=":read", node=":read", service=":read"),
         await agent.token(key=":read none:deny", node=":read none:deny", service="web:read"),
