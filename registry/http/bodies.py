@@ -11,7 +11,7 @@ import msgspec
 
 from registry.http.api import ApiRequest
 from registry.http.operations import Body, ErrorResponse
-from registry.runtime.step_queue import take_turn
+from registry.runtime.pacing.step_queue import take_turn
 from registry.values import limits
 
 UNDECODABLE: Final = ErrorResponse(400, "Request decode failed: …")

@@ -28,7 +28,6 @@ import uvicorn
 from starlette.types import ASGIApp, Message, Scope
 
 from registry.agent.access.revocation import PermissionsChanged
-from registry.agent.process.collector import REQUESTS_PER_COLLECTION, collect_after_requests
 from registry.http.api import TEXT_TYPE, ApiResponse, decode_path
 from registry.http.asgi import FINISHED_RESPONSE, encode_headers, http_date, split_target
 from registry.http.deadlines import Deadlines
@@ -38,8 +37,9 @@ from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.http.routing import Match
 from registry.runtime.listener import Accepted
+from registry.runtime.pacing.bursts import WAITING_MAX, BurstQueue
+from registry.runtime.pacing.step_queue import call_in_turn, take_turn
 from registry.runtime.shares import current_caller
-from registry.runtime.step_queue import call_in_turn, take_turn
 from registry.values import limits
 
 logger = logging.getLogger("registry.http")
@@ -49,14 +49,8 @@ logger = logging.getLogger("registry.http")
 PIPELINED_MAX = 64
 UNREAD_BYTES_MAX = 512 * 1024
 
-#: Requests that start, or are cancelled, in one iteration of the event loop. That takes about 4 ms.
-STARTS_PER_ITERATION = 64
-
-#: While more steps than this are queued, new packets wait too.
-_BACKLOG_MAX = 256
-
 #: A packet with more lines (headers, chunks or requests) takes over a millisecond to parse, and a
-#: longer URL to decode. They wait for their turn (`registry.runtime.step_queue`).
+#: longer URL to decode. They wait for their turn (`registry.runtime.pacing.step_queue`).
 _LINES_MAX, _SHORT_URL_BYTES = 1024, 4096
 
 #: An address may have this many connections more than its limit without a request, or waiting for
@@ -105,45 +99,6 @@ class ConnectionLimit:
     def opening_max(self) -> int:
         """Return how many connections without an accepted request an address may have; 0: any."""
         return self.maximum + REFUSED_AT_ONCE_MAX if self.maximum > 0 else 0
-
-
-class BurstQueue:
-    """Spreads a burst over loop iterations, such as 10,000 watchers that come or go."""
-
-    def __init__(self) -> None:
-        self._count = 0  # of this iteration
-        self.waiting: deque[Callable[[], object]] = deque()
-        self._since_collection = 0
-        self._has_ended = False
-
-    def run(self, step: Callable[[], object]) -> None:
-        """Call `step` now, or in a later iteration if this one is full. The order is kept."""
-        if not self._count:
-            asyncio.get_running_loop().call_soon(self._next_iteration)
-        self._count += 1
-        if self._count > STARTS_PER_ITERATION and not self._has_ended:
-            self.waiting.append(step)
-        else:
-            step()
-
-    def end(self) -> None:
-        """Call all waiting steps, and delay no more: a server that stops waits only for tasks."""
-        self._has_ended = True
-        while self.waiting:
-            self.waiting.popleft()()
-
-    def _next_iteration(self) -> None:
-        self._since_collection += min(self._count, STARTS_PER_ITERATION)
-        if self._since_collection >= REQUESTS_PER_COLLECTION:
-            self._since_collection = 0
-            collect_after_requests()
-        # During a burst, work little: the loop reads all that arrives meanwhile in a single step.
-        is_burst = self._count > 2 * STARTS_PER_ITERATION and len(self.waiting) > _BACKLOG_MAX
-        self._count = 0
-        while self.waiting and self._count < STARTS_PER_ITERATION:
-            self.run(self.waiting.popleft())
-            if is_burst:
-                self._count = STARTS_PER_ITERATION
 
 
 class _Exchange(msgspec.Struct):
@@ -254,7 +209,7 @@ class ApiProtocol(asyncio.Protocol):
             self._count_connection()
         if self._held:
             self._release_held()
-        elif len(self._bursts.waiting) > _BACKLOG_MAX and not self._is_parsing:
+        elif len(self._bursts.waiting) > WAITING_MAX and not self._is_parsing:
             self._held = data
             self._bursts.run(self._release_held)
             self._count_requests(len(data))

@@ -25,7 +25,7 @@ from registry.http.formatting import encode_head
 from registry.http.memory import FREE_BYTES
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.plugin_api import RelayedRequest, RelayedResponse
-from registry.runtime.pacing import Pacer
+from registry.runtime.pacing.pacer import Pacer
 from registry.runtime.shares import Budget, caller_at, current_caller
 from registry.runtime.tasks import run_on
 from registry.values import limits

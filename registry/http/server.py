@@ -24,6 +24,7 @@ from starlette.applications import Starlette
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process import listening
+from registry.agent.process.collector import RequestCollections
 from registry.agent.process.listening import ListenAddress, OpenSockets, open_socket
 from registry.config.tls import server_context
 from registry.errors import ConfigError
@@ -32,12 +33,13 @@ from registry.http.deadlines import Deadlines
 from registry.http.extensions import HttpExtension, http_hook
 from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import ApiProtocol, BurstQueue, ConnectionLimit
+from registry.http.protocol import ApiProtocol, ConnectionLimit
 from registry.http.relay import PipelineRelay
 from registry.http.tls import HttpsContext
 from registry.membership.addresses import format_address
 from registry.runtime.listener import Accepted, Listener, Port
 from registry.runtime.open_files import BACKLOG
+from registry.runtime.pacing.bursts import BurstQueue
 from registry.values import limits
 from registry.values.durations import SECOND
 
@@ -83,7 +85,7 @@ class HttpServer:
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
         extensions = agent.plugins.from_features(http_hook, agent)
         self.request_pipeline = request_pipeline or _create_pipeline(agent, extensions)
-        self._bursts = BurstQueue()
+        self._bursts = BurstQueue(RequestCollections().count)
         self.memory = ClientMemory()
         head_limit = _head_limit(given.max_header_bytes)
         self.application = create_application(self.request_pipeline, extensions, head_limit)

@@ -56,16 +56,24 @@ class FullCollections:
         gc.set_threshold(YOUNG_OBJECTS_MAX, 0, _NEVER)
 
 
-def collect_after_requests() -> None:
-    """Scan the new objects, even if requests have freed as many as they have created.
+class RequestCollections:
+    """Scans the new objects after some requests, even if those freed as many as they created.
 
     Python counts only the difference. So all cached responses or all watchers could be replaced
     without a collection, and the next one would scan them at once: 45 ms for a full table of
     answers.
     """
-    # This resets Python's count, so Python might never start a full collection that is due.
-    is_full_due = gc.get_threshold()[_OLDEST_GENERATION] == 0
-    gc.collect(_OLDEST_GENERATION if is_full_due else _OLDEST_GENERATION - 1)
+
+    def __init__(self) -> None:
+        self._requests = 0
+
+    def count(self, requests: int) -> None:
+        self._requests += requests
+        if self._requests >= REQUESTS_PER_COLLECTION:
+            self._requests = 0
+            # This resets Python's count, so Python might never start a full collection that is due.
+            is_full_due = gc.get_threshold()[_OLDEST_GENERATION] == 0
+            gc.collect(_OLDEST_GENERATION if is_full_due else _OLDEST_GENERATION - 1)
 
 
 def collect_new_objects_only() -> None:

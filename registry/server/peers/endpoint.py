@@ -12,7 +12,7 @@ import msgspec
 
 from registry.errors import Corrupt, NotFound, Overloaded, RemoteProtocolError
 from registry.rpc.server import Caller, RpcHandler, RpcServer
-from registry.runtime.step_queue import take_turn
+from registry.runtime.pacing.step_queue import take_turn
 from registry.runtime.tasks import shielded
 from registry.server.peers import calls
 from registry.server.peers.connection_rules import validate_caller

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin, ge
 
 import msgspec
 
-from registry.runtime.step_queue import take_turn
+from registry.runtime.pacing.step_queue import take_turn
 from registry.state.regexp import MEMORY_MAX, PatternError, compile_pattern
 from registry.values import limits
 from registry.values.bounded_dict import BoundedDict

@@ -26,7 +26,7 @@ from registry.acl.filtering import is_anonymous
 from registry.acl.tracing import NAMES_PER_STEP, Trace, TracedPermissions
 from registry.acl.usage import RecordingPermissions
 from registry.errors import Overloaded, RegistryError
-from registry.runtime.backlog import Backlog
+from registry.runtime.pacing.backlog import Backlog
 from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
 from registry.runtime.tasks import task_group
 from registry.server.access.authorizer import ResolvedToken

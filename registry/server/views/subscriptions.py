@@ -23,7 +23,7 @@ from registry.errors import (
 )
 from registry.rpc.caller import Caller
 from registry.rpc.faults import fault_of
-from registry.runtime.backlog import Backlog
+from registry.runtime.pacing.backlog import Backlog
 from registry.runtime.shares import Budget, Claim, current_caller
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.access.authorizer import Authorizer, ResolvedToken

@@ -20,12 +20,11 @@ from registry.http.deadlines import Deadlines
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import (
     PIPELINED_MAX,
-    STARTS_PER_ITERATION,
-    BurstQueue,
     ConnectionLimit,
 )
 from registry.http.routing import Router
 from registry.http.server import HttpServer
+from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
 from registry.testing import storage
 from registry.testing.ports import free_ports
 from registry.testing.serving import make_facade, serving
@@ -266,20 +265,11 @@ async def test_an_upgrade_with_a_too_large_body_is_rejected(server: HttpServer) 
         assert (await wire.request(head)).status == 413
 
 
-async def test_a_burst_is_spread_over_iterations_in_order() -> None:
-    bursts, done = BurstQueue(), list[int]()
-    for number in range(3 * STARTS_PER_ITERATION):
-        bursts.run(lambda number=number: done.append(number))
-    for iteration in (1, 2, 3):
-        assert done == list(range(iteration * STARTS_PER_ITERATION))
-        await asyncio.sleep(0)
-
-
 @pytest.mark.parametrize("step", ["drain", "stop"])
 async def test_a_stopping_server_answers_a_delayed_request(server: HttpServer, step: str) -> None:
     async with connect(server.port) as wire:
         await wire.request(GET)
-        for _ in range(3 * STARTS_PER_ITERATION):
+        for _ in range(3 * STEPS_PER_ITERATION):
             server._bursts.run(lambda: None)
         (connection,) = server.state.connections
         connection.data_received(b"GET /none HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -14,7 +14,7 @@ import pytest
 from registry.http.api import ApiResponse
 from registry.http.formatting import format_body
 from registry.plugin_api import RelayedRequest, RelayedResponse
-from registry.runtime import pacing
+from registry.runtime.pacing import pacer
 from registry.testing.in_process import agent_in_process
 from registry.values.acl import ANONYMOUS_ACCESSOR
 from support.plugin_context import ContextKeeper
@@ -84,7 +84,7 @@ async def test_limits_apply() -> None:
 async def test_the_requests_of_a_client_share_a_slice_of_each_iteration(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pacing, "SLICE_S", 1e-9)
+    monkeypatch.setattr(pacer, "SLICE_S", 1e-9)
     keeper = ContextKeeper()
     async with agent_in_process({"keeper": keeper}), asyncio.TaskGroup() as tasks:
 

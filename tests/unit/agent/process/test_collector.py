@@ -38,7 +38,7 @@ def test_full_collections(has_cycles: bool, interval_s: int, expected: range) ->
 REPLACING = """
 import asyncio, gc
 from registry.agent.process import collector
-from registry.http.protocol import BurstQueue
+from registry.runtime.pacing.bursts import BurstQueue
 table = [set() for _ in range(5000)]
 collector.FULL_INTERVAL_S = {interval_s}
 collector.start_collector()
@@ -47,7 +47,7 @@ async def serve(turns):
     for place in range(len(table)):
         turns.run(lambda: table.__setitem__(place, set()))
         await asyncio.sleep(0)
-asyncio.run(serve(BurstQueue()))
+asyncio.run(serve(BurstQueue(collector.RequestCollections().count)))
 print(len(gc.get_objects(0) + gc.get_objects(1)), gc.get_stats()[2]["collections"] - before)
 """
 

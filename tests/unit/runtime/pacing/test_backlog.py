@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from registry.runtime.backlog import Backlog
+from registry.runtime.pacing.backlog import Backlog
 from support.waiting import until
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from registry.runtime.pacing import SLICE_S, Pacer
+from registry.runtime.pacing.pacer import SLICE_S, Pacer
 
 
 class Work:

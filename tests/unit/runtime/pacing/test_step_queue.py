@@ -2,7 +2,7 @@
 
 import asyncio
 
-from registry.runtime.step_queue import take_turn
+from registry.runtime.pacing.step_queue import take_turn
 
 
 async def test_one_step_for_each_iteration_and_small_ones_first() -> None:

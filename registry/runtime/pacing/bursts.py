@@ -1,0 +1,52 @@
+"""A queue of short calls, of which a fixed number runs in one iteration of the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+
+#: For HTTP requests that start, or are cancelled, this many steps take about 4 ms.
+STEPS_PER_ITERATION = 64
+
+#: While more steps than this are queued, the caller should let new input wait too.
+WAITING_MAX = 256
+
+
+class BurstQueue:
+    """Spreads a burst over loop iterations, such as 10,000 watchers that come or go.
+
+    `after_iteration` receives the number of steps of each iteration that had some.
+    """
+
+    def __init__(self, after_iteration: Callable[[int], object]) -> None:
+        self._after_iteration = after_iteration
+        self._count = 0  # of this iteration
+        self.waiting: deque[Callable[[], object]] = deque()
+        self._has_ended = False
+
+    def run(self, step: Callable[[], object]) -> None:
+        """Call `step` now, or in a later iteration if this one is full. The order is kept."""
+        if not self._count:
+            asyncio.get_running_loop().call_soon(self._next_iteration)
+        self._count += 1
+        if self._count > STEPS_PER_ITERATION and not self._has_ended:
+            self.waiting.append(step)
+        else:
+            step()
+
+    def end(self) -> None:
+        """Call all waiting steps, and delay no more: a server that stops waits only for tasks."""
+        self._has_ended = True
+        while self.waiting:
+            self.waiting.popleft()()
+
+    def _next_iteration(self) -> None:
+        self._after_iteration(min(self._count, STEPS_PER_ITERATION))
+        # During a burst, work little: the loop reads all that arrives meanwhile in a single step.
+        is_burst = self._count > 2 * STEPS_PER_ITERATION and len(self.waiting) > WAITING_MAX
+        self._count = 0
+        while self.waiting and self._count < STEPS_PER_ITERATION:
+            self.run(self.waiting.popleft())
+            if is_burst:
+                self._count = STEPS_PER_ITERATION

@@ -1,0 +1,14 @@
+"""`BurstQueue` keeps the order, and limits the steps of one iteration."""
+
+import asyncio
+
+from registry.runtime.pacing.bursts import STEPS_PER_ITERATION, BurstQueue
+
+
+async def test_a_burst_is_spread_over_iterations_in_order() -> None:
+    bursts, done = BurstQueue(lambda _: None), list[int]()
+    for number in range(3 * STEPS_PER_ITERATION):
+        bursts.run(lambda number=number: done.append(number))
+    for iteration in (1, 2, 3):
+        assert done == list(range(iteration * STEPS_PER_ITERATION))
+        await asyncio.sleep(0)
