@@ -7,7 +7,7 @@ from typing import TypeVar
 from registry.agent.checks.base import CheckContext, NeedsContext
 from registry.agent.checks.probes import Probes
 from registry.agent.clock import LoopClock
-from registry.agent.dialer import Dialer
+from registry.agent.outbound.dialer import Dialer
 from registry.agent.telemetry.metrics import Metrics
 from registry.hooks import CheckResult, CheckRunner
 from registry.values.durations import SECOND

@@ -9,8 +9,8 @@ from __future__ import annotations
 from registry.acl.permissions import ALL_PERMISSIONS, Permission, Permissions
 from registry.agent.local.maintenance import maintenance_id
 from registry.agent.local.preparing import service_checks
-from registry.agent.local.records import LocalCheck
 from registry.agent.local.state import LocalState
+from registry.agent.records import LocalCheck
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import Decision, PermissionDenied, Rejected
 from registry.values.acl import HIDDEN

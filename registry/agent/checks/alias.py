@@ -18,8 +18,8 @@ from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.agent.access.revocation import until_permissions_change
 from registry.agent.checks.base import BoundRunner, Report
 from registry.agent.clock import pause
-from registry.agent.local.records import LocalCheck
 from registry.agent.protocols import PermissionsSource
+from registry.agent.records import LocalCheck
 from registry.config import check_types
 from registry.errors import RegistryError, Unavailable
 from registry.hooks import CheckResult

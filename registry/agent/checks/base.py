@@ -18,9 +18,9 @@ from typing import Protocol, runtime_checkable
 
 from registry.agent.access.tokens import AgentTokens
 from registry.agent.clock import Clock
-from registry.agent.dialer import Dialer
-from registry.agent.local.records import LocalCheck, LocalService
+from registry.agent.outbound.dialer import Dialer
 from registry.agent.protocols import Backend, PermissionsSource
+from registry.agent.records import LocalCheck, LocalService
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.state.topics import Waiter

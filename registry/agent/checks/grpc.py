@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from registry.agent.checks.base import BoundRunner
 from registry.agent.checks.tcp import split_address
-from registry.agent.overload import own_time, raise_if_exhausted, raise_if_out_of_files
+from registry.agent.outbound.overload import own_time, raise_if_exhausted, raise_if_out_of_files
 from registry.config import check_types
 from registry.config.definitions import CheckDefinition
 from registry.errors import Overloaded

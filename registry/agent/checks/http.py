@@ -7,8 +7,15 @@ import re
 from functools import cached_property
 
 from registry.agent.checks.base import BoundRunner
-from registry.agent.http_client import TOKEN, HttpError, Request, Response, make_request, send
-from registry.agent.output import OutputTail
+from registry.agent.outbound.http_client import (
+    TOKEN,
+    Request,
+    RequestFailed,
+    Response,
+    make_request,
+    send,
+)
+from registry.agent.outbound.output import OutputTail
 from registry.config import check_types
 from registry.hooks import CheckResult
 from registry.redaction import MASK, redact_url, sounds_secret
@@ -53,7 +60,7 @@ class HttpRunner(BoundRunner):
         body = definition.body.encode()
         try:
             return make_request(self._method, definition.http, self._headers(), body)
-        except HttpError as error:
+        except RequestFailed as error:
             return self._failure(str(error))
 
     @cached_property
@@ -77,7 +84,7 @@ class HttpRunner(BoundRunner):
                 server_name=definition.tls_server_name,
                 follow=not definition.disable_redirects,
             )
-        except HttpError as error:
+        except RequestFailed as error:
             if not response.code:
                 return self._failure(str(error))
             text = "Check error while reading body: check=%s error=%s"

@@ -1,7 +1,8 @@
 """Runs single probes, and never blames a target for the agent's own overload.
 
 Overload makes a check late. It waits for a slot before its timeout starts, the timeout does not
-count stalls (`registry.agent.overload`), and a run that lacks a file or a port has no result.
+count stalls (`registry.agent.outbound.overload`), and a run that lacks a file or a port has no
+result.
 
 Three bounds apply, each first come, first served:
 
@@ -21,7 +22,7 @@ from contextlib import nullcontext
 
 from registry.agent.checks.base import TellsTimeout, timed_out_text
 from registry.agent.clock import Clock
-from registry.agent.overload import TargetTimeout, raise_if_exhausted
+from registry.agent.outbound.overload import TargetTimeout, raise_if_exhausted
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.definition_rules import STATUSES
 from registry.errors import Overloaded, RegistryError

@@ -16,7 +16,7 @@ from typing import cast
 from registry.agent.checks.base import Follower, Report, timeout_of
 from registry.agent.checks.probes import Probes
 from registry.agent.clock import Clock, pause
-from registry.agent.local.records import CheckProgress, LocalCheck
+from registry.agent.records import CheckProgress, LocalCheck
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.redaction import redact_url

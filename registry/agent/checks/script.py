@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from registry.agent.checks.base import CheckContext, timed_out_text
-from registry.agent.output import OutputTail
-from registry.agent.processes import CannotStart, run_process
+from registry.agent.outbound.output import OutputTail
+from registry.agent.outbound.processes import CannotStart, run_process
 from registry.config import check_types
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult

@@ -8,8 +8,8 @@ import ssl
 from collections.abc import Callable
 
 from registry.agent.checks.base import BoundRunner
-from registry.agent.dialer import P, os_error_text
-from registry.agent.overload import raise_if_exhausted
+from registry.agent.outbound.dialer import P, os_error_text
+from registry.agent.outbound.overload import raise_if_exhausted
 from registry.config import check_types
 from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING

@@ -10,7 +10,7 @@ import socket
 
 from registry.agent.checks.base import BoundRunner
 from registry.agent.checks.tcp import dial_text, split_address
-from registry.agent.dialer import family_of
+from registry.agent.outbound.dialer import family_of
 from registry.config import check_types
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult

@@ -6,7 +6,6 @@ after a restart.
 
     state         the owner: changes services and checks
     change_queue  groups changes, so that they share a sync of the disk
-    records       one service, one check
     preparing     fills in what a definition omits, validates a check and creates its runner
     maintenance   the checks of maintenance mode
     persistence   keeps registrations in the data directory
@@ -16,7 +15,8 @@ after a restart.
     reaper        removes services that stay critical
     anti_entropy  writes the records to the catalog
 
-`registry.agent.checks.scheduler` runs the checks.
+`registry.agent.records` has the records of one service and one check, and
+`registry.agent.checks.scheduler` runs the checks. Neither imports this package.
 
 A registration passes these steps: prepare the records, write to the data directory, install the
 records, start the runners. Then the caller awaits `AntiEntropy.flush`, so that the catalog has the

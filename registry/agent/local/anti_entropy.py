@@ -33,9 +33,9 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
+from registry.agent.records import LocalCheck, LocalService
 from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied, RegistryError, Rejected, Unavailable
 from registry.runtime.backoff import Backoff, retry_pause_s

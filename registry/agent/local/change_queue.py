@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from registry.agent.local.persistence import Persistence, StoredCheck, StoredService, encode_change
 from registry.agent.local.record_file import EncodedRecords
-from registry.agent.local.records import LocalCheck
+from registry.agent.records import LocalCheck
 from registry.state.base import WriteOrigin
 from registry.values.catalog import fold
 

@@ -18,7 +18,7 @@ import msgspec
 
 from registry.agent.checks.scheduler import period_s
 from registry.agent.clock import Clock, Wakeup
-from registry.agent.local.records import CheckProgress, LocalCheck
+from registry.agent.records import CheckProgress, LocalCheck
 from registry.runtime.private_files import (
     make_private_directory,
     open_private,

@@ -22,7 +22,7 @@ import msgspec
 
 from registry.agent.clock import Clock, pause
 from registry.agent.local.record_file import EncodedRecords, RecordFile, encode_record
-from registry.agent.local.records import Listing
+from registry.agent.records import Listing
 from registry.config.data_dir import own_directory
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import DiskFull, StorageError

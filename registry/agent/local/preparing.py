@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.agent.local.records import FROM_FILE, LocalCheck
+from registry.agent.records import FROM_FILE, LocalCheck
 from registry.config.check_types import check_key
 from registry.config.definition_rules import (
     DefinitionRefused,

@@ -7,7 +7,7 @@ import math
 from typing import Protocol
 
 from registry.agent.clock import Clock, pause
-from registry.agent.local.records import LocalCheck
+from registry.agent.records import LocalCheck
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError
 from registry.values.durations import SECOND

@@ -12,8 +12,8 @@ from functools import partial
 from itertools import islice
 
 from registry.agent.local.change_queue import GROUP_MAX
-from registry.agent.local.records import Listing
 from registry.agent.local.state import LocalState
+from registry.agent.records import Listing
 from registry.config.definition_rules import DefinitionRefused, validate_service
 from registry.config.definitions import ServiceDefinition
 from registry.errors import Rejected

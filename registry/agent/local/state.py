@@ -19,7 +19,6 @@ from registry.agent.checks.probes import Probes
 from registry.agent.checks.scheduler import CheckScheduler, StartQueue, run_check
 from registry.agent.checks.ttl import TtlRunner
 from registry.agent.clock import Clock, LoopClock, Wakeup
-from registry.agent.dialer import Dialer, client_tls
 from registry.agent.local.change_queue import ChangeQueue, LocalChange
 from registry.agent.local.check_states import CheckState, CheckStates
 from registry.agent.local.maintenance import (
@@ -42,7 +41,10 @@ from registry.agent.local.preparing import (
     stand_in,
 )
 from registry.agent.local.reaper import reap
-from registry.agent.local.records import (
+from registry.agent.local.spellings import Spellings
+from registry.agent.outbound.dialer import Dialer, client_tls
+from registry.agent.protocols import Backend, PermissionsSource
+from registry.agent.records import (
     FROM_API,
     FROM_FILE,
     FROM_PLUGIN,
@@ -52,8 +54,6 @@ from registry.agent.local.records import (
     LocalService,
     listing_check_id,
 )
-from registry.agent.local.spellings import Spellings
-from registry.agent.protocols import Backend, PermissionsSource
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.definitions import CheckDefinition, ServiceDefinition

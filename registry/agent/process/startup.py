@@ -17,8 +17,8 @@ from registry.agent.local.preparing import (
     prepare_check,
     service_checks,
 )
-from registry.agent.local.records import FROM_FILE
 from registry.agent.process.host import host_errors
+from registry.agent.records import FROM_FILE
 from registry.agent.takeover.formats import consul_services
 from registry.agent.watches.handlers import make_handler
 from registry.config.error_collector import ErrorCollector

@@ -30,7 +30,7 @@ from registry.agent.local.preparing import (
     prepare_check,
     service_checks,
 )
-from registry.agent.local.records import FROM_API, LocalCheck
+from registry.agent.records import FROM_API, LocalCheck
 from registry.agent.takeover.formats import TtlState
 from registry.agent.takeover.reading import ConsulFiles, read_files
 from registry.config.data_dir import MEMBERS_FILE, own_directory

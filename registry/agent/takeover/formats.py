@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from registry.agent.local.maintenance import MAINTENANCE, maintenance_check
 from registry.agent.local.persistence import StoredCheck, StoredService
 from registry.agent.local.preparing import complete_service, stand_in
-from registry.agent.local.records import UNUSABLE
+from registry.agent.records import UNUSABLE
 from registry.config.decoding import ListKind, ObjectKind, ValueKind, read_value
 from registry.config.definition_reader import check_kind, service_kind
 from registry.config.definition_rules import validate_check, validate_service

@@ -12,7 +12,7 @@ from typing import TypeVar
 from registry.agent import identity
 from registry.agent.access import tokens
 from registry.agent.local.persistence import StoredCheck, StoredService
-from registry.agent.local.records import UNUSABLE
+from registry.agent.records import UNUSABLE
 from registry.agent.takeover.formats import (
     CHECKS,
     PROXIES,

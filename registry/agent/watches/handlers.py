@@ -7,10 +7,10 @@ import logging
 import os
 from typing import Any
 
-from registry.agent.dialer import Dialer
-from registry.agent.http_client import HttpError, Response, make_request, send
-from registry.agent.output import OutputTail
-from registry.agent.processes import CannotStart, run_process
+from registry.agent.outbound.dialer import Dialer
+from registry.agent.outbound.http_client import RequestFailed, Response, make_request, send
+from registry.agent.outbound.output import OutputTail
+from registry.agent.outbound.processes import CannotStart, run_process
 from registry.config.definition_reader import WATCH_FIELDS
 from registry.config.definitions import WatchDefinition
 from registry.errors import ConfigError, Overloaded
@@ -66,7 +66,7 @@ class HttpHandler:
                 path,
                 format_duration(timeout_ns),
             )
-        except (HttpError, Overloaded) as error:
+        except (RequestFailed, Overloaded) as error:
             logger.error("Failed to invoke watch HTTP handler: path=%s error=%s", path, error)
 
     async def _send(self, index: int, data: bytes) -> None:

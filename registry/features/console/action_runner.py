@@ -14,9 +14,9 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from registry.agent.local.records import FROM_FILE
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
+from registry.agent.records import FROM_FILE
 from registry.errors import NotFound, RegistryError
 from registry.features.console.state.agent_actions import (
     BEGIN_MAINTENANCE,

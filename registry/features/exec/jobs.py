@@ -21,7 +21,7 @@ import msgspec
 
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.events import AgentEvent
-from registry.agent.processes import CannotStart, run_process
+from registry.agent.outbound.processes import CannotStart, run_process
 from registry.errors import PermissionDenied, RegistryError
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, plain_value
@@ -62,8 +62,8 @@ class _Note(msgspec.Struct, frozen=True, rename="pascal"):
 class Output:
     """Buffers the output of a command until it is written in pieces.
 
-    Implements `registry.agent.processes.Sink`. The buffer has no limit: it grows while the command
-    writes faster than the cluster commits.
+    Implements `registry.agent.outbound.processes.Sink`. The buffer has no limit: it grows while
+    the command writes faster than the cluster commits.
     """
 
     def __init__(self) -> None:

@@ -21,8 +21,8 @@ from msgspec import UNSET, UnsetType
 from registry.acl.filtering import FilteringPermissions
 from registry.agent.access.local_permissions import LocalPermissions
 from registry.agent.access.revocation import until_permissions_change
-from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
+from registry.agent.records import LocalCheck, LocalService
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import service_warnings, validate_service

@@ -19,10 +19,10 @@ from typing import Any
 import pytest
 
 from registry.agent.autopilot import configured_autopilot
-from registry.agent.dialer import client_tls
 from registry.agent.gossip.joining import join_plans
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.local.anti_entropy import node_registration
+from registry.agent.outbound.dialer import client_tls
 from registry.agent.process.listening import configured_listeners
 from registry.agent.server_or_client import network_settings, raft_settings
 from registry.agent.telemetry.metrics import Metrics

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from registry.agent.checks.h2ping import ACK, GOAWAY, PING, PREFACE, SETTINGS, frame
-from registry.agent.dialer import ClientTls, Dialer
+from registry.agent.outbound.dialer import ClientTls, Dialer
 from registry.builtins import registry_check_types
 from registry.config.check_types import check_key
 from registry.config.decoding import DefinitionOrigin

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from registry.agent import dialer as dialer_module
 from registry.agent.checks.probes import CALM_S, YOUNG_MAX, YOUNG_S, Probes
 from registry.agent.checks.scheduler import StartQueue, run_check
-from registry.agent.dialer import Dialer
-from registry.agent.local.records import LocalCheck
-from registry.agent.overload import OWN_TIME_S_MAX, own_time
+from registry.agent.outbound import dialer as dialer_module
+from registry.agent.outbound.dialer import Dialer
+from registry.agent.outbound.overload import OWN_TIME_S_MAX, own_time
+from registry.agent.records import LocalCheck
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.check_types import check_key
 from registry.config.definition_reader import read_check

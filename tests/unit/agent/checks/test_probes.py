@@ -14,7 +14,7 @@ import pytest
 
 from registry.agent.checks import grpc as grpc_check
 from registry.agent.checks import http, tcp
-from registry.agent.dialer import ClientTls, Dialer
+from registry.agent.outbound.dialer import ClientTls, Dialer
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND

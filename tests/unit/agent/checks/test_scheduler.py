@@ -18,7 +18,7 @@ from registry.agent.checks.scheduler import (
     run_check,
 )
 from registry.agent.clock import LoopClock
-from registry.agent.local.records import LocalCheck
+from registry.agent.records import LocalCheck
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult

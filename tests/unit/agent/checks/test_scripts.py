@@ -13,8 +13,8 @@ import pytest
 
 from registry.agent.checks import docker, script
 from registry.agent.checks.probes import Probes
-from registry.agent.output import OutputTail
-from registry.agent.processes import CannotStart, run_process
+from registry.agent.outbound.output import OutputTail
+from registry.agent.outbound.processes import CannotStart, run_process
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult

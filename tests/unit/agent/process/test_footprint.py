@@ -14,7 +14,7 @@ import pytest
 from registry import builtins
 from registry.agent.checks.grpc import CHECK_TYPE
 from registry.agent.local.preparing import prepare_check
-from registry.agent.local.records import FROM_FILE
+from registry.agent.records import FROM_FILE
 from registry.agent.server_or_client import open_store
 from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from registry.agent.dialer import Dialer
+from registry.agent.outbound.dialer import Dialer
 from registry.agent.watches.handlers import (
     ExecHandler,
     HttpHandler,

@@ -1,4 +1,4 @@
-"""The records of the services and checks of this node."""
+"""The records of the services and checks of this node. `local` owns them, `checks` runs them."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Protocol
 
-from registry.agent.overload import own_time, raise_if_exhausted
+from registry.agent.outbound.overload import own_time, raise_if_exhausted
 from registry.errors import Overloaded
 from registry.programs.program import Program, start_error
 from registry.runtime.tasks import is_set_within

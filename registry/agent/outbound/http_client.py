@@ -20,9 +20,9 @@ from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
 import httptools
 
-from registry.agent.dialer import Dialer, os_error_text
-from registry.agent.output import OutputTail
-from registry.agent.overload import raise_if_exhausted
+from registry.agent.outbound.dialer import Dialer, os_error_text
+from registry.agent.outbound.output import OutputTail
+from registry.agent.outbound.overload import raise_if_exhausted
 from registry.redaction import INVALID_URL
 
 REDIRECTS_MAX = 10
@@ -53,7 +53,7 @@ _INVALID_HEADER = "net/http: invalid header field: look for a line end or a spec
 Headers = list[tuple[str, str]]
 
 
-class HttpError(Exception):
+class RequestFailed(Exception):
     """A request has failed. The text is in the words of Consul, and has no credentials."""
 
 
@@ -105,13 +105,13 @@ class Response:
 
 
 def make_request(method: str, url: str, headers: Headers, body: bytes) -> Request:
-    """Return a request; a user in the URL becomes basic authentication. Raises `HttpError`."""
+    """Return a request; a user in the URL becomes basic authentication. Raises `RequestFailed`."""
     parsed, given = _parse_url(url), urlsplit(url)
     headers = _without(headers, _FRAMING)
     if not TOKEN.fullmatch(method):
-        raise HttpError("net/http: invalid method")
+        raise RequestFailed("net/http: invalid method")
     if not all(TOKEN.fullmatch(name) and _HEADER_VALUE.fullmatch(value) for name, value in headers):
-        raise HttpError(_INVALID_HEADER)
+        raise RequestFailed(_INVALID_HEADER)
     if given.username or given.password:
         user = b64encode(unquote_to_bytes(f"{given.username}:{given.password or ''}")).decode()
         headers = [*_without(headers, {"authorization"}), ("Authorization", f"Basic {user}")]
@@ -129,7 +129,7 @@ async def send(
 ) -> None:
     """Send a request, `follow` redirects, and fill in `response`, also if its body fails.
 
-    Raises `HttpError`, or `Overloaded` like `Dialer`. The caller sets the time limit.
+    Raises `RequestFailed`, or `Overloaded` like `Dialer`. The caller sets the time limit.
     """
     for _ in range(REDIRECTS_MAX + 1):
         url, tls = request.url, None
@@ -153,11 +153,11 @@ async def send(
         if exchange.location is None:
             return
         request = _redirected(request, exchange.code, exchange.location)
-    raise HttpError(f"stopped after {REDIRECTS_MAX} redirects")
+    raise RequestFailed(f"stopped after {REDIRECTS_MAX} redirects")
 
 
 def _parse_url(text: str, base: Url | None = None) -> Url:
-    """Return the parts of a URL, which may be relative to `base`. Raises `HttpError`."""
+    """Return the parts of a URL, which may be relative to `base`. Raises `RequestFailed`."""
     try:
         if base is not None:
             text = urljoin(f"{base.scheme}://{base.authority}{base.target}", text)
@@ -165,7 +165,7 @@ def _parse_url(text: str, base: Url | None = None) -> Url:
         host = parts.hostname or (base.host if base else "")
         host = host if host.isascii() else host.encode("idna").decode()
         if parts.scheme not in _PORTS or not _HOST.fullmatch(host):
-            raise HttpError(INVALID_URL)
+            raise RequestFailed(INVALID_URL)
         path = parts.path or "/"
         if "/." in path:  # resolve the segments "." and ".."
             path = urlsplit(urljoin("http://h", f"/.{path}")).path
@@ -174,7 +174,7 @@ def _parse_url(text: str, base: Url | None = None) -> Url:
             target += "?" + quote(parts.query, _UNESCAPED + "`{}")
         port = _PORTS[parts.scheme] if parts.port is None else parts.port
     except ValueError:
-        raise HttpError(INVALID_URL) from None  # the error may quote a password
+        raise RequestFailed(INVALID_URL) from None  # the error may quote a password
     return Url(parts.scheme, host, port, target)
 
 
@@ -197,17 +197,17 @@ def _without(headers: Headers, names: Container[str]) -> Headers:
     return [(name, value) for name, value in headers if name.lower() not in names]
 
 
-def _failure(error: Exception, url: Url, place: str) -> HttpError:
+def _failure(error: Exception, url: Url, place: str) -> RequestFailed:
     raise_if_exhausted(error)
     if isinstance(error, ssl.SSLError):
         if error.reason in _PLAIN_HTTP:
-            return HttpError("http: server gave HTTP response to HTTPS client")
-        return HttpError(f"tls: {error.reason or error}".lower())
+            return RequestFailed("http: server gave HTTP response to HTTPS client")
+        return RequestFailed(f"tls: {error.reason or error}".lower())
     if isinstance(error, socket.gaierror | UnicodeError):
-        return HttpError(f"dial tcp: lookup {url.host}: no such host")
+        return RequestFailed(f"dial tcp: lookup {url.host}: no such host")
     if isinstance(error, OSError) and error.errno:
-        return HttpError(f"{place}: {os_error_text(error)}")
-    return HttpError(str(error) or "EOF")
+        return RequestFailed(f"{place}: {os_error_text(error)}")
+    return RequestFailed(str(error) or "EOF")
 
 
 class _Exchange(asyncio.Protocol):
@@ -239,9 +239,9 @@ class _Exchange(asyncio.Protocol):
         )
 
     async def send(self, tls: ssl.SSLContext | None, server_name: str) -> None:
-        """Send the request. Raises `HttpError`, `OSError`, or `ValueError` for an invalid name."""
+        """Send the request. Raises `RequestFailed`, `OSError`, or `ValueError` for a bad name."""
         if self._transport.is_closing():
-            raise self._error or HttpError("EOF")
+            raise self._error or RequestFailed("EOF")
         if tls is None:
             return self._transport.write(self._request.encoded)
         # TLS starts here, so that we can pause the socket below it. A paused TLS transport of
@@ -253,7 +253,7 @@ class _Exchange(asyncio.Protocol):
         self._encrypted.write(self._request.encoded)
 
     async def read_into(self, body: OutputTail) -> None:
-        """Read the response. Raises `HttpError`, `OSError` or `zlib.error`."""
+        """Read the response. Raises `RequestFailed`, `OSError` or `zlib.error`."""
         inflater = None
         while True:
             await self._has_news.wait()
@@ -285,9 +285,9 @@ class _Exchange(asyncio.Protocol):
         try:
             self._parser.feed_data(self._without_repeated_headers(data))
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            self._error = HttpError(f"malformed HTTP response: {error}")
+            self._error = RequestFailed(f"malformed HTTP response: {error}")
         if self._head_bytes > HEAD_BYTES_MAX:
-            self._error = HttpError(f"server response headers exceeded {HEAD_BYTES_MAX} bytes")
+            self._error = RequestFailed(f"server response headers exceeded {HEAD_BYTES_MAX} bytes")
         if self._unread_bytes > UNREAD_BYTES_MAX:
             self._transport.pause_reading()
         self._has_news.set()
@@ -308,7 +308,7 @@ class _Exchange(asyncio.Protocol):
         if self._error is None and not self._is_complete:
             is_framed = b"content-length" in self._headers or b"transfer-encoding" in self._headers
             self._is_complete = bool(self.code) and not is_framed and error is None
-            self._error = error or HttpError("EOF")
+            self._error = error or RequestFailed("EOF")
         self._has_news.set()
         del self._parser  # it refers to this object, which would leave both to the collector
 

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent.dialer import Dialer
-from registry.agent.http_client import HttpError, Response, make_request, send
-from registry.agent.output import OutputTail
+from registry.agent.outbound.dialer import Dialer
+from registry.agent.outbound.http_client import RequestFailed, Response, make_request, send
+from registry.agent.outbound.output import OutputTail
 from support.authorities import FileAuthority
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -62,7 +62,7 @@ async def fetch(
         request = make_request(method, url, list(headers.items()), body)
         with closing(Dialer()) as dialer:
             await send(dialer, request, response, verify=False)
-    except HttpError as error:
+    except RequestFailed as error:
         return str(error)
     return response.code, response.body.text()
 

@@ -15,7 +15,7 @@ from typing import TypeVar
 
 import msgspec
 
-from registry.agent.overload import own_time, raise_if_exhausted, raise_if_out_of_files
+from registry.agent.outbound.overload import own_time, raise_if_exhausted, raise_if_out_of_files
 from registry.config.tls import issued_file, load_authorities
 from registry.config.values import AgentConfig
 from registry.errors import Overloaded
