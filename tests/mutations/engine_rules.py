@@ -2,16 +2,16 @@
 
 from mutations.rule import Rule, Seed
 from registry.raft.external_log import relay
-from registry.raft.external_log.calls import EngineCalls
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.history.comparison import Comparison
-from registry.raft.external_log.history.generations import Generations
-from registry.raft.external_log.history.recovery import History
 from registry.raft.external_log.holder import LeaseHolder
-from registry.raft.external_log.liveness.contacts import standing
-from registry.raft.external_log.ownership.bindings import mismatch
-from registry.raft.external_log.ownership.founding import Founding
-from registry.raft.external_log.snapshots.trimming import Trimming
+from registry.raft.shell.engine.calls import EngineCalls
+from registry.raft.shell.engine.history.comparison import Comparison
+from registry.raft.shell.engine.history.generations import Generations
+from registry.raft.shell.engine.history.recovery import History
+from registry.raft.shell.engine.liveness.contacts import standing
+from registry.raft.shell.engine.ownership.bindings import mismatch
+from registry.raft.shell.engine.ownership.founding import Founding
+from registry.raft.shell.engine.snapshots.trimming import Trimming
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.raft.shell.reports import EngineHealth
 from registry.testing.memory_engine import LogInMemory

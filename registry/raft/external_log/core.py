@@ -7,7 +7,7 @@
 
 It replaces two parts of `RaftCore`: the engine's lease replaces the election, and the engine's
 append replaces the quorum. The local log, `Ready` and snapshots stay the same, so one driver runs
-both cores. `registry.raft.external_log.calls` passes the answers of the engine to it.
+both cores. `registry.raft.shell.engine.calls` passes the answers of the engine to it.
 
 Invariant: the local log holds only committed entries.
 """

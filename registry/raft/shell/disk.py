@@ -106,7 +106,7 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 class EngineNotes(msgspec.Struct, frozen=True):
-    """A server's findings about one log in an engine; see `registry.raft.external_log.history`."""
+    """A server's findings about one log in an engine; see `registry.raft.shell.engine.history`."""
 
     log_name: str = ""
     highest_generation: int = 0

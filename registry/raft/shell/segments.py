@@ -7,20 +7,20 @@ from collections.abc import Awaitable, Callable, Coroutine
 
 from registry.errors import Rejected
 from registry.raft.core import RaftCore
-from registry.raft.external_log.calls import EngineCalls
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.migration import (
+from registry.raft.membership import Seal
+from registry.raft.messages import Probe, Segment, SnapshotMeta
+from registry.raft.shell.engine.calls import EngineCalls
+from registry.raft.shell.engine.migration import (
     connected,
     create_named_log,
     validate_log,
     wait_for_snapshot,
 )
-from registry.raft.external_log.ownership.abandoning import abandon
-from registry.raft.external_log.ownership.founding import Founding
-from registry.raft.external_log.ownership.takeover import take_over_with_data
-from registry.raft.external_log.snapshots.loading import Install, SnapshotLoader
-from registry.raft.membership import Seal
-from registry.raft.messages import Probe, Segment, SnapshotMeta
+from registry.raft.shell.engine.ownership.abandoning import abandon
+from registry.raft.shell.engine.ownership.founding import Founding
+from registry.raft.shell.engine.ownership.takeover import take_over_with_data
+from registry.raft.shell.engine.snapshots.loading import Install, SnapshotLoader
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth

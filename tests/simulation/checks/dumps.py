@@ -6,7 +6,7 @@ import asyncio
 
 import msgspec
 
-from registry.raft.external_log.snapshots.items import MANIFEST_KEY, Manifest
+from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY, Manifest
 from simulation.checks.base import Check
 
 

@@ -16,7 +16,7 @@ from registry.config.flags import parse_agent_flags
 from registry.errors import ConfigError
 from registry.hooks import LogEngine, hookimpl
 from registry.plugins import Plugins
-from registry.raft.external_log.ownership.names import NAMES_LOG
+from registry.raft.shell.engine.ownership.names import NAMES_LOG
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
 from support.waiting import until

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from registry.errors import EngineUnavailable
-from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.liveness.contacts import Contacts, Standing, standing
-from registry.raft.external_log.liveness.presence import SILENT_LEASES, Presence, Survey
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.liveness.contacts import Contacts, Standing, standing
+from registry.raft.shell.engine.liveness.presence import SILENT_LEASES, Presence, Survey
 from registry.testing.memory_engine import LogInMemory
 
 CONNECTED, UNKNOWN, CUT_OFF, OUTRANKED = Standing

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from registry.errors import NotServing, Rejected
 from registry.hooks import EngineDescription, Item
-from registry.raft.external_log import records
-from registry.raft.external_log.snapshots.items import MANIFEST_KEY
+from registry.raft.shell.engine import records
+from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY
 from registry.raft.shell.settings import RaftSettings
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet

@@ -17,10 +17,10 @@ import pytest
 
 from registry.errors import EngineUnavailable, TimedOut
 from registry.hooks import ExternalLog, Item
-from registry.raft.external_log.migration import connected
-from registry.raft.external_log.snapshots import trimming
-from registry.raft.external_log.snapshots.items import MANIFEST_KEY, PIECES, Manifest
 from registry.raft.shell.driver import RaftDriver
+from registry.raft.shell.engine.migration import connected
+from registry.raft.shell.engine.snapshots import trimming
+from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY, PIECES, Manifest
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.raft.shell.settings import RaftSettings
 from registry.server.peers.calls import MigrateCall

@@ -16,14 +16,14 @@ import msgspec
 import pytest
 
 from registry.errors import EngineUnavailable, NoLeader, NotServing, Rejected
-from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.liveness.presence import Presence, announce, living_servers
-from registry.raft.external_log.ownership.bindings import Binding, Mismatch, mismatch
-from registry.raft.external_log.ownership.takeover import Takeover
 from registry.raft.membership import AddLearner, ChangeAddress, Remove, voter_ids
 from registry.raft.messages import Peer
 from registry.raft.ready import RaftRole
 from registry.raft.shell.disk import Owner
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.liveness.presence import Presence, announce, living_servers
+from registry.raft.shell.engine.ownership.bindings import Binding, Mismatch, mismatch
+from registry.raft.shell.engine.ownership.takeover import Takeover
 from registry.server.consensus import log_status
 from registry.server.recovery import INFO_FILE, PEERS_FILE, recover_from_file
 from registry.state.base import ReadOptions

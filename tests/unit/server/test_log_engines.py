@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from registry.errors import EngineUnavailable, NoLeader, OutcomeUnknown
-from registry.raft.external_log.calls import EngineCalls
 from registry.raft.messages import AnyMessage
+from registry.raft.shell.engine.calls import EngineCalls
 from registry.raft.shell.settings import RaftSettings
 from registry.server.peers.raft_transport import RpcTransport
 from registry.state.base import ReadOptions

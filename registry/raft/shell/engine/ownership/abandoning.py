@@ -13,11 +13,12 @@ from msgspec.structs import replace
 
 from registry.errors import EngineUnavailable
 from registry.raft.core import RaftCore
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.holder import LEASE_FACTOR
-from registry.raft.external_log.liveness.presence import living_servers
-from registry.raft.external_log.migration import connected
-from registry.raft.external_log.ownership.bindings import (
+from registry.raft.shell.disk import LeftLog, Owner
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.liveness.presence import living_servers
+from registry.raft.shell.engine.migration import connected
+from registry.raft.shell.engine.ownership.bindings import (
     FINAL_TERM,
     OWNER_KEY,
     Binding,
@@ -26,7 +27,6 @@ from registry.raft.external_log.ownership.bindings import (
     own_binding,
     succeeding,
 )
-from registry.raft.shell.disk import LeftLog, Owner
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.backoff import Backoff
 

@@ -11,9 +11,9 @@ from bisect import bisect_left
 from contextlib import suppress
 
 from registry.errors import EngineUnavailable
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.log import RaftLog
 from registry.raft.messages import LogPosition
+from registry.raft.shell.engine.connection import LogConnection
 
 _KEY = "terms"
 

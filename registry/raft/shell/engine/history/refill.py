@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from registry.raft.external_log import records
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import BATCH_ENTRIES
-from registry.raft.external_log.snapshots.items import MANIFEST_KEY
+from registry.raft.shell.engine import records
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY
 
 logger = logging.getLogger("registry.raft")
 

@@ -11,7 +11,7 @@ import msgspec
 
 from registry.errors import EngineUnavailable, RegistryError
 from registry.hooks import AppendRefused, EngineDescription, ExternalLog, Item, LogTrimmed
-from registry.raft.external_log.records import first_record
+from registry.raft.shell.engine.records import first_record
 from registry.raft.shell.parts import OpenLog, ShellParts
 
 T = TypeVar("T")

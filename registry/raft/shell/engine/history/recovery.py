@@ -6,7 +6,7 @@ A server compares the end of its log with the engine's, and finds one of three c
     the engine's log ends earlier       the server with the longest log appends the rest again
     the engine has other entries        it is *diverged*: it keeps its data, and answers nothing
 
-See "An engine that loses entries" in `DESIGN.md`.
+See "An engine that loses entries" in `registry/raft/external_log/DESIGN.md`.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from contextlib import suppress
 
 from registry.errors import EngineUnavailable
 from registry.hooks import AppendRefused, LogTrimmed
-from registry.raft.external_log.connection import LogConnection, new_holder_name
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.history.comparison import MANUAL, Comparison, EntriesLost
-from registry.raft.external_log.history.generations import Generations
-from registry.raft.external_log.history.inquiry import Inquiry
-from registry.raft.external_log.history.refill import Refill
 from registry.raft.membership import find_server, voter_ids
 from registry.raft.messages import LogQuestion, LogReport, Probe, Sealed
+from registry.raft.shell.engine.connection import LogConnection, new_holder_name
+from registry.raft.shell.engine.history.comparison import MANUAL, Comparison, EntriesLost
+from registry.raft.shell.engine.history.generations import Generations
+from registry.raft.shell.engine.history.inquiry import Inquiry
+from registry.raft.shell.engine.history.refill import Refill
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth

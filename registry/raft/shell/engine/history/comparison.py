@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from registry.errors import EngineUnavailable
 from registry.hooks import LogTrimmed
-from registry.raft.external_log import records
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.history.generations import Generations
-from registry.raft.external_log.history.terms import has_other_terms
 from registry.raft.shell.disk import DiskLog
+from registry.raft.shell.engine import records
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.history.generations import Generations
+from registry.raft.shell.engine.history.terms import has_other_terms
 from registry.raft.shell.inbox import Inbox
 
 #: Two histories can share a term, and then have equal entries, such as barriers, at some indexes.

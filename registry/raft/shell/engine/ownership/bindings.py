@@ -23,12 +23,12 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.errors import EngineUnavailable
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.history.generations import Generations
-from registry.raft.external_log.liveness.presence import Presence, Survey
-from registry.raft.external_log.ownership.names import ClusterName, NameRecord
 from registry.raft.shell.disk import Owner
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.history.generations import Generations
+from registry.raft.shell.engine.liveness.presence import Presence, Survey
+from registry.raft.shell.engine.ownership.names import ClusterName, NameRecord
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
 from registry.runtime.tasks import is_set_within

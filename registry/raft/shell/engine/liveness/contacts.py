@@ -10,8 +10,8 @@ from __future__ import annotations
 import enum
 from collections.abc import Collection, Iterable
 
-from registry.raft.external_log.liveness.presence import Presence
 from registry.raft.quorum import majority
+from registry.raft.shell.engine.liveness.presence import Presence
 
 ROUNDS_PER_LEASE = 4
 

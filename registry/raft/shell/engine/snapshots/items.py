@@ -19,8 +19,8 @@ import msgspec
 
 from registry.errors import Corrupt
 from registry.hooks import LogTrimmed
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.messages import SnapshotMeta
+from registry.raft.shell.engine.connection import LogConnection
 from registry.raft.shell.leader_snapshots import applied_meta, throttled
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.snapshots import IncomingSnapshot

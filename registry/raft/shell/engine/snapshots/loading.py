@@ -6,9 +6,9 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from registry.errors import Corrupt, StorageError
-from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.snapshots.items import Manifest, download, is_usable, read_manifest
 from registry.raft.messages import SnapshotMeta
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.snapshots.items import Manifest, download, is_usable, read_manifest
 from registry.raft.shell.parts import ShellParts
 
 logger = logging.getLogger("registry.raft")

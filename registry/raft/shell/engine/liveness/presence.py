@@ -16,7 +16,7 @@ from dataclasses import dataclass
 import msgspec
 
 from registry.errors import EngineUnavailable
-from registry.raft.external_log.connection import LogConnection
+from registry.raft.shell.engine.connection import LogConnection
 
 _PREFIX = "servers/"
 

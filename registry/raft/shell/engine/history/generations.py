@@ -15,8 +15,8 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.hooks import LogTrimmed
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.shell.disk import DiskLog
+from registry.raft.shell.engine.connection import LogConnection
 
 _KEY = "generation"
 

@@ -6,9 +6,7 @@ import asyncio
 from contextlib import suppress
 
 from registry.errors import EngineUnavailable
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.history.generations import Generations
 from registry.raft.messages import (
     AnyMessage,
     Envelope,
@@ -17,6 +15,8 @@ from registry.raft.messages import (
     LogReport,
     Sealed,
 )
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.history.generations import Generations
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import is_set_within
 

@@ -13,11 +13,14 @@ from dataclasses import dataclass
 
 from registry.errors import Rejected
 from registry.hooks import AppendRefused, LogTrimmed
-from registry.raft.external_log import records
-from registry.raft.external_log.connection import LogConnection, new_holder_name
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.liveness.presence import Presence, living_servers
-from registry.raft.external_log.ownership.bindings import (
+from registry.raft.membership import encode_configuration, voter_ids
+from registry.raft.messages import Configuration, Entry, EntryKind, Peer, Segment
+from registry.raft.shell.disk import Owner
+from registry.raft.shell.engine import records
+from registry.raft.shell.engine.connection import LogConnection, new_holder_name
+from registry.raft.shell.engine.liveness.presence import Presence, living_servers
+from registry.raft.shell.engine.ownership.bindings import (
     FINAL_TERM,
     OWNER_KEY,
     Binding,
@@ -25,11 +28,8 @@ from registry.raft.external_log.ownership.bindings import (
     own_binding,
     succeeding,
 )
-from registry.raft.external_log.ownership.names import LogEnd, read_end
-from registry.raft.external_log.snapshots.items import Manifest, read_manifest
-from registry.raft.membership import encode_configuration, voter_ids
-from registry.raft.messages import Configuration, Entry, EntryKind, Peer, Segment
-from registry.raft.shell.disk import Owner
+from registry.raft.shell.engine.ownership.names import LogEnd, read_end
+from registry.raft.shell.engine.snapshots.items import Manifest, read_manifest
 from registry.raft.shell.parts import ShellParts
 
 logger = logging.getLogger("registry.raft")

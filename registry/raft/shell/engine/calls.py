@@ -18,19 +18,19 @@ from contextlib import aclosing, suppress
 
 from registry.errors import EngineUnavailable
 from registry.hooks import AppendRefused, LogTrimmed
-from registry.raft.external_log import records
-from registry.raft.external_log.connection import LogConnection, new_holder_name
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.history.comparison import EntriesLost
-from registry.raft.external_log.history.recovery import History
-from registry.raft.external_log.history.terms import store_terms
 from registry.raft.external_log.holder import BATCH_ENTRIES, LeaseHolder
-from registry.raft.external_log.liveness.connectivity import Connectivity
-from registry.raft.external_log.ownership.bindings import BindingKeeper
-from registry.raft.external_log.snapshots.loading import SnapshotLoader
-from registry.raft.external_log.snapshots.trimming import Trimming
 from registry.raft.messages import Entry
 from registry.raft.ready import RaftRole
+from registry.raft.shell.engine import records
+from registry.raft.shell.engine.connection import LogConnection, new_holder_name
+from registry.raft.shell.engine.history.comparison import EntriesLost
+from registry.raft.shell.engine.history.recovery import History
+from registry.raft.shell.engine.history.terms import store_terms
+from registry.raft.shell.engine.liveness.connectivity import Connectivity
+from registry.raft.shell.engine.ownership.bindings import BindingKeeper
+from registry.raft.shell.engine.snapshots.loading import SnapshotLoader
+from registry.raft.shell.engine.snapshots.trimming import Trimming
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth

@@ -10,18 +10,18 @@ import logging
 from contextlib import suppress
 
 from registry.errors import EngineUnavailable
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
-from registry.raft.external_log.liveness.contacts import (
+from registry.raft.membership import voter_ids
+from registry.raft.messages import Probe
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.liveness.contacts import (
     ROUNDS_PER_LEASE,
     Contacts,
     Standing,
     reaches_majority,
     standing,
 )
-from registry.raft.external_log.liveness.presence import Presence, Survey, announce
-from registry.raft.membership import voter_ids
-from registry.raft.messages import Probe
+from registry.raft.shell.engine.liveness.presence import Presence, Survey, announce
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth

@@ -17,17 +17,17 @@ from contextlib import aclosing
 
 from registry.errors import EngineUnavailable, RegistryError, Rejected
 from registry.raft.core import RaftCore
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.holder import LEASE_FACTOR
-from registry.raft.external_log.liveness.presence import SILENT_LEASES, living_servers
-from registry.raft.external_log.migration import LIMIT_S, create_log
-from registry.raft.external_log.ownership.bindings import OWNER_KEY
-from registry.raft.external_log.ownership.names import ClusterName, NameRecord, length_up_to_two
-from registry.raft.external_log.ownership.takeover import Takeover, listed
-from registry.raft.external_log.snapshots.loading import SnapshotLoader
 from registry.raft.membership import Seal
 from registry.raft.ready import RaftRole
 from registry.raft.shell.disk import Owner
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.liveness.presence import SILENT_LEASES, living_servers
+from registry.raft.shell.engine.migration import LIMIT_S, create_log
+from registry.raft.shell.engine.ownership.bindings import OWNER_KEY
+from registry.raft.shell.engine.ownership.names import ClusterName, NameRecord, length_up_to_two
+from registry.raft.shell.engine.ownership.takeover import Takeover, listed
+from registry.raft.shell.engine.snapshots.loading import SnapshotLoader
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
 

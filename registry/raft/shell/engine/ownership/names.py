@@ -13,11 +13,11 @@ from dataclasses import dataclass
 import msgspec
 
 from registry.hooks import LogTrimmed
-from registry.raft.external_log import records
-from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.snapshots.items import Manifest, read_manifest
 from registry.raft.membership import decode_configuration
 from registry.raft.messages import Configuration, Entry, EntryKind
+from registry.raft.shell.engine import records
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.snapshots.items import Manifest, read_manifest
 from registry.raft.shell.parts import ShellParts
 
 NAMES_LOG = "names"

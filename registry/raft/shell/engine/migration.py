@@ -8,11 +8,11 @@ from contextlib import aclosing, suppress
 
 from registry.errors import EngineUnavailable
 from registry.raft.core import RaftCore
-from registry.raft.external_log.connection import LogConnection
-from registry.raft.external_log.ownership.names import ClusterName, NameRecord
-from registry.raft.external_log.snapshots.loading import SnapshotLoader
 from registry.raft.membership import Seal
 from registry.raft.messages import Segment
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.ownership.names import ClusterName, NameRecord
+from registry.raft.shell.engine.snapshots.loading import SnapshotLoader
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.backoff import Backoff
 

@@ -16,10 +16,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from registry.errors import EngineUnavailable
-from registry.raft.external_log.connection import LogConnection
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import LeaseHolder
-from registry.raft.external_log.snapshots.items import (
+from registry.raft.shell.engine.connection import LogConnection
+from registry.raft.shell.engine.snapshots.items import (
     MANIFEST_KEY,
     PIECES,
     Manifest,
