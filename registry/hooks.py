@@ -414,9 +414,11 @@ ChangeKind = Literal["kv", "node", "service", "check", "member", "reset", "compl
 class ChangeSink(msgspec.Struct, frozen=True, kw_only=True):
     """Receives every change, in order and at least once.
 
-    `deliver` receives up to `batch_max` changes of the requested `kinds`, and always "reset". It
-    returns once they need not be delivered again, within 60 seconds. If it raises, the same changes
-    are delivered again, after a pause that grows up to a minute; `CursorLost` is the exception.
+    `deliver(context, changes)` receives the `PluginContext` and up to `batch_max` changes of the
+    requested `kinds`, and always "reset". It returns once they need not be delivered again, within
+    60 seconds. If it raises, the same changes are delivered again, after a pause that grows up to a
+    minute; `CursorLost` is the exception.
+
     With `where="leader"` only the leader delivers, and the next leader continues at the same
     position. With "server" every server delivers on its own.
 
@@ -424,7 +426,7 @@ class ChangeSink(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: str
-    deliver: Callable[[Sequence[Change]], Awaitable[None]]
+    deliver: Callable[..., Awaitable[None]]
     kinds: frozenset[ChangeKind] = frozenset({"kv", "node", "service", "check", "member"})
     where: Literal["leader", "server"] = "leader"
     batch_max: Annotated[int, msgspec.Meta(ge=1)] = 500
@@ -494,9 +496,10 @@ class HttpRoute(msgspec.Struct, frozen=True):
     |---|---|
     | `auth` | the `Permissions` of the client's token |
     | `state.api` | a `registry.plugin_api.Api` with these permissions, not the plugin's |
-    | `state.settings` | the plugin's current settings, or None |
+    | `state.context` | the plugin's `PluginContext`, with its `settings` and its `state` |
     | `state.api_request` | the `ApiRequest`, as the core's handlers see it, with its `token` |
 
+    A request waits up to 10 seconds for the start of the plugin, and gets 503 if that fails.
     A mounted application's lifespan begins after `registry_start`, and ends before `registry_stop`
     or when a reload removes the plugin's settings. Outside of it, clients receive 503.
 
@@ -590,9 +593,11 @@ class PanelRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     `subject` is the name of the node or service, or the key, whose page shows the panel; "" on the
     overview. `query` has the other query parameters of the panel's URL, with the first value of
-    each. `permissions` are those of the client's token.
+    each. `permissions` are those of the client's token. `context` is the plugin's, as for a route;
+    only an async `render` may use more of it than the settings.
     """
 
+    context: PluginContext
     subject: str = ""
     permissions: Permissions = ALL_PERMISSIONS
     query: Mapping[str, str] = {}
@@ -884,6 +889,12 @@ class PluginContext(Protocol):
         ...
 
     @property
+    def state(self) -> Any:
+        """The object that `registry_start` has returned, or None. Keep the plugin's objects here
+        and not in globals: a reload may start the plugin again, and tests run several agents."""
+        ...
+
+    @property
     def node_name(self) -> str: ...
     @property
     def node_id(self) -> str: ...
@@ -964,12 +975,13 @@ def registry_permissions(settings: Any) -> Iterable[Rule]:
 
 
 @hookspec
-async def registry_start(context: PluginContext) -> None:
+async def registry_start(context: PluginContext) -> Any:
     """Start the plugin's background work, with `context.tasks`. The agent already serves requests.
+    The result becomes `context.state`.
 
     Called once, on every agent, on the plugin's own event loop, so blocking it affects only this
     plugin. Time limit: 10 seconds. If it raises, the plugin counts as not started: `registry_stop`
-    is not called, but its other hooks are. Since 0.2.
+    is not called, nor is any function that receives the context. Since 0.2.
     """
     raise NotImplementedError
 
@@ -1073,8 +1085,9 @@ def registry_watch_handlers() -> Iterable[WatchHandler]:
 def registry_change_sinks() -> Iterable[ChangeSink]:
     """Return receivers of the changes of the replicated state.
 
-    Called once at start, on servers. `deliver` runs on the plugin's own event loop. If the hook
-    raises, this plugin's sinks are not available. Since 0.2.
+    Called once at start, on servers. `deliver` runs on the plugin's own event loop, between
+    `registry_start` and `registry_stop`. If the hook raises, this plugin's sinks are not available.
+    Since 0.2.
     """
     raise NotImplementedError
 

@@ -22,6 +22,7 @@ from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor, Subject
 from registry.agent.api.api import AgentApi
 from registry.agent.facade import AgentFacade
+from registry.errors import Unavailable
 from registry.http import openapi, subjects
 from registry.http.api import (
     JSON_TYPE,
@@ -76,17 +77,20 @@ async def _handle(
         await _validate_path(requires, request)
     request.declare(subjects.of_permission(requires, request.argument))
     validate_datacenter(request)
+    try:
+        context = await given.record.context_for_request()
+    except Unavailable as error:
+        raise HttpError(503, str(error)) from error
     state = {} if given.lifespan is None else given.lifespan.state
     if state is None:
         raise HttpError(503, f"the application of plugin {given.record.name} is not started")
     copy = _request_for_plugin(request, asyncio.get_running_loop())
-    settings = request.agent.plugins.settings_of(given.record.name)
     response = await call.response(
         given.serve,
         request,
         given.body_bytes_max,
         auth=await request.agent.permissions(),
-        state={**state, "api": caller_api(copy), "api_request": copy, "settings": settings},
+        state={**state, "api": caller_api(copy), "api_request": copy, "context": context},
     )
     response.headers = [
         (name, _public_location(request, text) if name == "Location" else text)

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from registry.errors import ConfigError, PluginError, RegistryError
 from registry.hooks import (
     CallHandler,
+    Change,
     ChangeSink,
     CheckResult,
     CheckRunner,
@@ -232,9 +233,19 @@ def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> W
 
 
 def isolate_sink(sink: ChangeSink, record: PluginRecord, hook: str) -> ChangeSink:
-    deliver = partial(
-        record.call, hook, sink.deliver, limit_s=DELIVERY_LIMIT_S, allowed_errors=(CursorLost,)
-    )
+    """The new `deliver` takes only the changes. They wait while the plugin is not started."""
+
+    async def deliver(changes: Sequence[Change]) -> None:
+        context = await record.started_context()
+        await record.call(
+            hook,
+            sink.deliver,
+            context,
+            changes,
+            limit_s=DELIVERY_LIMIT_S,
+            allowed_errors=(CursorLost,),
+        )
+
     return replace(sink, deliver=deliver)
 
 

@@ -35,7 +35,16 @@ STOP_LIMIT_S = 5.0
 
 START, STOP, CHANGED = "registry_start", "registry_stop", "registry_settings_changed"
 #: A plugin that has one of these hooks gets a context.
-_WITH_CONTEXT = (START, STOP, CHANGED, "registry_service_sources", "registry_server_protocols")
+_WITH_CONTEXT = (
+    START,
+    STOP,
+    CHANGED,
+    "registry_service_sources",
+    "registry_server_protocols",
+    "registry_http_routes",
+    "registry_ui_panels",
+    "registry_change_sinks",
+)
 #: The same, except for built-in features, which receive the core's objects there.
 _WITH_CONTEXT_UNLESS_BUILTIN = ("registry_leader_tasks", "registry_front_ends", "registry_calls")
 
@@ -70,6 +79,7 @@ class _Context:
         self.node_name, self.node_id = facts.node_name, facts.node_id
         self.datacenter, self.is_server = facts.datacenter, facts.is_server
         self.config = facts.config
+        self.state: Any = None
         self.api, self.store = facts.api_of(record.name), facts.store_of(record.name)
         self.http = facts.http
         self.tasks = Supervisor(record)
@@ -164,6 +174,7 @@ class Lifecycle:
             self._started[record] = context
             record.set_context(context)
         else:
+            record.set_context(None)
             await self._close(record, context)
 
     async def _stop(self, record: PluginRecord, context: _Context) -> None:
@@ -188,7 +199,9 @@ class Lifecycle:
         async def call() -> None:
             result = function(context=context)
             if inspect.isawaitable(result):
-                await result
+                result = await result
+            if hook == START:
+                context.state = result
 
         try:
             await record.call(hook, call, limit_s=limit_s)

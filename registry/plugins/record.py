@@ -15,17 +15,21 @@ from types import FrameType, TracebackType
 from typing import Any, NamedTuple
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
-from registry.errors import Overloaded, PluginError, RegistryError
+from registry.errors import Overloaded, PluginError, RegistryError, Unavailable
 from registry.hooks import PluginContext
 from registry.plugins.threads import OUTSTANDING_MAX, WAITING_MAX, PluginThreads
 from registry.redaction import redact_urls
 from registry.runtime.backoff import Backoff
 from registry.runtime.shares import Budget, current_caller
+from registry.runtime.tasks import is_set_within
 
 logger = logging.getLogger("registry.plugins")
 
 #: The name and the source of the built-in features.
 BUILTIN = "builtin"
+
+#: How long a request waits for the start of its plugin.
+START_WAIT_S = 10.0
 
 #: How many errors are kept per plugin. The first ones tell the most, and a check that fails every
 #: second must not fill the memory.
@@ -132,6 +136,9 @@ class PluginRecord:
     #: None unless the plugin is started. Change it with `set_context`.
     context: PluginContext | None = field(default=None, init=False)
     _started: asyncio.Event = field(default_factory=asyncio.Event)
+    #: The context of the last successful start, and whether any start has ended.
+    _last_context: PluginContext | None = None
+    _start_ended: asyncio.Event = field(default_factory=asyncio.Event)
     _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(ISOLATED_CALLS_MAX))
     _requests: Budget = field(default_factory=lambda: Budget(REQUESTS_MAX, "requests to a plugin"))
     _waiting: Budget = field(default_factory=lambda: Budget(POLLS_MAX, "waiting requests"))
@@ -140,8 +147,9 @@ class PluginRecord:
         self.threads = PluginThreads(self.name)
 
     def set_context(self, context: PluginContext | None) -> None:
-        """Note that the plugin has started, or with None that it is stopping."""
-        self.context = context
+        """Note that the plugin has started, or with None that it is stopping or has failed to."""
+        self.context, self._last_context = context, context or self._last_context
+        self._start_ended.set()
         if context is None:
             self._started.clear()
         else:
@@ -152,6 +160,15 @@ class PluginRecord:
         while self.context is None:
             await self._started.wait()
         return self.context
+
+    async def context_for_request(self) -> PluginContext:
+        """Return the context for a route or a panel, which the agent serves before it starts the
+        plugins and after it has stopped them. Raises `Unavailable` without a successful start."""
+        if self._last_context is None:
+            await is_set_within(self._start_ended, START_WAIT_S)
+        if self._last_context is None:
+            raise Unavailable(f"plugin {self.name} is not started; see `registry plugins info`")
+        return self._last_context
 
     def failed(self, hook: str, error: BaseException | str) -> PluginError:
         """Record and log a failure. Returns it as an error that the caller may raise.

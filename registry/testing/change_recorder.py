@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Literal
 
-from registry.hooks import Change, ChangeKind, ChangeSink, hookimpl
+from registry.hooks import Change, ChangeKind, ChangeSink, PluginContext, hookimpl
 
 DEFAULT_KINDS: frozenset[ChangeKind] = frozenset({"kv", "node", "service", "check", "member"})
 
@@ -81,7 +81,7 @@ class ChangeRecorder:
                     found[change.key] = change.value
         return {key: value for key, value in found.items() if value is not None}
 
-    async def _deliver(self, changes: Sequence[Change]) -> None:
+    async def _deliver(self, context: PluginContext, changes: Sequence[Change]) -> None:
         with self._grown:
             self.deliveries.append(list(changes))
             if self._refusals:

@@ -35,7 +35,7 @@ from registry.hooks import ChangeSink, hookimpl
 PATH = os.environ["RECORDER_PATH"]
 
 
-async def deliver(changes):
+async def deliver(context, changes):
     now = time.monotonic()
     with open(f"{PATH}.{os.getpid()}", "a") as file:
         for change in changes:

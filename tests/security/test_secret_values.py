@@ -46,7 +46,7 @@ class CarelessPlugin:
 
     @hookimpl
     def registry_change_sinks(self) -> list[ChangeSink]:
-        async def deliver(changes: Sequence[Change]) -> None:
+        async def deliver(context: object, changes: Sequence[Change]) -> None:
             self.changes.update((each.key, each.value) for each in changes)
 
         return [ChangeSink(name="all", deliver=deliver)]

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
+from html import escape
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from registry.errors import Unavailable
-from registry.hooks import CallHandler, CliCommand, HttpRoute, LeaderTask, PluginContext, hookimpl
+from registry.hooks import (
+    CallHandler,
+    CliCommand,
+    HttpRoute,
+    LeaderTask,
+    PanelRequest,
+    PluginContext,
+    UiPanel,
+    hookimpl,
+)
 from registry.plugin_api import Rule
 
-from .commands import COMMANDS, PATH
+from .commands import COMMANDS, PATH, rows
 from .schedule import Schedule
 from .settings import Settings
 from .status import Report
@@ -21,26 +29,18 @@ if TYPE_CHECKING:
 
 __version__ = "1.0.0"
 
-#: The plugin has one event loop per agent; several agents may share a process.
-_schedules: dict[asyncio.AbstractEventLoop, Schedule] = {}
-
-
-def _schedule() -> Schedule:
-    if (schedule := _schedules.get(asyncio.get_running_loop())) is None:
-        raise Unavailable("the plugin for backups is not started yet")
-    return schedule
-
 
 async def _lead(context: PluginContext, term: int) -> None:
-    await _schedule().lead(term)
+    await context.state.lead(term)
 
 
 async def _report(context: PluginContext, request: None, node: str) -> Report:
-    return await _schedule().report()
+    schedule: Schedule = context.state
+    return await schedule.report()
 
 
 async def _request_backup(context: PluginContext, request: None, node: str) -> None:
-    _schedule().request_backup()
+    context.state.request_backup()
 
 
 REPORT = CallHandler(
@@ -52,7 +52,13 @@ BACK_UP = CallHandler(name="back-up", request=None, response=None, answer=_reque
 
 
 async def _ask_leader(handler: CallHandler, request: Request) -> Any:
-    return await _schedule().context.call(handler, None, token=request.state.api_request.token)
+    return await request.state.context.call(handler, None, token=request.state.api_request.token)
+
+
+async def _panel(request: PanelRequest) -> str:
+    report = await request.context.call(REPORT, None)  # the client has the panel's permission
+    cells = (map(escape, row) for row in rows(report))
+    return "<table>" + "".join(f"<tr><th>{a}</th><td>{b}</td></tr>" for a, b in cells) + "</table>"
 
 
 @hookimpl
@@ -66,18 +72,13 @@ def registry_permissions() -> list[Rule]:
 
 
 @hookimpl
-async def registry_start(context: PluginContext) -> None:
-    _schedules[asyncio.get_running_loop()] = Schedule(context)
+async def registry_start(context: PluginContext) -> Schedule:
+    return Schedule(context)
 
 
 @hookimpl
-async def registry_settings_changed() -> None:
-    _schedule().settings_changed()
-
-
-@hookimpl
-async def registry_stop() -> None:
-    del _schedules[asyncio.get_running_loop()]
+async def registry_settings_changed(context: PluginContext) -> None:
+    context.state.settings_changed()
 
 
 @hookimpl
@@ -108,6 +109,13 @@ def registry_http_routes() -> list[HttpRoute]:
     return [
         HttpRoute(Route(PATH, status), needs=REPORT.needs),
         HttpRoute(Route(PATH, back_up, methods=["POST"]), needs=BACK_UP.needs),
+    ]
+
+
+@hookimpl
+def registry_ui_panels() -> list[UiPanel]:
+    return [
+        UiPanel(slug="status", title="Backups", render=_panel, height_px=180, needs=REPORT.needs)
     ]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+from collections.abc import Iterator
 from datetime import UTC, datetime
 
 import msgspec
@@ -46,19 +47,21 @@ def _status(arguments: argparse.Namespace) -> int:
     if arguments.format == "json":
         print(msgspec.json.format(response.body, indent=4).decode())
     else:
-        _describe(report)
+        for label, text in rows(report):
+            print(f"{label:<14}{text}")
     return 0 if report.last and not report.failure else 1
 
 
-def _describe(report: Report) -> None:
+def rows(report: Report) -> Iterator[tuple[str, str]]:
+    """Yield the report as labels with texts, for the command and for the panel of the web UI."""
     if last := report.last:
-        print(f"Last backup   {_time(last.time_ms)}, index {last.index}, {last.size_bytes} bytes")
-        print(f"File          {last.node}:{last.file}")
+        yield "Last backup", f"{_time(last.time_ms)}, index {last.index}, {last.size_bytes} bytes"
+        yield "File", f"{last.node}:{last.file}"
     else:
-        print("Last backup   none")
+        yield "Last backup", "none"
     if failure := report.failure:
-        print(f"Failed        {_time(failure.time_ms)} on {failure.node}: {failure.error}")
-    print(f"Next backup   {_time(report.next_time_ms)}")
+        yield "Failed", f"{_time(failure.time_ms)} on {failure.node}: {failure.error}"
+    yield "Next backup", _time(report.next_time_ms)
 
 
 def _now(arguments: argparse.Namespace) -> int:

@@ -69,6 +69,15 @@ async def back_up(agent: InProcessAgent, after: Path) -> Path:
     return await next_backup(agent, after)
 
 
+async def test_the_panel_shows_the_status(tmp_path: Path) -> None:
+    config = {**section(tmp_path / "<b>"), "ui_config": {"enabled": True}}
+    async with agent_with(config) as agent:
+        file = await next_backup(agent)
+        page = (await agent.http.get("/ui/panels/backup/status")).raise_for_status().text
+    assert f"/&lt;b&gt;/{file.name}</td>" in page
+    assert "<th>Next backup</th>" in page
+
+
 async def run(command: str, agent: InProcessAgent, *flags: str) -> int:
     (found,) = [each for each in commands.COMMANDS if each.name == f"backup {command}"]
     parser = argparse.ArgumentParser()

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from starlette.routing import Mount
 
-from registry.hooks import HttpRoute, PluginContext, hookimpl
+from registry.hooks import HttpRoute, hookimpl
 
-from .endpoints import Endpoints
+from . import endpoints
 from .settings import Settings
 
 __version__ = "1.0.0"
-
-_endpoints = Endpoints()
 
 
 @hookimpl
@@ -20,18 +18,8 @@ def registry_settings() -> type[Settings]:
 
 
 @hookimpl
-async def registry_start(context: PluginContext) -> None:
-    _endpoints.settings = context.settings
-
-
-@hookimpl
-async def registry_settings_changed(context: PluginContext) -> None:
-    _endpoints.settings = context.settings
-
-
-@hookimpl
 def registry_http_routes() -> list[HttpRoute]:
-    routes = _endpoints.routes()
+    routes = endpoints.routes()
     return [
         HttpRoute(
             Mount("/eureka", routes=[*routes, Mount("/v2", routes=routes)]),

@@ -16,24 +16,17 @@ from .settings import Settings
 
 __version__ = "1.0.0"
 
-#: Set by a reload. The plugin has one event loop per agent; several agents may share a process.
-_reloads: dict[asyncio.AbstractEventLoop, asyncio.Event] = {}
-
 
 async def _lead(context: PluginContext, term: int) -> None:
     from .mirror import Mirror  # late: it loads the client library
 
-    loop = asyncio.get_running_loop()
-    reloaded = _reloads[loop] = asyncio.Event()
-    try:
-        while True:
-            async with task_group() as group:
-                mirror = group.create_task(Mirror(context).run())
-                await reloaded.wait()
-                reloaded.clear()
-                mirror.cancel()
-    finally:
-        del _reloads[loop]
+    reloaded: asyncio.Event = context.state
+    while True:
+        reloaded.clear()
+        async with task_group() as group:
+            mirror = group.create_task(Mirror(context).run())
+            await reloaded.wait()
+            mirror.cancel()
 
 
 @hookimpl
@@ -48,9 +41,13 @@ def registry_permissions() -> list[Rule]:
 
 
 @hookimpl
-async def registry_settings_changed() -> None:
-    if reloaded := _reloads.get(asyncio.get_running_loop()):
-        reloaded.set()
+async def registry_start() -> asyncio.Event:
+    return asyncio.Event()  # a reload sets it
+
+
+@hookimpl
+async def registry_settings_changed(context: PluginContext) -> None:
+    context.state.set()
 
 
 @hookimpl

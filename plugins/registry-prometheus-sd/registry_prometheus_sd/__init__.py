@@ -11,8 +11,6 @@ from .settings import Settings
 
 __version__ = "1.0.0"
 
-_endpoint = Endpoint()
-
 
 @hookimpl
 def registry_settings() -> type[Settings]:
@@ -23,7 +21,7 @@ def registry_settings() -> type[Settings]:
 def registry_http_routes() -> list[HttpRoute]:
     return [
         HttpRoute(
-            Route(PATH, _endpoint.serve),
+            Route(PATH, Endpoint().serve),
             operations=(OPERATION,),
             needs=("service", "{each}", "read"),  # every read has the token of the request
         )

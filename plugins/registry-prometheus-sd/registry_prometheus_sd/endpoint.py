@@ -60,7 +60,7 @@ class Endpoint:
         self.conversions = 0
 
     async def serve(self, request: Request) -> Response:
-        separator: str = request.state.settings.tag_separator
+        separator: str = request.state.context.settings.tag_separator
         api: Api = request.state.api
         asked: ApiRequest = request.state.api_request
         choice = await InstanceChoice.of(asked)

@@ -104,7 +104,8 @@ async def agent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> AsyncIterator[tuple[httpx.AsyncClient, Endpoint]]:
     """An agent with the services "web" and "a b/c" on nodes in two racks."""
-    monkeypatch.setattr(registry_prometheus_sd, "_endpoint", endpoint := Endpoint())
+    endpoint = Endpoint()
+    monkeypatch.setattr(registry_prometheus_sd, "Endpoint", lambda: endpoint)
     async with agent_in_process({"prometheus-sd": registry_prometheus_sd}) as running:
         await register(running.http, "r1", ID="web-1", Service="web", Tags=["v1", "metrics"])
         await register(running.http, "r2", ID="x", Service="a b/c")

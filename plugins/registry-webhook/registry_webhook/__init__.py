@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from functools import cache
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from registry.hooks import ChangeSink, PluginContext, hookimpl
+from registry.hooks import Change, ChangeSink, PluginContext, hookimpl
 from registry.plugin_api import Rule
 
 from .settings import Settings
@@ -16,11 +16,8 @@ if TYPE_CHECKING:
 __version__ = "1.0.0"
 
 
-@cache
-def _webhook() -> Webhook:
-    from .sending import Webhook  # late: only agents with settings load httpx
-
-    return Webhook()
+async def _deliver(context: PluginContext, changes: Sequence[Change]) -> None:
+    await context.state.deliver(changes)
 
 
 @hookimpl
@@ -34,20 +31,22 @@ def registry_permissions(settings: Settings) -> list[Rule]:
 
 
 @hookimpl
-async def registry_start(context: PluginContext) -> None:
-    await _webhook().configure(context)
+async def registry_start(context: PluginContext) -> Webhook:
+    from .sending import Webhook  # late: only agents with settings load httpx
+
+    return Webhook(context)
 
 
 @hookimpl
 async def registry_settings_changed(context: PluginContext) -> None:
-    await _webhook().configure(context)
+    await context.state.configure()
 
 
 @hookimpl
-async def registry_stop() -> None:
-    await _webhook().stop()
+async def registry_stop(context: PluginContext) -> None:
+    await context.state.stop()
 
 
 @hookimpl
 def registry_change_sinks() -> list[ChangeSink]:
-    return [ChangeSink(name="webhook", deliver=_webhook().deliver)]
+    return [ChangeSink(name="webhook", deliver=_deliver)]

@@ -64,43 +64,28 @@ class Item(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
 
 
 class Webhook:
-    """The change sink. Use it only on the plugin's event loop."""
+    """The change sink of a started plugin. Use it only on the plugin's event loop."""
 
-    _context: PluginContext
-
-    def __init__(self) -> None:
-        self._ready = asyncio.Event()
-        self._sender: Sender | None = None
-
-    async def configure(self, context: PluginContext) -> None:
-        """Apply the current settings."""
-        await self._close()
+    def __init__(self, context: PluginContext) -> None:
         self._context = context
-        self._sender = Sender(context.settings, context.node_name, context.datacenter)
-        self._ready.set()
+        self._sender = self._new_sender()
+
+    def _new_sender(self) -> Sender:
+        context = self._context
         context.logger.info("changes are sent url=%s", context.settings.safe_url)
+        return Sender(context.settings, context.node_name, context.datacenter)
+
+    async def configure(self) -> None:
+        """Apply the current settings."""
+        before, self._sender = self._sender, self._new_sender()
+        await before.close()
 
     async def stop(self) -> None:
-        self._ready = asyncio.Event()  # the next agent may have another event loop
-        await self._close()
-
-    async def _close(self) -> None:
-        sender, self._sender = self._sender, None
-        if sender is not None:
-            await sender.close()
+        await self._sender.close()
 
     async def deliver(self, changes: Sequence[Change]) -> None:
-        """Deliver the changes and return after the receiver has accepted them.
-
-        Changes may arrive before the plugin has started; they wait for it.
-        """
-        try:
-            async with asyncio.timeout(DELIVERY_LIMIT_S):
-                await self._ready.wait()
-        except TimeoutError:
-            raise DeliveryFailed("the plugin is not started") from None
+        """Deliver the changes and return after the receiver has accepted them."""
         permissions = await self._context.api.permissions()
-        assert self._sender is not None
         if readable := [change for change in changes if _is_readable(change, permissions)]:
             await self._sender.send(readable)
 

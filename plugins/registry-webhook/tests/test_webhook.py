@@ -237,14 +237,7 @@ async def test_a_slow_receiver_times_out(receiver: Stub, monkeypatch: pytest.Mon
     await slow.close()
 
 
-async def test_changes_wait_for_the_start_and_follow_the_settings(
-    receiver: Stub, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    webhook = Webhook()
-    monkeypatch.setattr(sending, "DELIVERY_LIMIT_S", 0.01)
-    with pytest.raises(DeliveryFailed, match="not started"):
-        await webhook.deliver([change(1)])
-    monkeypatch.setattr(sending, "DELIVERY_LIMIT_S", 50)
+async def test_changes_follow_the_settings(receiver: Stub) -> None:
     context: Any = SimpleNamespace(
         settings=settings(receiver),
         node_name="n1",
@@ -252,11 +245,11 @@ async def test_changes_wait_for_the_start_and_follow_the_settings(
         logger=sending.logger,
         api=SimpleNamespace(permissions=AsyncMock(return_value=ALL_PERMISSIONS)),
     )
-    await webhook.configure(context)
+    webhook = Webhook(context)
     await webhook.deliver([change(1)])
     receiver.answers["POST /elsewhere"] = (200, b"")
     context.settings = Settings(url=f"http://{receiver.address}/elsewhere", secret=SECRET)
-    await webhook.configure(context)
+    await webhook.configure()
     await webhook.deliver([change(1)])
     await webhook.stop()
     assert [request.path for request in receiver.requests] == ["/changes?key=k3y", "/elsewhere"]

@@ -53,7 +53,7 @@ PARTS = {
 }
 
 #: The hooks of `settings.py`, in the order of the hook reference.
-_LIFE = ("registry_settings", "registry_start", "registry_stop")
+_LIFE = ("registry_settings", "registry_start")
 
 
 @command(

@@ -98,7 +98,10 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: IsolatedPanel)
     request.declare(each._replace(is_prefix=requires.name == EACH) for each in shown_objects)
     permissions = await replace(request, argument=subject).authorize(requires)
     try:
-        html = await panel.draw(PanelRequest(subject=subject, query=query, permissions=permissions))
+        context = await panel.record.context_for_request()
+        html = await panel.draw(
+            PanelRequest(context=context, subject=subject, query=query, permissions=permissions)
+        )
     except RegistryError as error:
         failed = panel_page.failed(shown, str(error), theme)
         return _html_response(failed, panel_page.FRAME_POLICY, 500)

@@ -45,7 +45,7 @@ def test_each_part_alone(cli: RunCommand, tmp_path: Path, part: str) -> None:
         if each.level
         for name in each.names
     ]
-    life = ["registry_settings", "registry_start", "registry_stop"]
+    life = ["registry_settings", "registry_start"]
     assert sorted(imported) == sorted([PARTS[part].hook, *life])
     for path in root.rglob("*.*"):
         assert "$" not in path.read_text()

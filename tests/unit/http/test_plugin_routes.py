@@ -25,7 +25,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
 from registry.config.values import AgentConfig, HttpConfig
-from registry.hooks import HttpRoute, hookimpl
+from registry.hooks import HttpRoute, PluginContext, hookimpl
 from registry.http.api import ApiRequest, ApiResponse, json_response
 from registry.http.operations import Operation, Parameter
 from registry.http.plugin_routes import api_endpoint, caller_api
@@ -36,6 +36,7 @@ from registry.testing.in_process import agent_in_process
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import NoDatacenters, make_facade, serving
 from support.guarded import ROOT, guarded_agent
+from support.plugin_context import mark_started
 from support.waiting import until
 
 Serve = Callable[..., Awaitable[httpx.AsyncClient]]
@@ -64,6 +65,7 @@ async def serve(protocol: str, plugins: Plugins) -> AsyncIterator[Serve]:
 
         async def start(*routes: HttpRoute, **more: Any) -> httpx.AsyncClient:
             plugins.add("mine", plugin_with(*routes))
+            mark_started(plugins, "registry_http_routes")
             config = AgentConfig(node_name="node1", http_config=HttpConfig(protocol=protocol))
             facade = make_facade(plugins=plugins, config=config, **more)
             server = await stack.enter_async_context(serving(facade))
@@ -121,6 +123,50 @@ async def test_the_document_has_plugin_routes(serve: Serve) -> None:
 
 
 # The agent in the scope
+
+
+async def describe_context(request: Request) -> Response:
+    context = request.state.context
+    return JSONResponse([context.plugin, context.state, context.node_name])
+
+
+async def test_a_route_gets_the_context_of_its_own_plugin_and_agent() -> None:
+    async def start(context: PluginContext) -> str:
+        return f"started on {context.node_name}"
+
+    async def fail() -> None:
+        raise OSError("no database")
+
+    plugins = {
+        name: plugin_with(HttpRoute(Route(f"/v1/{name}", describe_context)))
+        for name in ("plain", "stateful", "broken")
+    }
+    plugins["stateful"].registry_start = hookimpl(start)
+    plugins["broken"].registry_start = hookimpl(fail)
+    async with (
+        agent_in_process(plugins, config={"node_name": "one"}) as one,
+        agent_in_process(plugins, config={"node_name": "two"}) as two,
+    ):
+        for agent in (one, two):
+            node = agent.node.config.node_name
+            assert (await agent.http.get("/v1/plain")).json() == ["plain", None, node]
+            stateful = await agent.http.get("/v1/stateful")
+            assert stateful.json() == ["stateful", f"started on {node}", node]
+        assert one.node.config.node_name != two.node.config.node_name
+        broken = await one.http.get("/v1/broken")
+        assert (broken.status_code, broken.text[:28]) == (503, "plugin broken is not started")
+
+
+async def test_a_route_waits_for_the_start_and_works_after_the_stop(plugins: Plugins) -> None:
+    plugins.add("mine", plugin_with())
+    (record,) = plugins.records("registry_http_routes")
+    async with asyncio.TaskGroup() as group:
+        early = group.create_task(record.context_for_request())
+        await asyncio.sleep(0)
+        context = mark_started(plugins, "registry_http_routes")
+    assert early.result() is context
+    record.set_context(None)
+    assert await record.context_for_request() is context
 
 
 class Elsewhere(NoDatacenters):

@@ -21,6 +21,7 @@ from registry.hooks import (
     hookimpl,
 )
 from registry.plugins import Plugins
+from support.plugin_context import mark_started
 
 Definition = Any
 
@@ -158,7 +159,8 @@ async def test_a_check_can_report_its_status_by_itself(plugins: Plugins) -> None
 async def test_registry_change_sinks(plugins: Plugins) -> None:
     delivered: list[tuple[Sequence[Change], str]] = []
 
-    async def deliver(changes: Sequence[Change]) -> None:
+    async def deliver(context: object, changes: Sequence[Change]) -> None:
+        assert context is started
         delivered.append((changes, threading.current_thread().name))
         if len(delivered) == 2:
             raise OSError("no connection")
@@ -173,7 +175,11 @@ async def test_registry_change_sinks(plugins: Plugins) -> None:
     plugins.add("mine", Sinks())
     (sink,) = plugins.change_sinks()
     changes = [Change(index=1, sequence=0, time_ms=0, kind="kv", key="a")]
-    await sink.deliver(changes)
+    async with asyncio.TaskGroup() as group:
+        group.create_task(sink.deliver(changes))
+        await asyncio.sleep(0)
+        assert plugins.report()[-1]["Outstanding"] == len(delivered) == 0  # it waits for the start
+        started = mark_started(plugins, "registry_change_sinks")
     assert delivered == [(changes, "plugin-mine")]
     with pytest.raises(PluginError, match="plugin mine failed in registry_change_sinks: OSError"):
         await sink.deliver(changes)

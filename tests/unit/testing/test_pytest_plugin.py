@@ -117,11 +117,11 @@ async def test_the_recorder_skips_repeated_changes_and_handles_a_reset() -> None
         return Change(index=index, sequence=sequence, time_ms=0, kind=kind, key=key, value=index)
 
     first = [change(5, 0, "a"), change(5, 2, "b")]
-    await sink.deliver(first)
-    await sink.deliver([*first, change(6, 0, "a")])
+    await sink.deliver(None, first)
+    await sink.deliver(None, [*first, change(6, 0, "a")])
     assert recorder.state() == {"a": 6, "b": 5}
     assert len(recorder.changes) == 3
-    await sink.deliver([change(4, 0, "", "reset"), change(4, 1, "c")])
+    await sink.deliver(None, [change(4, 0, "", "reset"), change(4, 1, "c")])
     assert recorder.state() == {"c": 4}
     with pytest.raises(AssertionError, match=r"not within 0 s: more; last were .*'c'"):
         recorder.wait_for(lambda changes: len(changes) > 9, "more", seconds=0)

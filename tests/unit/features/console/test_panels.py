@@ -17,6 +17,7 @@ from registry.config.values import AgentConfig, UiConfig
 from registry.hooks import PanelRequest, UiPanel, hookimpl
 from registry.plugins import Plugins, isolation, record
 from registry.testing.serving import builtin_plugins, make_facade, serving
+from support.plugin_context import mark_started
 
 Client = httpx.AsyncClient
 
@@ -50,6 +51,7 @@ async def agent_of(config: AgentConfig, **named: Any) -> AsyncIterator[tuple[Cli
     plugins = builtin_plugins()
     for name, plugin in named.items():
         plugins.add(name, plugin)
+    mark_started(plugins, "registry_ui_panels")
     async with (
         serving(make_facade(config=config, plugins=plugins)) as server,
         Client(base_url=f"http://127.0.0.1:{server.port}") as client,
@@ -107,8 +109,8 @@ async def test_registry_ui_panels() -> None:
         assert first.text.endswith("<body><p>one</p></body></html>")
         assert "<p>two</p>" in (await client.get("/ui/panels/mine/two?subject=web%2F1")).text
     assert seen == [
-        PanelRequest(query={"a": "1", "b": ""}),
-        PanelRequest(subject="web/1"),
+        PanelRequest(context=seen[0].context, query={"a": "1", "b": ""}),
+        PanelRequest(context=seen[0].context, subject="web/1"),
     ]
 
 
