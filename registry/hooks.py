@@ -145,7 +145,7 @@ class StorageEngine(msgspec.Struct, frozen=True, kw_only=True):
     """An engine that `storage_engine` in the configuration can select.
 
     `open` receives the directory, which it creates if needed, and returns a
-    `registry.storage.store.Store`. It raises `registry.errors.StorageError` with a message that
+    `registry.storage.Store`. It raises `registry.errors.StorageError` with a message that
     names the remedy. A durable engine calls `registry.storage.check_format` before it returns the
     store. `durable` is False for engines that lose their data when closed.
     `registry.testing.storage` tests all of this.

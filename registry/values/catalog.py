@@ -54,6 +54,8 @@ class Node(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=Tr
 
 
 class ServiceAddress(msgspec.Struct, frozen=True, gc=False):
+    """One of the tagged addresses of a service, such as "wan"."""
+
     address: str
     port: int = 0
 

@@ -20,8 +20,8 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 import msgpack  # type: ignore[import-untyped]
 
-from registry.values import limits
 from registry.values.durations import parse_duration
+from registry.values.limits import CALL_VALUES, NESTING
 
 #: Go's binary time: version, seconds since the year 1, nanoseconds, offset in minutes (-1: UTC).
 _TIME: Final = struct.Struct(">bqih")
@@ -33,12 +33,12 @@ _FRACTION: Final = re.compile(r"\.(\d+)")
 def decode(data: bytes) -> Any:
     """Return the one value in `data`. Raises `ValueError` if it is invalid or too large."""
     _validate_whole(data)
-    room = limits.CALL_VALUES.maximum
+    room = CALL_VALUES.maximum
 
     def counted(collection: Any) -> Any:
         nonlocal room
         if (room := room - 1 - len(collection)) < 0:
-            raise ValueError(str(limits.CALL_VALUES.error()))
+            raise ValueError(str(CALL_VALUES.error()))
         return collection
 
     return msgpack.unpackb(
@@ -143,7 +143,7 @@ _LOCAL_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
 }
 
 
-def to_json(value: Any, holder: str = "", levels: int = limits.NESTING.maximum) -> Any:
+def to_json(value: Any, holder: str = "", levels: int = NESTING.maximum) -> Any:
     """Return a decoded value as the HTTP API reads it. `holder` is the field that has the value.
 
     Go sends every field of a struct. Those with the zero value are left out, so the API rejects a
@@ -151,7 +151,7 @@ def to_json(value: Any, holder: str = "", levels: int = limits.NESTING.maximum) 
     them from missing ones.
     """
     if not levels:
-        raise ValueError(str(limits.NESTING.error()))
+        raise ValueError(str(NESTING.error()))
     if isinstance(value, list):
         return [to_json(item, holder, levels - 1) for item in value]
     if not isinstance(value, dict) or holder in _MAPS:

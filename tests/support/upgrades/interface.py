@@ -10,11 +10,11 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Iterable, Iterator
+from importlib import import_module
 from typing import Any
 
 import registry_agent_client
 
-from registry import client, errors, hooks, plugin_api
 from registry.app.reference import metrics, settings
 from registry.cli.table import COMMANDS, load
 from registry.config.flags import AGENT_FLAGS
@@ -24,6 +24,7 @@ from registry.http.app import build_routes
 from registry.http.extensions import http_hook
 from registry.testing.serving import make_facade
 from support.manual import DOCS
+from support.public_api import public_modules
 from support.upgrades.stored import DIRECTORY, RELEASE
 
 Interface = dict[str, set[str]]
@@ -84,7 +85,8 @@ def _metrics() -> _Things:
 
 
 def _python() -> _Things:
-    for module in (hooks, plugin_api, errors, client, registry_agent_client):
+    stable = (import_module(each.name) for each in public_modules() if each.is_stable)
+    for module in (*stable, registry_agent_client):
         for name, value in _public(vars(module)):
             if not getattr(value, "__module__", "").startswith(module.__name__):
                 continue
@@ -136,7 +138,7 @@ def unannounced(gone: list[str], changes: str) -> list[str]:
     """Leave out of `gone` the Python names that `changes` has in backticks, as `Class.member`."""
 
     def is_announced(thing: str) -> bool:
-        name = re.sub(r"^python [a-z_]+(\.(hooks|plugin_api|errors|client))?\.", "", thing)
+        name = re.sub(r"^python (registry\.)?\w+\.", "", thing)
         steps = name.replace(": ", ".").split(".")
         named = (".".join(steps[: count + 1]) for count in range(len(steps)))
         return name != thing and any(f"`{each}`" in changes for each in named)
