@@ -6,7 +6,6 @@ from pathlib import Path
 from types import ModuleType
 
 import registry
-from registry.state import kv
 from registry.state.backup.consul import core
 from registry.state.backup.consul.importer import ConsulRecords
 from registry.state.base import Command, Listener, Query
@@ -35,9 +34,9 @@ def test_the_listeners_run_in_the_order_of_the_first_release() -> None:
 def test_a_listener_runs_once_whatever_its_name() -> None:
     own, importing = ModuleType("own"), ModuleType("importing")
     vars(own)["after_comand"] = vars(importing)["imported"] = Listener(print)
-    schema = Schema(kv, own)
+    schema = Schema(*SCHEMA.modules, own)
     schema.add(importing)
-    assert schema.listeners == (print,)
+    assert schema.listeners == (*SCHEMA.listeners, print)
 
 
 def test_each_module_with_parts_is_in_the_schema() -> None:
