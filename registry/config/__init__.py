@@ -4,6 +4,7 @@ Start with `values`, which describes every key, and `loading`, which runs the st
 and reads the files, `decoding` validates their keys against `key_table`, `merging` puts them
 together, `finalize` fills in the defaults, and `rules` rejects what cannot work. The result is a
 `values.AgentConfig`. `definition_reader` reads the services, checks and watches of those files.
+`dialects` says which values a file or a registration may write.
 `key_verdicts` lists the keys that do not simply work; `findings` holds the verdicts of a load.
 `reload_plan` computes what a new configuration changes.
 

@@ -14,33 +14,31 @@ what check types declare. An unknown member or a value of the wrong type raises 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import lru_cache, partial
-from itertools import chain
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 from msgspec import Struct
 from msgspec.structs import fields, replace
 
 from registry.config.check_types import BUILTIN, CheckSyntax, check_key
-from registry.config.decoding import (
-    DefinitionOrigin,
-    ListKind,
-    MapKind,
-    ObjectKind,
-    ObjectMember,
-    ValueKind,
-    read_value,
-)
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
+from registry.config.dialects import DEFINITION_BODY, FILE
 from registry.config.error_collector import InvalidKey
 from registry.config.key_table import kind_of
 from registry.errors import closest_name, did_you_mean
 from registry.hooks import CheckField, CheckType
 from registry.values.api_names import api_name
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
+from registry.values.decoding import Kind, ListKind, MapKind, Member, ObjectKind
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.watch_views import WATCH_TYPES
+
+DefinitionOrigin = Literal["file", "http"]
+_DIALECTS = {"file": FILE, "http": DEFINITION_BODY}
+
+#: The members of an object, by each of their names.
+_Members = dict[str, Member]
 
 #: Members that files also accept without underscores, and those that HTTP also accepts with them.
 _JOINED_IN_FILES = ("deregister_critical_service_after", "service_id")
@@ -59,8 +57,8 @@ def read_service(
     `check_types` are all check types, by default the built-in ones. Over HTTP `Check` comes before
     `Checks`, in files after it.
     """
-    kind = service_kind(tuple(check_types) or BUILTIN)
-    return cast("ServiceDefinition", read_value(kind, where, mapping, source))
+    kind = service_kind(source, tuple(check_types) or BUILTIN)
+    return cast("ServiceDefinition", _DIALECTS[source].read(kind, mapping, where))
 
 
 def read_check(
@@ -71,28 +69,32 @@ def read_check(
     check_types: Iterable[CheckType] = (),
 ) -> CheckDefinition:
     """Return a check that is defined outside a service."""
-    kind = check_kind(tuple(check_types) or BUILTIN)
-    return cast("CheckDefinition", read_value(kind, where, mapping, source))
+    kind = check_kind(source, tuple(check_types) or BUILTIN)
+    return cast("CheckDefinition", _DIALECTS[source].read(kind, mapping, where))
 
 
-@lru_cache(maxsize=4)
-def service_kind(check_types: tuple[CheckType | CheckSyntax, ...]) -> ObjectKind:
+@lru_cache(maxsize=8)
+def service_kind(
+    source: DefinitionOrigin, check_types: tuple[CheckType | CheckSyntax, ...]
+) -> ObjectKind:
     """Return the members of a service whose checks have these types."""
-    check = check_kind(check_types, in_service=True)
+    check = check_kind(source, check_types, in_service=True)
     members = _members(
+        source,
         ServiceDefinition,
-        tagged_addresses=MapKind(_record(ServiceAddress)),
-        ports=ListKind(_record(ServicePort), null_is="empty"),
-        weights=_record(Weights),
-        locality=_record(Locality),
+        tagged_addresses=MapKind(_record(source, ServiceAddress), null_is="skipped"),
+        ports=ListKind(_record(source, ServicePort), null_is="empty"),
+        weights=_record(source, Weights),
+        locality=_record(source, Locality),
         checks=ListKind(check, null_is="skipped"),
-        proxy=_mesh("Proxy"),
-        connect=_mesh("Connect"),
+        proxy=_mesh(source, "Proxy"),
+        connect=_mesh(source, "Connect"),
     )
-    return ObjectKind([*members, _member("check", check)], "structs.ServiceDefinition", _service)
+    members |= _member(source, "check", check)
+    return _object("ServiceDefinition", members, partial(_service, source))
 
 
-def _service(found: dict[str, Any], source: DefinitionOrigin) -> ServiceDefinition:
+def _service(source: DefinitionOrigin, /, **found: Any) -> ServiceDefinition:
     # Templates often leave an empty `check`, which means none. In `checks` it is an error.
     check, many = found.pop("check", CheckDefinition()), found.pop("checks", [])
     one = [] if check == CheckDefinition() else [check]
@@ -102,27 +104,29 @@ def _service(found: dict[str, Any], source: DefinitionOrigin) -> ServiceDefiniti
     return ServiceDefinition(name=found.pop("name", ""), **found)
 
 
-@lru_cache(maxsize=8)
+@lru_cache(maxsize=16)
 def check_kind(
-    check_types: tuple[CheckType | CheckSyntax, ...], *, in_service: bool = False
+    source: DefinitionOrigin,
+    check_types: tuple[CheckType | CheckSyntax, ...],
+    *,
+    in_service: bool = False,
 ) -> ObjectKind:
     """Return the members of all checks, and those that these types declare."""
-    of_types = [each.target for each in _declared(BUILTIN)]
-    of_all = _members(CheckDefinition, *of_types, "plugin_type", "plugin_settings")
-    common = {each.target: each for each in of_all}
+    of_types = [each.target for each in _declared(source, BUILTIN).values()]
+    common = _members(source, CheckDefinition, *of_types, "plugin_type", "plugin_settings")
     if in_service:
-        common["id"] = common["id"]._replace(http=("checkid",), api_name="CheckID")
         # The check belongs to the service around it, so its own service id is ignored.
-        common["service_id"] = common["service_id"]._replace(target="")
-    of_mesh = ObjectMember("", "string", file=(), http=("proxyhttp", "proxygrpc"))
-    members = [*_declared(check_types), *common.values(), of_mesh]
+        common |= dict.fromkeys(("service_id", "serviceid"), Member("", "string", "service_id"))
+    if source == "http":
+        common |= dict.fromkeys(("proxyhttp", "proxygrpc"), Member("", "string", ""))
+        if in_service:
+            del common["id"]
+            common = {"checkid": Member("id", "string", "CheckID"), **common}
     build = partial(_check, {kind.key: kind for kind in check_types})
-    return ObjectKind(members, "structs.CheckDefinition", build)
+    return _object("CheckDefinition", _declared(source, check_types) | common, build)
 
 
-def _check(
-    kinds: Mapping[str, CheckType | CheckSyntax], found: dict[str, Any], _source: str
-) -> CheckDefinition:
+def _check(kinds: Mapping[str, CheckType | CheckSyntax], /, **found: Any) -> CheckDefinition:
     """Values without a field become `plugin_settings`. Of several types in them, the last wins."""
     others = [name for name in found if name not in CheckDefinition.__struct_fields__]
     values = {name: found.pop(name) for name in others}
@@ -143,56 +147,77 @@ def _as_settings(key: str, value: Any) -> dict[str, Any]:
     return value if isinstance(value, dict) else {key: value}
 
 
-def _declared(check_types: Iterable[CheckType | CheckSyntax]) -> Iterable[ObjectMember]:
+def _declared(source: DefinitionOrigin, check_types: Iterable[CheckType | CheckSyntax]) -> _Members:
     """Return the members that these types declare. If several declare one, the first wins."""
-    found: dict[str, ObjectMember] = {}
-    declared = (kind.fields or (CheckField(kind.key, "any"),) for kind in check_types)
-    for each in chain.from_iterable(declared):
+    declared: dict[str, CheckField] = {}
+    for kind in check_types:
+        for each in kind.fields or (CheckField(kind.key, "any"),):
+            declared.setdefault(each.name, each)
+    members: _Members = {}
+    for each in declared.values():
         name, timed = each.name.casefold(), f"{each.name}_ns"
         target = timed if timed in CheckDefinition.__struct_fields__ else each.name
-        file, http = (name, *each.file_names), (name.replace("_", ""), *each.http_names)
-        if target not in CheckDefinition.__struct_fields__:
-            http = (*http, name)
-        documented = each.api_name or api_name(each.name)
-        found.setdefault(each.name, ObjectMember(target, each.kind, file, http, documented))
-    return found.values()
+        if source == "file":
+            names, spelling = [name, *each.file_names], name
+        else:
+            names = [name.replace("_", ""), *each.http_names]
+            names += [] if target in CheckDefinition.__struct_fields__ else [name]
+            spelling = each.api_name or api_name(each.name)
+        members |= dict.fromkeys(names, Member(target, each.kind, spelling))
+    return members
 
 
-def _members(struct: type[Struct], *without: str, **stated: ValueKind) -> list[ObjectMember]:
+def _members(
+    source: DefinitionOrigin, struct: type[Struct], *without: str, **stated: Kind
+) -> _Members:
     """Return a member for each field, `without` some. `stated` has the kinds that are not plain."""
-    wanted = (each for each in fields(struct) if each.name not in without)
-    return [_member(each.name, stated.get(each.name) or kind_of(each)) for each in wanted]
+    members: _Members = {}
+    for each in fields(struct):
+        if each.name not in without:
+            members |= _member(source, each.name, stated.get(each.name) or kind_of(each))
+    return members
 
 
-def _member(target: str, kind: ValueKind) -> ObjectMember:
+def _member(source: DefinitionOrigin, target: str, kind: Kind) -> _Members:
     name = target.removesuffix("_ns")
     joined = name.replace("_", "")
-    file = (name, joined) if name in _JOINED_IN_FILES else (name,)
-    http = (name, joined) if name in _SPLIT_OVER_HTTP else (joined,)
-    return ObjectMember(target, kind, file, http, api_name(name))
+    if source == "file":
+        names = (name, joined) if name in _JOINED_IN_FILES else (name,)
+        return dict.fromkeys(names, Member(target, kind, name))
+    names = (name, joined) if name in _SPLIT_OVER_HTTP else (joined,)
+    return dict.fromkeys(names, Member(target, kind, api_name(name)))
 
 
-def _record(struct: type[Struct]) -> ObjectKind:
+def _object(name: str, members: _Members, build: Callable[..., Any]) -> ObjectKind:
+    return ObjectKind(members, build, fold=str.casefold, type_name=f"structs.{name}")
+
+
+def _record(source: DefinitionOrigin, struct: type[Struct]) -> ObjectKind:
     """Missing members are zero, as in Go. Only files use defaults, such as a weight of 1."""
-    missing = {
-        "http": {each.name: each.type() for each in fields(struct)},
-        "file": {each.name: each.type() for each in fields(struct) if each.required},
-    }
-    name = f"structs.{struct.__name__}"
-    return ObjectKind(_members(struct), name, lambda got, source: struct(**missing[source] | got))
+    zero = {each.name: each.type() for each in fields(struct) if each.required or source == "http"}
+    return _object(struct.__name__, _members(source, struct), partial(struct, **zero))
 
 
-def _mesh(name: str) -> ValueKind:
+def _mesh(source: DefinitionOrigin, name: str) -> Kind:
     """Return a kind of mesh setting. Objects are stored and returned in the spelling of the API."""
     if name not in PROXY_SETTINGS:
         return {"text": "string", "any": "open"}.get(name, name)
-    kinds = {
-        each.name: each.as_type(_mesh, ListKind, lambda _: "open") for each in PROXY_SETTINGS[name]
+    kinds: dict[str, Kind] = {
+        each.name: each.as_type(partial(_mesh, source), ListKind, lambda _: "open")
+        for each in PROXY_SETTINGS[name]
     }
     if name == "Expose":
         kinds["Port"] = "int"  # only agents accept it
-    members = [ObjectMember(key, kinds[key], (key.lower(),), (key.lower(),), key) for key in kinds]
-    return ObjectKind(members, is_mesh=True, is_lenient=name == "Connect")
+    members = {
+        key.lower(): Member(key, kind, key if source == "http" else key.lower())
+        for key, kind in kinds.items()
+    }
+    ignores_unknown = name == "Connect" and source == "http"
+    return ObjectKind(
+        members,
+        fold=lambda written: written.casefold().replace("_", ""),
+        ignores=lambda *_: ignores_unknown,
+    )
 
 
 # Watches
@@ -211,8 +236,8 @@ def read_watch(
     `handlers` are the keys of watch handlers from plugins. Unlike services and checks, watches are
     validated here, because the known members depend on the type (compatibility.md, section 4.8).
     """
-    given = {name.casefold(): value for name, value in read_value("object", where, mapping).items()}
-    kind = read_value("string", f"{where}.type", given.pop("type", ""))
+    given = {name.casefold(): value for name, value in FILE.read("object", mapping, where).items()}
+    kind = FILE.read("string", given.pop("type", ""), f"{where}.type")
     if not kind:
         raise InvalidKey(where, f"{where}: a watch needs a type")
     if kind not in WATCH_TYPES:
@@ -247,7 +272,7 @@ def _watch_field(name: str, path: str, value: Any) -> dict[str, Any]:
         of_http = (each.removeprefix("http_") for each in WATCH_FIELDS if each.startswith("http_"))
         hint = did_you_mean(closest_name(name.removeprefix("http_"), of_http))
         raise InvalidKey(path, f"invalid config key {path}{hint}")
-    return {} if value is None else {field.name: read_value(kind_of(field), path, value)}
+    return {} if value is None else {field.name: FILE.read(kind_of(field), value, path)}
 
 
 def _watch_handler(where: str, given: dict[str, Any], handlers: Iterable[str]) -> dict[str, Any]:
@@ -255,7 +280,7 @@ def _watch_handler(where: str, given: dict[str, Any], handlers: Iterable[str]) -
 
     Raises `InvalidKey` unless there is exactly one.
     """
-    kind = read_value("string", f"{where}.handler_type", given.pop("handler_type", ""))
+    kind = FILE.read("string", given.pop("handler_type", ""), f"{where}.handler_type")
     if kind not in ("", "script", "http"):
         raise InvalidKey(where, f"{where}: handler_type must be script or http, not {kind!r}")
     named = {name.casefold(): name for name in handlers if name not in _BUILT_IN_HANDLERS}
@@ -269,7 +294,7 @@ def _watch_handler(where: str, given: dict[str, Any], handlers: Iterable[str]) -
     name = found[0]
     path, value = f"{where}.{name}", given.pop(name)
     if name in named:
-        settings = _as_settings(named[name], read_value("any", path, value))
+        settings = _as_settings(named[name], FILE.read("any", value, path))
         return {"plugin_handler": named[name], "plugin_settings": settings}
     if name == "http_handler_config":
         return _http_handler(path, value)
@@ -281,7 +306,7 @@ def _watch_handler(where: str, given: dict[str, Any], handlers: Iterable[str]) -
 
 def _http_handler(where: str, value: Any) -> dict[str, Any]:
     values: dict[str, Any] = {}
-    for written, item in read_value("object", where, value).items():
+    for written, item in FILE.read("object", value, where).items():
         values |= _watch_field(f"http_{written.casefold()}", f"{where}.{written}", item)
     if not values.get("http_path"):
         raise InvalidKey(where, f"{where}: needs a path, the URL to call")

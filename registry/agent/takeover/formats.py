@@ -18,14 +18,15 @@ from registry.agent.local.maintenance import MAINTENANCE, maintenance_check
 from registry.agent.local.persistence import StoredCheck, StoredService
 from registry.agent.local.preparing import complete_service, stand_in
 from registry.agent.records import UNUSABLE
-from registry.config.decoding import ListKind, ObjectKind, ValueKind, read_value
 from registry.config.definition_reader import check_kind, service_kind
 from registry.config.definition_rules import validate_check, validate_service
 from registry.config.definitions import CheckDefinition
+from registry.config.dialects import DEFINITION_BODY
 from registry.errors import ConfigError
 from registry.hooks import CheckType
 from registry.values.absent_features import is_absent, is_empty
 from registry.values.catalog import is_maintenance_id
+from registry.values.decoding import Kind, ListKind, ObjectKind
 
 #: Consul's folders. It had managed proxies until 1.5.
 SERVICES, CHECKS, STATES, PROXIES = "services", "checks", "checks/state", "proxies"
@@ -71,7 +72,7 @@ def read_service_file(raw: bytes, types: Sequence[CheckType], dropped: Dropped) 
     file = msgspec.json.decode(raw, type=_ServiceFile)
     body = {"Name" if name == "Service" else name: value for name, value in file.service.items()}
     _validate_scope(body.pop("Namespace", ""), body.pop("Partition", ""))
-    service = _read(service_kind(tuple(types)), body, dropped)
+    service = _read(service_kind("http", tuple(types)), body, dropped)
     validate_service(service)
     return StoredService(service=complete_service(replace(service, token=file.token)))
 
@@ -87,7 +88,7 @@ def read_check_file(raw: bytes, types: Sequence[CheckType], dropped: Dropped) ->
     body = {name: value for name, value in (file.chk_type or {}).items() if name != "CheckID"}
     body |= {"ID": check.id, "Name": check.name, "Notes": check.notes, "Status": ""}
     try:
-        definition = _read(check_kind(tuple(types)), body, dropped)
+        definition = _read(check_kind("http", tuple(types)), body, dropped)
         validate_check(definition)
     except (ValueError, ConfigError) as error:
         known = CheckDefinition(
@@ -119,10 +120,10 @@ def _validate_scope(namespace: object, partition: object) -> None:
 
 
 def _read(kind: ObjectKind, body: dict[str, Any], dropped: Dropped) -> Any:
-    return read_value(kind, "", _known(kind, body, dropped), "http")
+    return DEFINITION_BODY.read(kind, _known(kind, body, dropped), "")
 
 
-def _known(kind: ValueKind, value: Any, dropped: Dropped) -> Any:
+def _known(kind: Kind, value: Any, dropped: Dropped) -> Any:
     """Return the value without unknown members, and without the empty ones that Go writes."""
     if isinstance(kind, ListKind) and isinstance(value, list):
         return [_known(kind.item, each, dropped) for each in value]
@@ -130,9 +131,10 @@ def _known(kind: ValueKind, value: Any, dropped: Dropped) -> Any:
         return value
     found = {}
     for name, given in value.items():
-        if member := kind.by_name["http"].get(name.casefold()):
+        if member := kind.members.get(name.casefold()):
             item = _known(member.kind, given, dropped)
-            if item or (item is False and not kind.is_mesh):  # a check's flag may default to true
+            # A record's flag may default to true. The settings of the mesh have no defaults.
+            if item or (item is False and kind.build is not dict):
                 found[name] = item
         elif name not in _DERIVED and not is_empty(given):
             dropped(name)

@@ -12,11 +12,21 @@ unless they are always shown, and durations as texts.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from math import isfinite
 from typing import Any, Final
 
 from registry.features.mesh.settings import SETTINGS
-from registry.values.absent_features import is_absent
+from registry.values.decoding import (
+    Converted,
+    Dialect,
+    Kind,
+    Leaf,
+    ListKind,
+    MapKind,
+    Member,
+    ObjectKind,
+)
 from registry.values.durations import DURATION, format_duration, parse_duration
 from registry.values.goflags import BOOLEANS
 from registry.values.proxy_settings import Setting, folded
@@ -154,86 +164,73 @@ def _validate_numbers(value: Any, path: str) -> None:
         raise ValueError(f"{path}: the number is too large")
 
 
-_LEAVES: Final[Mapping[str, Callable[[Any, str], Any]]] = {
-    "text": text,
-    "lower": lambda value, path: text(value, path).lower(),
-    "upper": lambda value, path: text(value, path).upper(),
-    "protocol": lambda value, path: text(value, path).lower() or "tcp",
-    "bool": flag,
-    "int": integer,
-    "uint": lambda value, path: integer(value, path, 0, _U32_MAX),
-    "limit": lambda value, path: integer(value, path, 0, _U32_MAX),  # 0 differs from "not set"
-    "share": share,
-    "nanoseconds": nanoseconds,
-    "duration": duration,
-    "any": anything,
-}
-#: The schemas of the leaves that are not texts.
-_SCHEMAS: Final[Mapping[str, dict[str, Any]]] = {
-    "bool": {"type": "boolean"},
-    "int": {"type": "integer", "minimum": -_I64_MAX, "maximum": _I64_MAX},
-    "uint": {"type": "integer", "minimum": 0, "maximum": _U32_MAX},
-    "limit": {"type": "integer", "minimum": 0, "maximum": _U32_MAX},
-    "share": {"type": "number"},
-    "nanoseconds": {"oneOf": [DURATION, {"type": "integer"}]},
-    "duration": {"oneOf": [DURATION, {"type": "integer"}]},
-    "any": {},
-}
+def _list(value: Any, _path: str) -> list[Any]:
+    return value if isinstance(value, list) else [value] if value != {} else []
 
 
-def schema_of(kind: str) -> dict[str, Any]:
-    """Return the JSON schema of a kind of setting or entry."""
-    if kind in _LEAVES:
-        return _SCHEMAS.get(kind, {"type": "string"})
+def _members_in_order(value: Any, path: str, kind: ObjectKind) -> dict[str, Any]:
+    """Return the known members in their order, then the others. Of two spellings the last wins."""
+    given = {kind.fold(name): (name, item) for name, item in _object(value, path).items()}
+    known = [given.pop(name) for name in kind.members if name in given]
+    return dict([*known, *given.values()])
+
+
+def _shown(kind: str, /, **given: Any) -> dict[str, Any]:
+    """Return an object without its empty fields, and with those that are always shown."""
+    shown: dict[str, Any] = {}
+    for field in SETTINGS[kind]:
+        if field.name in given:
+            is_object = field.kind in SETTINGS and not field.many
+            if given[field.name] or is_object or field.is_always_rendered or field.kind == "limit":
+                shown[field.name] = given[field.name]
+        elif field.is_always_rendered:
+            shown[field.name] = _unset(field)
+    return shown
+
+
+def _object_kind(kind: str) -> ObjectKind:
+    named: Callable[[str], Kind] = str  # the dialect resolves the names
     members = {
-        each.name: each.as_type(
-            schema_of,
-            lambda item: {"type": "array", "items": item},
-            lambda item: {"type": "object", "additionalProperties": item},
-        )
+        folded(each.name): Member(each.name, each.as_type(named, ListKind, MapKind), each.name)
         for each in SETTINGS[kind]
     }
-    return {"type": "object", "properties": members, "additionalProperties": False}
+    return ObjectKind(members, partial(_shown, kind), fold=folded)
 
 
-def _read_one(kind: str, value: Any, path: str) -> Any:
-    if kind in _LEAVES:
-        return _LEAVES[kind](value, path)
-    return read_settings(kind, _object(value, path), f"{path}.")
+def _integers(least: int, most: int) -> Leaf:
+    schema = {"type": "integer", "minimum": least, "maximum": most}
+    return Leaf(partial(integer, least=least, most=most), schema)
 
 
-def _read_field(field: Setting, value: Any, path: str) -> Any:
-    if field.many == "[":
-        items = value if isinstance(value, list) else [value] if value != {} else []
-        return [_read_one(field.kind, item, f"{path}[{at}]") for at, item in enumerate(items)]
-    if field.many:
-        found = {} if value == [] else _object(value, path)
-        return {key: _read_one(field.kind, item, f"{path}[{key}]") for key, item in found.items()}
-    return _read_one(field.kind, value, path)
+_DURATION: Final = {"oneOf": [DURATION, {"type": "integer"}]}
 
-
-def read_settings(kind: str, given: Mapping[str, Any], path: str) -> dict[str, Any]:
-    """Read the fields of an object. Raise `ValueError` if it has an unknown field."""
-    left = {folded(name): (name, value) for name, value in given.items()}
-    found: dict[str, Any] = {}
-    for field in SETTINGS[kind]:
-        name, value = left.pop(folded(field.name), (field.name, None))
-        if value is not None:
-            value = _read_field(field, value, f"{path}{name}")
-            is_object = field.kind in SETTINGS and not field.many
-            if value or is_object or field.is_always_rendered or field.kind == "limit":
-                found[field.name] = value
-        elif field.is_always_rendered:
-            found[field.name] = _unset(field)
-    for name, value in left.values():
-        if not is_absent(name, value):
-            raise ValueError(f"invalid config key {quote(path + name)}")
-    return found
+#: Its kinds are those of `SETTINGS`, which include the kinds of entries. It raises `ValueError`.
+LENIENT_BODY: Final[Dialect] = Dialect(
+    kinds={
+        "text": Leaf(text, {"type": "string"}),
+        "lower": Converted("text", str.lower),
+        "upper": Converted("text", str.upper),
+        "protocol": Converted("lower", lambda name: name or "tcp"),
+        "bool": Leaf(flag, {"type": "boolean"}),
+        "int": _integers(-_I64_MAX, _I64_MAX),
+        "uint": _integers(0, _U32_MAX),
+        "limit": "uint",  # but 0 differs from "not set"
+        "share": Leaf(share, {"type": "number"}),
+        "nanoseconds": Leaf(nanoseconds, _DURATION),
+        "duration": Leaf(duration, _DURATION),
+        "any": Leaf(anything),
+        **{kind: _object_kind(kind) for kind in SETTINGS},
+    },
+    as_list=_list,
+    as_map=lambda value, path: {} if value == [] else _object(value, path),
+    as_object=_members_in_order,
+    unknown=lambda _name, path, _kind: ValueError(f"invalid config key {quote(path)}"),
+)
 
 
 def _unset(field: Setting) -> Any:
     """Return the value that is shown for a field which is not set."""
-    return None if field.many else _read_one(field.kind, None, "")
+    return None if field.many else LENIENT_BODY.read(field.kind, None, "")
 
 
 def redacted_settings(kind: str, settings: Mapping[str, Any]) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from registry.acl.permissions import Permission, Permissions
-from registry.features.mesh.bodies import read_settings, redacted_settings, schema_of
+from registry.features.mesh.bodies import LENIENT_BODY, redacted_settings
 from registry.features.mesh.discovery_chain import (
     ChainError,
     destination_services,
@@ -188,14 +188,16 @@ def read_entry(body: Any) -> ConfigEntry:
     if kind not in ENTRY_KINDS:
         raise ValueError(f"invalid config entry kind: {kind}")
     ignored = ("createindex", "modifyindex")
-    found = read_settings(kind, {key: body[key] for key in body if folded(key) not in ignored}, "")
+    found = LENIENT_BODY.read(
+        kind, {key: body[key] for key in body if folded(key) not in ignored}, ""
+    )
     del found["Kind"]
     return ConfigEntry(kind=kind, name=found.pop("Name", ""), settings=found)
 
 
 def entry_schema(kind: str) -> dict[str, Any]:
     """The JSON schema of a request body with an entry of this kind."""
-    schema = schema_of(kind)
+    schema = LENIENT_BODY.schema(kind)
     schema["properties"]["Kind"] = {"const": kind}
     return {**schema, "required": ["Kind"]}
 

@@ -79,7 +79,6 @@ from registry.http.schemas.body_readers import (
     object_schema,
     read_body,
     record,
-    struct,
     text,
     unless_empty,
 )
@@ -95,6 +94,7 @@ from registry.http.schemas.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.state.base import ReadResult, Refused
 from registry.values.catalog import InstanceHealth
+from registry.values.decoding import ObjectKind
 from registry.values.durations import MILLISECOND
 
 # The id of a query allows its use, with the token that the query has captured.
@@ -230,12 +230,12 @@ def _found_view(found: InstanceHealth) -> FoundView:
     )
 
 
-_read_failover = record(Failover, targets=unless_empty(tuple[FailoverTarget, ...]))
+_FAILOVER_KIND = record(Failover, targets=unless_empty(tuple[FailoverTarget, ...]))
 _FIELDS = fields_of(
     PreparedQuery,
     "dns_ttl",
-    service=record(ServiceQuery, failover=_read_failover),
-    dns=struct(lambda ttl="": ttl, fields(ttl=text)),
+    service=record(ServiceQuery, failover=_FAILOVER_KIND),
+    dns=ObjectKind(fields(ttl=text), lambda ttl="": ttl),
 )
 _BODY = json_body(object_schema(_FIELDS))
 

@@ -12,15 +12,7 @@ from registry.http.bodies import json_body
 from registry.http.operations import ErrorResponse, Parameter, argument
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
-from registry.http.schemas.body_readers import (
-    fields,
-    many,
-    number,
-    object_schema,
-    read_body,
-    struct,
-    text,
-)
+from registry.http.schemas.body_readers import fields, number, object_schema, read_body, text
 from registry.http.schemas.views import View
 from registry.http.targets import in_datacenter, validate_datacenter, write
 from registry.state.base import ReadOptions
@@ -31,6 +23,7 @@ from registry.state.catalog.coordinates import (
     UpdateCoordinates,
 )
 from registry.values.coordinates import DIMENSIONS, Coordinate
+from registry.values.decoding import ListKind, ObjectKind
 
 routes = Routes(is_namespaced=True)
 
@@ -76,7 +69,7 @@ def coordinate_view(found: NodeCoordinate) -> NodeCoordinateView:
     return NodeCoordinateView(found.node, found.segment, point_view(found.coord))
 
 
-_COORDINATE_FIELDS = fields(vec=many(number), error=number, adjustment=number, height=number)
+_COORDINATE_FIELDS = fields(vec=ListKind(number), error=number, adjustment=number, height=number)
 
 
 def _coordinate(vec: Iterable[float] = (), **given: float) -> Coordinate:
@@ -88,7 +81,7 @@ _FIELDS = fields(
     datacenter=text,
     node=text,
     segment=text,
-    coord=struct(_coordinate, _COORDINATE_FIELDS),
+    coord=ObjectKind(_COORDINATE_FIELDS, _coordinate),
     token=text,
 )
 

@@ -16,12 +16,11 @@ from registry.http.operations import ErrorResponse, argument, rejections
 from registry.http.params import DATACENTER, READ, REASON
 from registry.http.reads import respond
 from registry.http.schemas.body_readers import (
+    STRICT_BODY,
     anything,
     fields_of,
-    many,
+    ignore_unknown,
     object_schema,
-    read_fields,
-    struct,
 )
 from registry.http.schemas.views import View, derived_from
 from registry.http.targets import denial_first, validate_datacenter, with_origin, write
@@ -33,6 +32,7 @@ from registry.state.sessions import (
     SessionRenew,
     SessionsOfNode,
 )
+from registry.values.decoding import ListKind, ObjectKind
 from registry.values.durations import format_duration, parse_duration
 from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, ServiceCheck, Session
 
@@ -74,10 +74,12 @@ class CreatedObject(TypedDict):
     ID: str
 
 
-_read_check = struct(partial(ServiceCheck, id=""), fields_of(ServiceCheck), lenient=True)
+_CHECK_KIND = ObjectKind(
+    fields_of(ServiceCheck), partial(ServiceCheck, id=""), ignores=ignore_unknown
+)
 #: The id and the indexes are ignored: the server chooses them.
 _CREATE_FIELDS: Final = fields_of(
-    Session, "ttl_ns", lock_delay_ns=anything, service_checks=many(_read_check)
+    Session, "ttl_ns", lock_delay_ns=anything, service_checks=ListKind(_CHECK_KIND)
 )
 
 
@@ -106,7 +108,9 @@ async def create(request: ApiRequest) -> CreatedObject:
     value = decode_json(body) if body else None  # without a body, all values are defaults
     given = {} if value is None else value
     try:
-        found = read_fields(given, _CREATE_FIELDS, "Session", lenient=True)
+        found = STRICT_BODY.read(
+            ObjectKind(_CREATE_FIELDS, ignores=ignore_unknown), given, "Session"
+        )
         command = _create_command(request, {**_null_lists(given), **found})
     except ValueError as error:
         raise UNDECODABLE.error(error) from None

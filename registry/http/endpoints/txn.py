@@ -25,7 +25,6 @@ from registry.http.params import BLOCKING, CONSISTENCY, DATACENTER, DRY_RUN, REA
 from registry.http.schemas.body_readers import (
     BodyError,
     Fields,
-    JsonReader,
     encoded_bytes,
     fields,
     fields_of,
@@ -33,10 +32,9 @@ from registry.http.schemas.body_readers import (
     object_schema,
     read_fields,
     record,
-    struct,
     text,
 )
-from registry.http.schemas.catalog_bodies import read_check, read_node, read_service
+from registry.http.schemas.catalog_bodies import CHECK_KIND, NODE_KIND, SERVICE_KIND
 from registry.http.schemas.catalog_views import (
     CheckView,
     NodeServiceView,
@@ -67,6 +65,7 @@ from registry.state.txn import (
     is_write,
 )
 from registry.values.catalog import Check, Node, Service
+from registry.values.decoding import Converted, ObjectKind
 from registry.values.durations import MILLISECOND
 
 routes = Routes(is_namespaced=True)
@@ -92,19 +91,19 @@ def _kv(
     )
 
 
-_KEY: Final = JsonReader(lambda value, path: text(value, path).encode(), text.schema)
+_KEY: Final = Converted(text, str.encode)
 
 _OPERATION_FIELDS: Final[Fields] = fields(
-    kv=struct(
-        _kv,
+    kv=ObjectKind(
         {
             **fields_of(KvOperation, "or_empty", key=_KEY, value=encoded_bytes),
             **fields(secret=flag),
         },
+        _kv,
     ),
-    node=record(NodeOperation, node=read_node),
-    service=record(ServiceOperation, service=read_service),
-    check=record(CheckOperation, check=read_check),
+    node=record(NodeOperation, node=NODE_KIND),
+    service=record(ServiceOperation, service=SERVICE_KIND),
+    check=record(CheckOperation, check=CHECK_KIND),
 )
 
 _OPERATIONS_SCHEMA: Final = {

@@ -3,7 +3,7 @@
 Each object of the API is described once for each direction, by an annotated type:
 
 - A request body becomes a record of `registry.values`. `body_readers` derives the fields, their
-  readers and the schema from the record.
+  kinds and the schema from the record.
 - A response is a `View`. Its annotations give the order of the fields, the schema, and what
   `?filter=` can select. `derived_from` takes them from the record.
 

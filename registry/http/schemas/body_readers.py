@@ -1,9 +1,9 @@
-"""Reads JSON bodies: a reader for each type of value, and tables of the fields of objects.
+"""Reads JSON bodies strictly: the dialect, its leaves, and the kinds of records.
 
 `fields_of` makes the table of a record from its annotations; only what the API names or reads
 differently is stated. Field names are case-insensitive, and unknown fields are rejected with
-Consul's texts. The handler adds the prefix `Request decode failed: `. Each reader has its JSON
-schema, so the API document always matches the code.
+Consul's texts. The handler adds the prefix `Request decode failed: `. The JSON schemas come from
+the same kinds (`registry.values.decoding`), so the API document always matches the code.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from __future__ import annotations
 import base64
 import sys
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+from functools import partial
+from typing import Any, Final, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -23,6 +23,16 @@ from registry.state.base import Command
 from registry.values.absent_features import absence_reason, is_absent
 from registry.values.api_names import api_name
 from registry.values.bounds import Unsigned
+from registry.values.decoding import (
+    Converted,
+    Dialect,
+    Kind,
+    Leaf,
+    ListKind,
+    MapKind,
+    Member,
+    ObjectKind,
+)
 from registry.values.durations import DURATION, parse_duration
 
 
@@ -30,43 +40,8 @@ class BodyError(ValueError):
     """The body does not match the expected object. The message names the field and the problem."""
 
 
-@dataclass(frozen=True, slots=True)
-class JsonReader:
-    """Reads a JSON value. `read` takes the value and its path. `schema` describes it."""
-
-    read: Callable[[Any, str], Any]
-    schema: Mapping[str, Any]
-
-    def __call__(self, value: Any, path: str) -> Any:
-        return self.read(value, path)
-
-
-def reader(**schema: Any) -> Callable[[Callable[[Any, str], Any]], JsonReader]:
-    """Return a decorator that makes a `JsonReader` with this schema from a function."""
-    return lambda read: JsonReader(read, schema)
-
-
-class Field(NamedTuple):
-    """A JSON field: our name for it, the reader of its value, and the API's name for it."""
-
-    name: str
-    read: JsonReader
-    api_name: str
-
-
-Fields = Mapping[str, Field]
-
-
-def fields(**readers: JsonReader) -> dict[str, Field]:
-    """Return a table of fields by lower-case API name. The keywords are our names."""
-    table = (Field(name, read, api_name(name)) for name, read in readers.items())
-    return {field.api_name.lower(): field for field in table}
-
-
-def object_schema(table: Fields) -> dict[str, Any]:
-    """Return the schema of an object with these fields, all optional."""
-    members = {field.api_name: dict(field.read.schema) for field in table.values()}
-    return {"type": "object", "properties": members, "additionalProperties": False}
+#: The fields of an object, by their API name in lower case.
+Fields = Mapping[str, Member]
 
 
 def json_kind(value: Any) -> str:
@@ -74,49 +49,84 @@ def json_kind(value: Any) -> str:
     return next((name for types, name in kinds if isinstance(value, types)), "object")
 
 
-def mismatch(value: Any, path: str, wanted: str) -> BodyError:
+def _mismatch(value: Any, path: str, wanted: str) -> BodyError:
     """Return the error for a value of the wrong type."""
     return BodyError(
         f"json: cannot unmarshal {json_kind(value)} into Go struct field {path} of type {wanted}"
     )
 
 
-@reader(type="string")
-def text(value: Any, path: str) -> str:
-    if value is None:
-        return ""  # only in lists and maps: `read_fields` skips fields that are null
-    if not isinstance(value, str):
-        raise mismatch(value, path, "string")
+def _as_list(value: Any, path: str) -> list[Any]:
+    if not isinstance(value, list):
+        raise _mismatch(value, path, "[]")
     return value
 
 
-@reader(type="string", contentEncoding="base64")
+def _as_map(value: Any, path: str) -> dict[str, Any]:
+    if not isinstance(value, dict):
+        raise _mismatch(value, path, "map")
+    return value
+
+
+def _as_object(value: Any, path: str, _kind: ObjectKind) -> dict[str, Any]:
+    if not isinstance(value, dict):
+        raise BodyError(f"json: cannot unmarshal {json_kind(value)} into Go value of type {path}")
+    return value
+
+
+STRICT_BODY: Final = Dialect(
+    as_list=_as_list,
+    as_map=_as_map,
+    as_object=_as_object,
+    unknown=lambda name, *_: BodyError(f'json: unknown field "{name}"{absence_reason(name)}'),
+    item_path=lambda path, _: path,  # Go's errors name no position
+)
+
+
+# Leaves
+
+
+def leaf(**schema: Any) -> Callable[[Callable[[Any, str], Any]], Leaf]:
+    """Return a decorator that makes a `Leaf` with this schema from a function."""
+    return lambda read: Leaf(read, schema)
+
+
+@leaf(type="string")
+def text(value: Any, path: str) -> str:
+    if value is None:
+        return ""  # only in lists and maps: a field that is null counts as not set
+    if not isinstance(value, str):
+        raise _mismatch(value, path, "string")
+    return value
+
+
+@leaf(type="string", contentEncoding="base64")
 def encoded_bytes(value: Any, path: str) -> bytes:
-    plain = text(value, path).replace("\n", "").replace("\r", "")
+    plain = text.read(value, path).replace("\n", "").replace("\r", "")
     try:
         return base64.b64decode(plain, validate=True)
     except ValueError:
         raise BodyError("illegal base64 data") from None
 
 
-@reader(type="integer", minimum=-(1 << 63) + 1, maximum=(1 << 63) - 1)
+@leaf(type="integer", minimum=-(1 << 63) + 1, maximum=(1 << 63) - 1)
 def integer(value: Any, path: str) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or abs(value) >= 1 << 63:
-        raise mismatch(value, path, "int")
+        raise _mismatch(value, path, "int")
     return value
 
 
-@reader(type="integer", minimum=0, maximum=(1 << 64) - 1)
+@leaf(type="integer", minimum=0, maximum=(1 << 64) - 1)
 def unsigned(value: Any, path: str) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value < 1 << 64:
-        raise mismatch(value, path, "uint64")
+        raise _mismatch(value, path, "uint64")
     return value
 
 
-@reader(type="number")
+@leaf(type="number")
 def number(value: Any, path: str) -> float:
     if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise mismatch(value, path, "float64")
+        raise _mismatch(value, path, "float64")
     if not abs(value) <= sys.float_info.max:
         raise BodyError(
             f"json: cannot unmarshal number into Go struct field {path} of type float64"
@@ -124,14 +134,14 @@ def number(value: Any, path: str) -> float:
     return float(value)
 
 
-@reader(type="boolean")
+@leaf(type="boolean")
 def flag(value: Any, path: str) -> bool:
     if not isinstance(value, bool):
-        raise mismatch(value, path, "bool")
+        raise _mismatch(value, path, "bool")
     return value
 
 
-@reader(oneOf=[DURATION, {"type": "integer"}])
+@leaf(oneOf=[DURATION, {"type": "integer"}])
 def duration(value: Any, path: str) -> int:
     """Return nanoseconds, from a text such as "10s" or a number of nanoseconds."""
     if isinstance(value, str):
@@ -139,55 +149,40 @@ def duration(value: Any, path: str) -> int:
             return parse_duration(value) if value else 0
         except ValueError as error:
             raise BodyError(str(error)) from None
-    return int(number(value, path))
+    return int(number.read(value, path))
 
 
-@reader()
+@leaf()
 def anything(value: Any, path: str) -> Any:
     return value
 
 
-def many(read: JsonReader) -> JsonReader:
-    @reader(type="array", items=read.schema)
-    def read_list(value: Any, path: str) -> list[Any]:
-        if not isinstance(value, list):
-            raise mismatch(value, path, "[]")
-        return [read(item, path) for item in value]
-
-    return read_list
+# Objects
 
 
-def mapping(read: JsonReader) -> JsonReader:
-    @reader(type="object", additionalProperties=read.schema)
-    def read_mapping(value: Any, path: str) -> dict[str, Any]:
-        if not isinstance(value, dict):
-            raise mismatch(value, path, "map")
-        return {key: read(item, path) for key, item in value.items()}
-
-    return read_mapping
+def fields(**kinds: Kind) -> dict[str, Member]:
+    """Return a table of fields. The keywords are our names."""
+    table = (Member(name, kind, api_name(name)) for name, kind in kinds.items())
+    return {field.name.lower(): field for field in table}
 
 
-def unless_empty(hint: Any) -> JsonReader:
-    """Return a reader of this type that gives None for an empty value, as if it were not set."""
-    read = _reader_of(hint)
-    return JsonReader(lambda value, path: read(value, path) or None, read.schema)
+def object_schema(table: Fields) -> dict[str, Any]:
+    """Return the schema of an object with these fields, all optional."""
+    return STRICT_BODY.schema(ObjectKind(table))
 
 
-def struct(kind: Callable[..., Any], table: Fields, *, lenient: bool = False) -> JsonReader:
-    """Return a reader of an object as `kind(**fields)`.
-
-    `lenient` ignores unknown fields, but not those of absent features.
-    """
-
-    @reader(**object_schema(table))
-    def read_struct(value: Any, path: str) -> Any:
-        return kind(**read_fields(value, table, path, lenient=lenient))
-
-    return read_struct
+def ignore_unknown(name: str, value: Any) -> bool:
+    """For `ObjectKind.ignores`: all unknown fields, except a value for an absent feature."""
+    return is_absent(name, value) or not absence_reason(name)
 
 
-#: The reader of a field by its type, and its value if the body lacks it.
-_PLAIN: Final[Mapping[Any, tuple[JsonReader, Any]]] = {
+def unless_empty(hint: Any) -> Kind:
+    """Return the kind of this type, but with None for an empty value, as if it were not set."""
+    return Converted(_kind_of(hint), lambda value: value or None)
+
+
+#: The kind of a field by its type, and its value if the body lacks it.
+_PLAIN: Final[Mapping[Any, tuple[Leaf, Any]]] = {
     str: (text, ""),
     bytes: (encoded_bytes, b""),
     int: (integer, 0),
@@ -196,20 +191,18 @@ _PLAIN: Final[Mapping[Any, tuple[JsonReader, Any]]] = {
 }
 
 
-def fields_of(
-    record: type[msgspec.Struct], *without: str, **stated: JsonReader
-) -> dict[str, Field]:
-    """Return the fields of a record, `without` some. `stated` replaces readers and adds fields."""
+def fields_of(record: type[msgspec.Struct], *without: str, **stated: Kind) -> dict[str, Member]:
+    """Return the fields of a record, `without` some. `stated` replaces kinds and adds fields."""
     derived = {
-        name: duration if name.endswith("_ns") else _reader_of(hint)
+        name: duration if name.endswith("_ns") else _kind_of(hint)
         for name, hint in _hints(record).items()
         if name not in without and name not in stated
     }
     return fields(**derived, **stated)
 
 
-def record(kind: type[msgspec.Struct], *without: str, **stated: JsonReader) -> JsonReader:
-    """Return a reader of a record, with fields as in `fields_of`.
+def record(kind: type[msgspec.Struct], *without: str, **stated: Kind) -> ObjectKind:
+    """Return the kind of a record, with fields as in `fields_of`.
 
     Fields that the body lacks are empty, whatever their default.
     """
@@ -217,9 +210,9 @@ def record(kind: type[msgspec.Struct], *without: str, **stated: JsonReader) -> J
     empty = {name: _PLAIN[hint][1] for name, hint in _hints(kind).items() if hint in _PLAIN}
     required = {field.name for field in msgspec.structs.fields(kind) if field.required}
     for field in table.values():
-        if field.name in required - empty.keys():
-            empty[field.name] = field.read({}, "")
-    return struct(lambda **given: kind(**{**empty, **given}), table)
+        if field.target in required - empty.keys():
+            empty[field.target] = STRICT_BODY.read(field.kind, {}, "")
+    return ObjectKind(table, partial(kind, **empty))
 
 
 def _hints(kind: type[msgspec.Struct]) -> dict[str, Any]:
@@ -228,34 +221,22 @@ def _hints(kind: type[msgspec.Struct]) -> dict[str, Any]:
     return {name: hints[name] for name in kind.__struct_fields__ if name not in of_leader}
 
 
-def _reader_of(hint: Any) -> JsonReader:
+def _kind_of(hint: Any) -> Kind:
     if hint in _PLAIN:
         return _PLAIN[hint][0]
     first, *rest = get_args(hint) or (hint,)
     if get_origin(hint) is dict:
-        return mapping(_reader_of(rest[0]))
+        return MapKind(_kind_of(rest[0]))
     if get_origin(hint) is list:
-        return many(_reader_of(first))
+        return ListKind(_kind_of(first))
     if get_origin(hint) is tuple:
-        items = many(_reader_of(first))
-        return JsonReader(lambda value, path: tuple(items(value, path)), items.schema)
-    return _reader_of(first) if rest else record(first)  # `X | None` is read as X
+        return Converted(ListKind(_kind_of(first)), tuple)
+    return _kind_of(first) if rest else record(first)  # `X | None` is read as X
 
 
-def read_fields(value: Any, table: Fields, path: str, *, lenient: bool = False) -> dict[str, Any]:
+def read_fields(value: Any, table: Fields, path: str) -> dict[str, Any]:
     """Return the fields of a JSON object by our names, without null fields. Raise `BodyError`."""
-    if not isinstance(value, dict):
-        raise BodyError(f"json: cannot unmarshal {json_kind(value)} into Go value of type {path}")
-    found: dict[str, Any] = {}
-    for key, item in value.items():
-        field = table.get(key.lower())
-        if field is None:
-            reason = absence_reason(key)
-            if is_absent(key, item) or (lenient and not reason):
-                continue
-            raise BodyError(f'json: unknown field "{key}"{reason}')
-        if item is not None:
-            found[field.name] = field.read.read(item, f"{path}.{key}")
+    found: dict[str, Any] = STRICT_BODY.read(ObjectKind(table), value, path)
     return found
 
 

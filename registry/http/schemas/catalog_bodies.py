@@ -6,22 +6,21 @@ from typing import Any
 
 from registry.http.api import ApiRequest
 from registry.http.schemas.body_readers import (
-    Field,
     fields_of,
-    many,
+    ignore_unknown,
     read_body,
     record,
-    struct,
     text,
     unless_empty,
     unsigned,
 )
-from registry.http.schemas.mesh_settings import read_connect, read_proxy
+from registry.http.schemas.mesh_settings import CONNECT_KIND, PROXY_KIND
 from registry.state.catalog.commands import Deregister, Register
 from registry.values.catalog import Check, CheckSpec, Locality, Node, Service, ServicePort
+from registry.values.decoding import ListKind, Member, ObjectKind
 
-_read_locality = unless_empty(Locality)
-read_node = record(Node, locality=_read_locality)
+_LOCALITY_KIND = unless_empty(Locality)
+NODE_KIND = record(Node, locality=_LOCALITY_KIND)
 
 _SERVICE_FIELDS = {
     **fields_of(
@@ -29,13 +28,13 @@ _SERVICE_FIELDS = {
         "node",
         "name",
         ports=unless_empty(tuple[ServicePort, ...]),
-        locality=_read_locality,
-        proxy=read_proxy,
-        connect=read_connect,
+        locality=_LOCALITY_KIND,
+        proxy=PROXY_KIND,
+        connect=CONNECT_KIND,
         content_hash=text,
         datacenter=text,
     ),
-    "service": Field("name", text, "Service"),
+    "service": Member("name", text, "Service"),
 }
 
 
@@ -44,17 +43,19 @@ def _service(content_hash: str = "", datacenter: str = "", **given: Any) -> Serv
     return Service(**given)
 
 
-read_service = struct(_service, _SERVICE_FIELDS)
-_read_definition = struct(CheckSpec, fields_of(CheckSpec, output_max_size=unsigned), lenient=True)
-read_check = struct(Check, fields_of(Check, definition=_read_definition))
+SERVICE_KIND = ObjectKind(_SERVICE_FIELDS, _service)
+_DEFINITION_KIND = ObjectKind(
+    fields_of(CheckSpec, output_max_size=unsigned), CheckSpec, ignores=ignore_unknown
+)
+CHECK_KIND = ObjectKind(fields_of(Check, definition=_DEFINITION_KIND), Check)
 
 REGISTER_FIELDS = fields_of(
     Register,
     "keep_node_details",
-    locality=_read_locality,
-    service=read_service,
-    check=read_check,
-    checks=many(read_check),
+    locality=_LOCALITY_KIND,
+    service=SERVICE_KIND,
+    check=CHECK_KIND,
+    checks=ListKind(CHECK_KIND),
     token=text,
     create_index=unsigned,
     modify_index=unsigned,

@@ -9,18 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Annotated, Any, Final
 
-from registry.http.schemas.body_readers import (
-    BodyError,
-    JsonReader,
-    anything,
-    flag,
-    integer,
-    many,
-    mapping,
-    mismatch,
-    reader,
-    text,
-)
+from registry.http.schemas.body_readers import anything, flag, integer, text
+from registry.values.decoding import Kind, ListKind, MapKind, Member, ObjectKind
 from registry.values.proxy_settings import PROXY_SETTINGS, folded
 
 #: Mesh settings of a service in an API object, with their fields for `?filter=`.
@@ -81,31 +71,19 @@ def _filled(given: Mapping[str, Any], table: Mapping[str, Any]) -> dict[str, Any
 _LEAVES: Final = {"text": text, "int": integer, "bool": flag, "any": anything}
 
 
-def _reader_of(kind: str) -> JsonReader:
-    """Return a reader of a kind of setting. An object keeps the order and the empty fields.
+def _kind_of(name: str) -> Kind:
+    """Return a kind of setting. An object keeps the order and the empty fields.
 
     Only `Connect` ignores unknown fields.
     """
-    if kind in _LEAVES:
-        return _LEAVES[kind]
-    readers = {each.name: each.as_type(_reader_of, many, mapping) for each in PROXY_SETTINGS[kind]}
-    names = {folded(name): name for name in readers}
-
-    @reader(type="object", properties={name: read.schema for name, read in readers.items()})
-    def read_settings(value: Any, path: str) -> dict[str, Any]:
-        if not isinstance(value, dict):
-            raise mismatch(value, path, "object")
-        found: dict[str, Any] = {}
-        for key, item in value.items():
-            name = names.get(folded(key), "")
-            if not name and kind != "Connect":
-                raise BodyError(f'json: unknown field "{key}"')
-            if name and item is not None:
-                found[name] = readers[name](item, f"{path}.{name}")
-        return found
-
-    return read_settings
+    if name in _LEAVES:
+        return _LEAVES[name]
+    members = {
+        folded(each.name): Member(each.name, each.as_type(_kind_of, ListKind, MapKind), each.name)
+        for each in PROXY_SETTINGS[name]
+    }
+    return ObjectKind(members, fold=folded, ignores=lambda *_: name == "Connect")
 
 
-read_proxy: Final = _reader_of("Proxy")
-read_connect: Final = _reader_of("Connect")
+PROXY_KIND: Final = _kind_of("Proxy")
+CONNECT_KIND: Final = _kind_of("Connect")

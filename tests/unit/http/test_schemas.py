@@ -9,7 +9,13 @@ import pytest
 
 from registry.http.api import HttpError
 from registry.http.schemas import catalog_views
-from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, record
+from registry.http.schemas.body_readers import (
+    STRICT_BODY,
+    BodyError,
+    fields_of,
+    object_schema,
+    record,
+)
 from registry.http.schemas.views import View, derived_from
 from registry.values import catalog
 from registry.values.bounds import Unsigned
@@ -54,13 +60,13 @@ class SampleView(View, frozen=True):
     ],
 )
 def test_records_are_read_by_their_annotations(given: dict[str, Any], read: Sample) -> None:
-    assert record(Sample)(given, "Sample") == read
+    assert STRICT_BODY.read(record(Sample), given, "Sample") == read
 
 
 @pytest.mark.parametrize("given", [{"Odd": 1}, {"ModifyIndex": -1}, {"Tags": [1]}, {"Port": 1}])
 def test_other_values_are_rejected(given: dict[str, Any]) -> None:
     with pytest.raises(BodyError):
-        record(Sample)(given, "Sample")
+        STRICT_BODY.read(record(Sample), given, "Sample")
 
 
 def test_fields_can_be_left_out() -> None:

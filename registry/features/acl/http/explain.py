@@ -21,10 +21,11 @@ from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE
 from registry.http.operations import ErrorResponse, argument
 from registry.http.params import CONSISTENCY, DATACENTER
-from registry.http.schemas.body_readers import fields, many, read_body, struct, text
+from registry.http.schemas.body_readers import fields, read_body, text
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.acl.grants import Grant, permissions_of
+from registry.values.decoding import ListKind, ObjectKind
 from registry.values.times import time_text
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
@@ -87,8 +88,8 @@ def _permission(resource: str = "", name: str = "", access: str = "") -> Permiss
     return Permission(resource, "" if resource in UNNAMED else name, access)
 
 
-_PERMISSION: Final = struct(_permission, fields(resource=text, name=text, access=text))
-_BODY: Final = fields(accessor_id=text, rules=text, requests=many(_PERMISSION))
+_PERMISSION: Final = ObjectKind(fields(resource=text, name=text, access=text), _permission)
+_BODY: Final = fields(accessor_id=text, rules=text, requests=ListKind(_PERMISSION))
 
 
 @routes.post(

@@ -41,16 +41,17 @@ from registry.http.operations import ErrorResponse, Parameter, argument, rejecti
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import respond
 from registry.http.schemas.body_readers import (
+    STRICT_BODY,
     BodyError,
     anything,
     fields_of,
-    mapping,
+    leaf,
     read_body,
-    reader,
 )
 from registry.http.schemas.views import View, derived_from
 from registry.http.targets import in_datacenter, write
 from registry.state.base import ReadOptions
+from registry.values.decoding import MapKind
 from registry.values.durations import format_duration
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
@@ -94,10 +95,11 @@ def _rule_view(rule: BindingRule) -> BindingRuleObject:
     return BindingRuleObject.of(rule, bind_vars=variables_view(rule.bind_vars))
 
 
-@reader(type="object")
+@leaf(type="object")
 def _config_text(value: Any, path: str) -> str:
+    config = STRICT_BODY.read(MapKind(anything), value, path)
     try:
-        return msgspec.json.encode(mapping(anything)(value, path), order="sorted").decode()
+        return msgspec.json.encode(config, order="sorted").decode()
     except RecursionError:
         raise BodyError(f"{path} is nested too deeply") from None
 

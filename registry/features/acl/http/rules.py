@@ -17,8 +17,9 @@ from registry.http.api import ApiRequest, ApiResponse, index_headers, text_respo
 from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, Body, ErrorResponse
 from registry.http.params import READ
-from registry.http.schemas.body_readers import BodyError, many, record
+from registry.http.schemas.body_readers import STRICT_BODY, BodyError, record
 from registry.http.schemas.views import View
+from registry.values.decoding import ListKind
 
 routes = AclRoutes()
 
@@ -32,7 +33,7 @@ class AuthorizationObject(View, frozen=True, kw_only=True, omit_defaults=True):
     allow: bool
 
 
-_read_requests = many(record(AuthorizationObject, "allow"))
+_REQUESTS: Final = ListKind(record(AuthorizationObject, "allow"))
 
 _BAD_RULES: Final = ErrorResponse(400, "Bad request: …")
 _NO_RULES: Final = ErrorResponse(500, "The specified token does not have any rules set")
@@ -77,7 +78,7 @@ async def _translation(rules: str) -> ApiResponse:
 
 @routes.post(
     "/v1/internal/acl/authorize",
-    json_body(_read_requests.schema),
+    json_body(STRICT_BODY.schema(_REQUESTS)),
     _TOO_MANY,
     _BAD_RESOURCE,
     _BAD_ACCESS,
@@ -88,7 +89,7 @@ async def authorize(request: ApiRequest) -> list[AuthorizationObject]:
     if isinstance(given, list) and len(given) > _REQUESTS_MAX:
         raise _TOO_MANY.error()
     try:
-        requests = _read_requests(given, "Requests")
+        requests = STRICT_BODY.read(_REQUESTS, given, "Requests")
     except BodyError as error:
         raise UNDECODABLE.error(error) from None
     permissions = await request.agent.permissions()

@@ -36,14 +36,7 @@ from registry.http.api import ApiRequest, Parts, ReadResponse
 from registry.http.operations import ErrorResponse, Parameter, QueryFlag, argument, rejections
 from registry.http.params import DATACENTER, KNOWN_DATACENTER, NO_PATH, READ
 from registry.http.reads import read_response, respond
-from registry.http.schemas.body_readers import (
-    BodyError,
-    duration,
-    fields_of,
-    read_body,
-    reader,
-    text,
-)
+from registry.http.schemas.body_readers import BodyError, duration, fields_of, leaf, read_body, text
 from registry.http.targets import in_datacenter, write
 from registry.runtime.background import in_background
 from registry.runtime.wall_clock import now_ms
@@ -84,10 +77,10 @@ _SEVERAL_FILTERS: Final = ErrorResponse(
 _UNDELETABLE: Final = rejections("… not permitted…", "Accessor ID is missing or an invalid UUID")
 
 
-@reader(type="string", format="date-time")
+@leaf(type="string", format="date-time")
 def _expiry(value: Any, path: str) -> dict[str, int]:
     """The fields of a token for a time. Terraform replaces a token whose zone has changed."""
-    if text(value, path) == NO_TIME:
+    if text.read(value, path) == NO_TIME:
         return {}
     try:
         time = datetime.fromisoformat(value)

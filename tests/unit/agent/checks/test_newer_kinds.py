@@ -16,9 +16,8 @@ from registry.agent.checks.h2ping import ACK, GOAWAY, PING, PREFACE, SETTINGS, f
 from registry.agent.outbound.dialer import ClientTls, Dialer
 from registry.builtins import registry_check_types
 from registry.config.check_types import check_key
-from registry.config.decoding import DefinitionOrigin
 from registry.config.definition_bodies import check_body
-from registry.config.definition_reader import read_check
+from registry.config.definition_reader import DefinitionOrigin, read_check
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND

@@ -1,0 +1,156 @@
+"""Reads untyped data, as a parser of JSON or HCL returns it, into typed values.
+
+A *kind* describes what is wanted: a leaf, a list, a map or an object. A *dialect* says what one
+source may write for it, and how its errors are worded. `Dialect.read` walks the kind and the data
+together, and `Dialect.schema` describes the same kind for the API document.
+
+    dialect                                   reads
+    config.dialects.FILE                      configuration files
+    config.dialects.DEFINITION_BODY           bodies that register a service or check at an agent
+    http.schemas.body_readers.STRICT_BODY     other bodies
+    features.mesh.bodies.LENIENT_BODY         bodies with configuration entries of the mesh
+
+A *path* names a value in errors, such as "service.checks[0].ttl".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Literal, TypeAlias
+
+from registry.values.absent_features import is_absent
+
+#: A text is the name of a kind in `Dialect.kinds`, so one description can serve several dialects.
+Kind: TypeAlias = "str | Leaf | ListKind | MapKind | ObjectKind | Converted"
+
+
+@dataclass(frozen=True, slots=True)
+class Leaf:
+    """A value that one function reads, from the value and its path. `schema` is its JSON schema."""
+
+    read: Callable[[Any, str], Any]
+    schema: Mapping[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class ListKind:
+    """A list. A null in it is read like any item, skipped, or read as an empty object."""
+
+    item: Kind
+    null_is: Literal["read", "skipped", "empty"] = "read"
+
+
+@dataclass(frozen=True, slots=True)
+class MapKind:
+    """An object with any names, whose values have one kind."""
+
+    item: Kind
+    null_is: Literal["read", "skipped"] = "read"
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A member of an object."""
+
+    target: str  # the argument of `build` that it fills; "": accepted, but without effect
+    kind: Kind
+    name: str  # its spelling in schemas and hints
+
+
+@dataclass(slots=True)
+class ObjectKind:
+    """An object with known members. One that is null counts as not set."""
+
+    #: By the names that `fold` returns. A member may have several.
+    members: Mapping[str, Member]
+    #: Makes the value. It receives the members that are set, as keyword arguments.
+    build: Callable[..., Any] = dict
+    fold: Callable[[str], str] = str.lower
+    #: Whether an unknown member with this name and value is ignored. If not, it is an error.
+    ignores: Callable[[str, Any], bool] = is_absent
+    #: For dialects whose errors name the type of the object.
+    type_name: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Converted:
+    """A value of another kind, which a function then converts, such as a list into a tuple."""
+
+    kind: Kind
+    convert: Callable[[Any], Any]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dialect:
+    """The rules of one source of data."""
+
+    kinds: Mapping[str, Kind] = field(default_factory=dict)
+    #: Each takes a value and its path, and returns the items or members, or raises.
+    as_list: Callable[[Any, str], Sequence[Any]]
+    as_map: Callable[[Any, str], Mapping[str, Any]]
+    as_object: Callable[[Any, str, ObjectKind], Mapping[str, Any]]
+    #: Returns the error for an unknown member, from its name, its path and the object.
+    unknown: Callable[[str, str, ObjectKind], Exception]
+    #: Returns the path of an item, from the path of its list or map and its position or name.
+    item_path: Callable[[str, int | str], str] = "{}[{}]".format
+
+    def read(self, kind: Kind, value: Any, path: str) -> Any:
+        """Return `value` as `kind`. Raises this dialect's error for the first wrong value."""
+        if isinstance(kind, Leaf):
+            return kind.read(value, path)
+        if isinstance(kind, str):
+            return self.read(self.kinds[kind], value, path)
+        if isinstance(kind, ObjectKind):
+            return self._read_object(kind, value, path)
+        if isinstance(kind, ListKind):
+            return self._read_list(kind, value, path)
+        if isinstance(kind, MapKind):
+            return self._read_map(kind, value, path)
+        return kind.convert(self.read(kind.kind, value, path))
+
+    def _read_object(self, kind: ObjectKind, value: Any, path: str) -> Any:
+        found: dict[str, Any] = {}
+        above = f"{path}." if path else ""
+        for name, item in self.as_object(value, path, kind).items():
+            member = kind.members.get(kind.fold(name))
+            if member is None:
+                if not kind.ignores(name, item):
+                    raise self.unknown(name, above + name, kind)
+            elif item is not None:
+                found[member.target] = self.read(member.kind, item, above + name)
+        found.pop("", None)
+        return kind.build(**found)
+
+    def _read_list(self, kind: ListKind, value: Any, path: str) -> list[Any]:
+        items = self.as_list(value, path)
+        if kind.null_is == "empty":
+            items = [item or {} for item in items]
+        return [
+            self.read(kind.item, item, self.item_path(path, position))
+            for position, item in enumerate(items)
+            if item is not None or kind.null_is != "skipped"
+        ]
+
+    def _read_map(self, kind: MapKind, value: Any, path: str) -> dict[str, Any]:
+        return {
+            name: self.read(kind.item, item, self.item_path(path, name))
+            for name, item in self.as_map(value, path).items()
+            if item is not None or kind.null_is != "skipped"
+        }
+
+    def schema(self, kind: Kind) -> dict[str, Any]:
+        """Return a new JSON schema of `kind`. No member is required."""
+        if isinstance(kind, Leaf):
+            return dict(kind.schema)
+        if isinstance(kind, str):
+            return self.schema(self.kinds[kind])
+        if isinstance(kind, ObjectKind):
+            members = (each for each in kind.members.values() if each.target)
+            properties = {each.name: self.schema(each.kind) for each in members}
+            return {"type": "object", "properties": properties, "additionalProperties": False}
+        if isinstance(kind, ListKind):
+            return {"type": "array", "items": self.schema(kind.item)}
+        if isinstance(kind, MapKind):
+            return {"type": "object", "additionalProperties": self.schema(kind.item)}
+        return self.schema(kind.kind)
