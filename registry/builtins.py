@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 from pathlib import Path
+from typing import ParamSpec, TypeVar
 
 from registry.agent.checks.builtin import CHECK_TYPES
 from registry.agent.watches.handlers import builtin_watch_handlers
@@ -21,11 +22,15 @@ from registry.hooks import (
     WatchHandler,
     hookimpl,
 )
+from registry.plugins.features import FeatureHook
 from registry.plugins.record import BUILTIN
 from registry.server.secrets.key_file import unwrap, wrap
 from registry.state.extensions import state_hook
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Store
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 #: The folders of `registry.features`, in the order in which they contribute.
 FEATURES: list[str] = [
@@ -35,6 +40,7 @@ FEATURES: list[str] = [
     "console",
     "dns",
     "exec",
+    "from_consul",
     "jwt",
     "kubernetes",
     "mesh",
@@ -49,13 +55,18 @@ def load() -> dict[str, object]:
     return {BUILTIN: sys.modules[__name__], **features}
 
 
+def from_all_features(hook: FeatureHook[P, R], *args: P.args, **kwargs: P.kwargs) -> list[R]:
+    """Like `Plugins.from_features`, whatever a configuration disables."""
+    functions = (each for plugin in load().values() for each in hook.functions_in(plugin))
+    return [function(*args, **kwargs) for function in functions]
+
+
 def register_state() -> None:
     """Add the state of all features to the schema. Call it before any state is opened or read."""
     from registry.state.machine import SCHEMA  # an agent opens its ports before it loads this
 
-    for plugin in load().values():
-        for modules in state_hook.functions_in(plugin):
-            SCHEMA.add(*modules())
+    for modules in from_all_features(state_hook):
+        SCHEMA.add(*modules)
 
 
 @hookimpl

@@ -29,6 +29,7 @@ from registry.agent.access.tokens import AgentTokens
 from registry.agent.access.used_permissions import UsedPermissions
 from registry.agent.api.api import api_of_plugin, store_of_plugin
 from registry.agent.clock import LoopClock
+from registry.agent.consul_import import consul_import
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
 from registry.agent.extensions import agent_hook
@@ -46,7 +47,6 @@ from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
 from registry.agent.reloading import Reloader
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
-from registry.agent.takeover.directory import take_over
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.reporting import report
 from registry.agent.telemetry.well_known import declare_well_known
@@ -101,7 +101,9 @@ class Resources:
             configured = Path(config.data_dir)
             self.data_dir = prepare_data_directory(configured)
             if self.data_dir != configured:
-                take_over(configured, self.data_dir, startup.loaded, self.plugins.check_types())
+                consul_import(self.plugins).import_directory(
+                    configured, self.data_dir, startup.loaded, self.plugins.check_types()
+                )
         self.tokens = AgentTokens(config.acl, self.data_dir)
         #: Set once the catalog has no healthy state that this agent lost at its start.
         self.has_caught_up = asyncio.Event()

@@ -7,10 +7,9 @@ or belongs to 0.x; the other files tell which.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from pathlib import Path
 
-from registry.config.data_dir import LAYOUT_FILE, MEMBERS_FILE, own_directory
+from registry.config.data_dir import LAYOUT_FILE, own_directory
 from registry.errors import OlderFormat, StorageError
 from registry.runtime.private_files import make_private_directory, open_private, sync_directory
 
@@ -44,32 +43,6 @@ def prepare_data_directory(data_dir: Path) -> Path:
             "user may write with -data-dir"
         ) from error
     return own
-
-
-def validate_consul_stopped(data_dir: str) -> None:
-    """Raise `StorageError` if Consul still runs in the directory.
-
-    That is known on Linux, for the processes that this user can see.
-    """
-    if own_directory(data_dir) == Path(data_dir):
-        return
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            # Other programs may have very many files open, and the start must be quick.
-            is_agent = b"agent" in (process / "cmdline").read_bytes().split(b"\0")
-            if is_agent and _has_open(process, Path(data_dir, MEMBERS_FILE)):
-                raise StorageError(
-                    f"Consul still uses the data directory {data_dir}; stop it with `kill -KILL "
-                    f"{process.name}`, so that the node keeps its services and sessions"
-                )
-
-
-def _has_open(process: Path, file: Path) -> bool:
-    for link in (process / "fd").iterdir():
-        with suppress(FileNotFoundError):  # closed meanwhile
-            if link.readlink().name == file.name and link.samefile(file):
-                return True
-    return False
 
 
 def _was_used(data_dir: Path) -> bool:

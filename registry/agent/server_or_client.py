@@ -21,6 +21,7 @@ from registry.agent.encryption.rules import security_rules
 from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.cluster_file import ClusterFile
+from registry.agent.gossip.consul_servers import CONSUL_SERVERS
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
@@ -487,6 +488,7 @@ def server_settings(
     )
     return ServerSettings(
         facts=facts,
+        foreign_servers=CONSUL_SERVERS,
         network=network_settings(config, node_id, security),
         raft=raft_settings(config),
         acl=_acl_settings(config, data_dir, plugins) if config.acl.enabled else None,

@@ -27,7 +27,6 @@ from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle, file_in_background
 from registry.runtime.tar_files import TAR_ERRORS, open_tar
 from registry.server.peers.calls import DumpCall, FactsCall
-from registry.state.backup.consul.stream import is_consul_state
 from registry.state.backup.dump import StateDump, read_dump
 from registry.state.backup.rows import RowReader
 from registry.state.machine import SCHEMA
@@ -152,6 +151,13 @@ def read_archive(
         raise
     state.seek(0)
     return state
+
+
+def is_consul_state(state: IO[bytes]) -> bool:
+    """Whether Consul has written this rewound `state.bin`. It is rewound again."""
+    head = state.read(64)
+    state.seek(0)
+    return b"\x81" <= head[:1] <= b"\x8f" and b"\xa9LastIndex" in head
 
 
 def inspect_archive(path: Path, throttle: Throttle) -> SnapshotInfo:

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from registry import builtins
-from registry.agent.data_directory import validate_consul_stopped
+from registry.agent.consul_import import consul_import
 from registry.agent.process.collector import collect_new_objects_only
 from registry.agent.process.listening import early_sockets
 from registry.agent.process.signals import EarlySignals, ignore_reloads
@@ -34,7 +34,7 @@ def run(arguments: Sequence[str]) -> int:
         collect_new_objects_only()
         startup = read_startup(arguments, builtins.load())
         if not startup.loaded.config.dev_mode:  # before the sockets, which Consul would still have
-            validate_consul_stopped(startup.loaded.config.data_dir)
+            consul_import(startup.plugins).validate_stopped(startup.loaded.config.data_dir)
         with early_sockets(startup.loaded.config) as sockets:
             # Clients can connect while the rest of the program loads.
             from registry.agent.process.main import run_agent

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
@@ -14,16 +13,14 @@ from typing import IO, Any, Final, NamedTuple
 
 import msgspec
 
-from registry.agent.consul_snapshot import convert
-from registry.agent.snapshot_file import spool, unpack_archive
+from registry.agent.consul_import import ConsulImport, import_hook
+from registry.agent.snapshot_file import is_consul_state, spool, unpack_archive
 from registry.app.plugins import load_all
-from registry.builtins import register_state
+from registry.builtins import from_all_features, register_state
 from registry.errors import Corrupt
 from registry.http.schemas.catalog_views import show_record
 from registry.runtime.background import Unthrottled
 from registry.state import kv
-from registry.state.backup.consul.importer import Destination
-from registry.state.backup.consul.stream import is_consul_state
 from registry.state.backup.dump import read_dump
 from registry.state.machine import SCHEMA
 from registry.state.schema import declared_in
@@ -73,17 +70,16 @@ def read_state(archive: IO[bytes], state: IO[bytes]) -> ConsulReport | None:
     """Write the state in a snapshot file to the empty file `state`, as a dump, and rewind it.
 
     A snapshot of Consul is converted, and the result is its report; otherwise None. Raises
-    `Corrupt`, `StorageError` and `OSError`.
+    `SnapshotRefused`, `Corrupt`, `StorageError` and `OSError`.
     """
-    throttle = Unthrottled()
-    meta = unpack_archive(archive, state, throttle)
+    meta = unpack_archive(archive, state, Unthrottled())
     if not is_consul_state(state):
         return None
     register_state()
+    importing = next(iter(from_all_features(import_hook)), ConsulImport())
     with ExitStack() as stack:
         plugins = cache(lambda: stack.enter_context(closing(load_all())))  # for auth methods
-        destination = Destination("", lambda: plugins().login_types(), asyncio.run)
-        dump, report = convert(state, meta, destination, throttle)
+        dump, report = importing.convert_offline(state, meta, lambda: plugins().login_types())
     with dump:
         state.seek(0)
         state.truncate()

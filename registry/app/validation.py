@@ -10,9 +10,9 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from registry import builtins
+from registry.agent.consul_import import consul_import
 from registry.agent.local.preparing import service_checks
 from registry.agent.process.startup import load_plugins, start_errors
-from registry.agent.takeover.directory import preview
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, read_paths
 from registry.config.findings import Finding, Verdict
@@ -56,13 +56,13 @@ def validate_paths(
                 flags = replace(flags, values=_REST)
             examination = examine_flags(flags, plugins)
             _add_start_errors(examination, plugins)
-            takeover = _previewed_takeover(examination, plugins)
+            imported = _previewed_import(examination, plugins)
     except ConfigError as error:  # mostly of a plugin that cannot be loaded
         if error.field == "config-format":
             raise
         return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
     loaded, sources, errors, _ = examination
-    findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources), *takeover]
+    findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources), *imported]
     findings += _invalid_filters(loaded)
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     return Validation(
@@ -101,10 +101,10 @@ def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
             errors.add(located(sources, error))
 
 
-def _previewed_takeover(examination: Examination, plugins: Plugins) -> list[Finding]:
+def _previewed_import(examination: Examination, plugins: Plugins) -> list[Finding]:
     """Return the findings for the data directory of a Consul client. Failures become errors."""
     loaded, _, errors, is_finalized = examination
-    findings = preview(loaded, plugins) if is_finalized else []
+    findings = consul_import(plugins).preview(loaded, plugins) if is_finalized else []
     for each in findings:
         if each.verdict is Verdict.FAILS:
             errors.add(ConfigError(each.reason, file=each.place))

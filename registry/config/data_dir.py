@@ -9,6 +9,8 @@ from pathlib import Path
 LAYOUT_FILE = "layout-1"
 #: Our directory inside that of a Consul client.
 SUBDIRECTORY = "registry"
+#: In that directory: what was imported from Consul. An import writes it last.
+IMPORTED_FILE = "taken-over"
 #: The members that gossip knew. Consul appends to it in every run, and keeps it open.
 MEMBERS_FILE = "serf/local.snapshot"
 

@@ -5,7 +5,7 @@ Source: gossip.md, section 12.3.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeAlias
 
 import msgspec
@@ -14,11 +14,11 @@ from registry.membership.agent_tags import (
     UNIQUE_IDS_SINCE,
     build_of,
     is_client,
-    is_consul_server,
     is_obsolete,
     read_any_server,
     read_server,
 )
+from registry.values.catalog import Service
 from registry.values.members import Member, MemberStatus
 
 #: An error names at most this many members.
@@ -87,23 +87,33 @@ def has_server(members: Iterable[Member]) -> bool:
     return any(each.status is MemberStatus.ALIVE and read_server(each.tags) for each in members)
 
 
-def live_consul_servers(members: Iterable[Member]) -> list[Member]:
-    return [m for m in members if m.status is MemberStatus.ALIVE and is_consul_server(m.tags)]
+class ForeignServers(msgspec.Struct, frozen=True, kw_only=True):
+    """The rule about the servers of another program, which gossip like ours but speak neither our
+    RPC nor our Raft. The two kinds of servers must stay out of each other's pool."""
 
+    #: Whether a member with these tags is one.
+    has_tags: Callable[[Mapping[str, str]], bool]
+    #: Whether the leader of that program has registered this service of a server.
+    has_service: Callable[[Service], bool]
+    #: Why a join is refused, with `{names}`.
+    refusal: str
+    #: For the log, with `{name}` and `{address}`: one has entered a pool with our servers, or
+    #: without any.
+    beside_ours: str
+    instead_of_ours: str
 
-def consul_pool_error(pool: Sequence[Member]) -> str | None:
-    """Return why the servers of this program must stay out of a pool, or None.
+    def alive_in(self, members: Iterable[Member]) -> list[Member]:
+        return [m for m in members if m.status is MemberStatus.ALIVE and self.has_tags(m.tags)]
 
-    After the switch, an old server that comes back must not keep our own servers out.
-    """
-    names = sorted(server.name for server in live_consul_servers(pool))
-    if not names or has_server(pool):
-        return None
-    return (
-        f"Consul servers are alive in that pool ({', '.join(names[:NAMES_MAX])}), and its clients "
-        "would use both clusters: join the new servers only to each other, and switch with "
-        "`registry from-consul run`; after the switch, stop Consul's servers and disable them"
-    )
+    def pool_error(self, pool: Sequence[Member]) -> str | None:
+        """Return why the servers of this program must stay out of a pool, or None.
+
+        A foreign server that comes back into our pool must not keep our own servers out.
+        """
+        names = sorted(server.name for server in self.alive_in(pool))
+        if not names or has_server(pool):
+            return None
+        return self.refusal.format(names=", ".join(names[:NAMES_MAX]))
 
 
 def _version_error(member: Member) -> str | None:

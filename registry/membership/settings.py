@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from registry.membership.addresses import Address
-from registry.membership.merge_rules import MergeRules
+from registry.membership.merge_rules import ForeignServers, MergeRules
 from registry.membership.serf.config import SerfConfig
 from registry.membership.serf.filters import PatternCompiler
 from registry.membership.swim.config import SwimConfig
@@ -32,6 +32,7 @@ class PoolSettings:
     swim: SwimConfig = field(default_factory=SwimConfig)
     serf: SerfConfig = field(default_factory=SerfConfig)
     rules: MergeRules | None = None  # None accepts every member
+    foreign_servers: ForeignServers | None = None
     #: For a client agent: the gossip address of each server of its cluster, also from earlier
     #: runs, by name. The agent keeps it current.
     known_servers: Mapping[str, str] = field(default_factory=dict)

@@ -495,6 +495,7 @@ class _Cluster:
             members.pool,
             on_server_added=self.autopilot.act_soon,
             change_error=self.verifier.change_error,
+            foreign_servers=settings.foreign_servers,
             may_be_rumour=self.autopilot.may_be_rumour,
             recorder=core.host.recorder,
         )

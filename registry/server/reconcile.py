@@ -3,7 +3,7 @@
 A live member gets a node with a passing check in the catalog. A live server is also added to the
 Raft configuration as a learner, which autopilot promotes later. The check of a failed member
 becomes critical, but its node stays. A member that left, or that the pool has forgotten, is removed
-from both. A Consul server is never part of either.
+from both. A foreign server (`ForeignServers`) is never part of either.
 
 The leader does this for each member event. It also checks all members when it gains leadership and
 every minute, because events can be lost: the queue is bounded, and no leader handles the events
@@ -28,7 +28,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from registry.errors import NotLeader, RegistryError, StorageError
-from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client, is_consul_server
+from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client
+from registry.membership.merge_rules import ForeignServers
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration
 from registry.runtime.tasks import is_set_within
@@ -120,16 +121,18 @@ class LocalServerFacts:
 # Rules
 
 
-def catalog_command(member: Member, reader: Reader, facts: LocalServerFacts) -> Command | None:
+def catalog_command(
+    member: Member, reader: Reader, facts: LocalServerFacts, foreign: ForeignServers
+) -> Command | None:
     """The next catalog change that `member` needs, or None if the catalog is up to date."""
     server = server_of(member)
-    is_old_server = is_consul_server(member.tags)
-    if server is None and not (is_old_server or is_client(member.tags)):
+    is_foreign = foreign.has_tags(member.tags)
+    if server is None and not (is_foreign or is_client(member.tags)):
         return None
     if member.tags.get("dc") != facts.datacenter or (server is not None and server.segment):
         return None
     node = get_node(reader, member.name)
-    if member.status.is_gone or is_old_server:
+    if member.status.is_gone or is_foreign:
         if node is None or _is_self(member.name, facts):
             return None
         return DeregisterMember(node=node.node)
@@ -305,13 +308,10 @@ def _is_orphan(reader: Reader, node: str, known: set[str]) -> bool:
     return fold(node) not in known and get_check(reader, node, SERF_CHECK_ID) is not None
 
 
-def is_consul_server_node(reader: Reader, node: Node) -> bool:
-    """Whether Consul's leader has registered the node as a server, so it came in a snapshot.
-
-    Consul's versions write either no meta for this service, or more than `_server_service` does.
-    """
+def _is_foreign_node(reader: Reader, node: Node, foreign: ForeignServers) -> bool:
+    """Whether a foreign leader has registered the node as a server, so it came in a snapshot."""
     service = get_service(reader, node.node, SERVER_SERVICE)
-    return service is not None and (not service.meta or "version" in service.meta)
+    return service is not None and foreign.has_service(service)
 
 
 def orphan_member(node: Node, facts: LocalServerFacts) -> Member:
@@ -342,6 +342,7 @@ class Reconciler:
     on_server_added: Callable[[], None]
     #: Returns why a gossip claim is not accepted; see `registry.server.peers.peer_verifier`.
     change_error: Callable[[ConfigChange], str | None]
+    foreign_servers: ForeignServers
     #: Whether the news of a member's failure may come from a server that was cut off.
     may_be_rumour: Callable[[Member], bool] = lambda member: False
     interval_s: float = PASS_INTERVAL_S
@@ -438,16 +439,16 @@ class Reconciler:
         """Deregister nodes that have not been members for `ORPHAN_GRACE_S` of this leadership.
 
         A new leader's pool may not have found the other members yet, and their sessions and locks
-        must survive that. After the restore of a Consul snapshot, the clients are in Consul's pool
-        until this cluster joins it, however long that takes. Any client ends that wait, because the
-        snapshot may be that of another fleet. Then Consul's servers go at once.
+        must survive that. After the restore of a foreign snapshot, the clients are in the foreign
+        pool until this cluster joins it, however long that takes. Any client ends that wait,
+        because the snapshot may be that of another fleet. Then the foreign servers go at once.
         """
-        members = self.pool.members()
+        members, foreign = self.pool.members(), self.foreign_servers
 
         def read(reader: Reader) -> tuple[list[Node], list[Node], list[Node]]:
             unknown = orphans(reader, members)
             servers = [node for node in unknown if get_service(reader, node.node, SERVER_SERVICE)]
-            return unknown, servers, [n for n in servers if is_consul_server_node(reader, n)]
+            return unknown, servers, [n for n in servers if _is_foreign_node(reader, n, foreign)]
 
         # In the background, because it reads every node of the catalog.
         unknown, servers, old_servers = await read_on_snapshot(self.machine.snapshot(), read)
@@ -511,7 +512,7 @@ class Reconciler:
                 return False
             for _ in range(2):  # the first command may only concern a former node of the same name
                 reader = self.machine.reader
-                command = catalog_command(member, reader, self.facts)
+                command = catalog_command(member, reader, self.facts, self.foreign_servers)
                 if command is not None:
                     configuration = self.consensus.configuration
                     command = succession_command(member, reader, configuration) or command

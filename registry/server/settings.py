@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from registry.membership.merge_rules import ForeignServers
 from registry.raft.shell.settings import RaftSettings
 from registry.server.acl.settings import AclSettings
 from registry.server.autopilot import DEFAULT_SETTINGS
@@ -18,6 +19,7 @@ class ServerSettings:
     """The settings of a server, apart from its store. Times in seconds."""
 
     facts: LocalServerFacts
+    foreign_servers: ForeignServers
     network: NetworkSettings
     raft: RaftSettings = field(default_factory=RaftSettings)
     #: None while access control is off.

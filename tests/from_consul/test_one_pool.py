@@ -17,10 +17,12 @@ pytestmark = pytest.mark.slow
 REFUSALS = [f"Consul servers are alive in that pool ({name})" for name in ("old", "old.dc1")]
 
 
-def test_a_server_with_the_old_configuration_stays_out(tmp_path: Path) -> None:
+@pytest.mark.parametrize("disabled", [[], ["from_consul"]], ids=["enabled", "disabled"])
+def test_a_server_with_the_old_configuration_stays_out(tmp_path: Path, disabled: list[str]) -> None:
     with ConsulAgent(tmp_path / "old", name="old", config=ENCRYPT) as old:
         wan = {"retry_join_wan": [f"{old.address}:{old.ports['serf_wan']}"]}
-        with AgentProcess(tmp_path / "new", name="new", config=ENCRYPT | joining(old) | wan) as new:
+        config = ENCRYPT | joining(old) | wan | {"plugins": {"disable": disabled}}
+        with AgentProcess(tmp_path / "new", name="new", config=config) as new:
             wait_until(lambda: all(text in new.log_tail(10**6) for text in REFUSALS), new.log_tail)
             for port in new.ports["serf_lan"], f"{new.ports['serf_wan']}?wan=1":
                 with pytest.raises(ApiError, match="from-consul run"):

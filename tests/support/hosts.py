@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from registry.agent.extensions import agent_hook
+from registry.agent.gossip.consul_servers import CONSUL_SERVERS
 from registry.agent.plugin_calls import plugin_call_table
 from registry.config.values import AgentConfig
 from registry.hooks import ExternalLog
@@ -91,7 +92,7 @@ def settings_of(
         advertise_host=host,
         pool=pool or RpcPoolSettings(),
     )
-    return ServerSettings(facts=facts, network=network, **more)
+    return ServerSettings(facts=facts, foreign_servers=CONSUL_SERVERS, network=network, **more)
 
 
 async def _open_no_log(engine: str, name: str) -> ExternalLog:

@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 
 from registry import REVISION
+from registry.agent.gossip.consul_servers import CONSUL_SERVERS
 from registry.config.values import AgentConfig, Gossip
 from registry.membership.agent_tags import AgentTags
 from registry.membership.merge_rules import LanRules, wan_merge_error
@@ -35,6 +36,7 @@ def lan_settings(
         swim=_swim(config, config.gossip_lan, LAN_SWIM),
         serf=_serf(config, config.reconnect_timeout_ns),
         rules=LanRules(name=config.node_name, node_id=node_id, datacenter=config.datacenter),
+        foreign_servers=CONSUL_SERVERS,
         keys=_keys(config),
         keyring_file=_file(config, data_dir, "local.keyring"),
         snapshot_file=data_dir / "serf" / "local.snapshot" if data_dir else None,
@@ -57,6 +59,7 @@ def wan_settings(
         swim=_swim(config, config.gossip_wan, WAN_SWIM),
         serf=_serf(config, config.reconnect_timeout_wan_ns),
         rules=wan_merge_error,
+        foreign_servers=CONSUL_SERVERS,
         keys=_keys(config),
         keyring_file=_file(config, data_dir, "remote.keyring"),
         snapshot_file=data_dir / "serf" / "remote.snapshot" if data_dir else None,

@@ -10,6 +10,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
+from registry.agent.consul_import import consul_import
 from registry.agent.local.persistence import stored_services
 from registry.agent.local.preparing import (
     complete_check,
@@ -19,7 +20,6 @@ from registry.agent.local.preparing import (
 )
 from registry.agent.process.host import host_errors
 from registry.agent.records import FROM_FILE
-from registry.agent.takeover.formats import consul_services
 from registry.agent.watches.handlers import make_handler
 from registry.config.error_collector import ErrorCollector
 from registry.config.flags import AgentFlags, parse_agent_flags
@@ -82,6 +82,9 @@ def start_errors(loaded: LoadedConfig, plugins: Plugins) -> ErrorCollector:
             log_opener(plugins, engine)
         except ConfigError as missing:
             errors.add(ConfigError(str(missing), field="log_engine"))
+    if refusal := consul_import(plugins).directory_error(loaded.config):
+        errors.add(refusal)
+        return errors  # checks in files may belong to the services in that directory
     for error in _definition_errors(loaded, plugins):
         errors.add(error)
     return errors
@@ -92,7 +95,9 @@ def _definition_errors(loaded: LoadedConfig, plugins: Plugins) -> Iterator[Confi
     config = loaded.config
     services = {complete_service(service).id for service in loaded.services}
     is_stored = stored_services(config.data_dir)
-    of_consul = cache(partial(consul_services, config.data_dir, plugins.check_types()))
+    of_consul = cache(
+        partial(consul_import(plugins).service_ids, config.data_dir, plugins.check_types())
+    )
     of_services = (check for service in loaded.services for check in service_checks(service))
     for given in (*loaded.checks, *of_services):
         check = complete_check(given, config)

@@ -15,11 +15,7 @@ from registry.values.metric_specs import MetricSpec
 def sections() -> dict[str, Sequence[MetricSpec]]:
     """Return all metrics by the heading that says which agents have them."""
     builtins.register_state()
-    extensions = (
-        extend(AgentConfig())
-        for plugin in builtins.load().values()
-        for extend in agent_hook.functions_in(plugin)
-    )
+    extensions = builtins.from_all_features(agent_hook, AgentConfig())
     features = [spec for each in extensions for spec in each.metrics]
     return {
         "Every agent": specs.AGENT,

@@ -9,7 +9,7 @@ from typing import IO, Any
 
 from msgspec.structs import replace
 
-from registry.agent.consul_snapshot import SnapshotRefused, converter_of
+from registry.agent.consul_import import SnapshotRefused, consul_import
 from registry.agent.snapshot_file import STATE_BYTES_MAX, read_archive, save_archive, spool
 from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
@@ -73,7 +73,8 @@ async def restore(request: ApiRequest) -> None:
     # The leader checks each piece. This only keeps strangers from filling the agent's disk.
     (await request.agent.permissions()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
-    archive, convert = spool(), converter_of(request.agent)
+    convert = consul_import(request.agent.plugins).converter_of(request.agent)
+    archive = spool()
     try:
         await _receive(request, archive)
         state = await file_in_background(

@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from registry.errors import RemoteProtocolError, TooLarge
 from registry.membership.addresses import unpack_ip
 from registry.membership.interfaces import ANYBODY, Recipient
-from registry.membership.merge_rules import consul_pool_error, has_server
+from registry.membership.merge_rules import has_server
 from registry.membership.serf.clusters import ClusterFilter
 from registry.membership.serf.conflict import ConflictNotes
 from registry.membership.serf.context import MemberPhase, SerfContext
@@ -196,9 +196,10 @@ class SerfCore:
         return self._context.settings.merge_error([member_of(node) for node in nodes])
 
     def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
-        if not has_server(self._context.members):
+        foreign = self._context.settings.foreign_servers
+        if foreign is None or not has_server(self._context.members):
             return None
-        return consul_pool_error([member_of(node) for node in nodes])
+        return foreign.pool_error([member_of(node) for node in nodes])
 
     def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
         return self.clusters.state_error([member_of(node) for node in nodes], join=join)

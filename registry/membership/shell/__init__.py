@@ -14,6 +14,6 @@ the loop never waits for it.
     streams     TCP, both ways
     files       reads and writes keyring and snapshot in a separate thread
     joins       joins the pool through given or remembered addresses
-    consul_servers  keeps our servers and Consul's out of each other's pool
+    foreign_servers  keeps our servers and foreign ones out of each other's pool
     listeners   the listeners of events, each with a queue
 """

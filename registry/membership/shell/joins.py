@@ -12,7 +12,7 @@ from contextlib import suppress
 from registry.errors import RemoteProtocolError, Unavailable
 from registry.membership.addresses import Address, parse_address
 from registry.membership.interfaces import JoinFinished
-from registry.membership.shell.consul_servers import ConsulServers
+from registry.membership.shell.foreign_servers import ForeignServerGuard
 from registry.membership.shell.live_core import LiveCore
 
 _STOPPED = "this agent has stopped"
@@ -21,8 +21,8 @@ _STOPPED = "this agent has stopped"
 class Joins:
     """Runs joins. The core gives each one a token, by which its result finds the caller."""
 
-    def __init__(self, live: LiveCore, consul: ConsulServers) -> None:
-        self._live, self._consul = live, consul
+    def __init__(self, live: LiveCore, foreign: ForeignServerGuard) -> None:
+        self._live, self._foreign = live, foreign
         self._joining = 0  # calls of `join` in progress
         self._waiting: dict[int, asyncio.Future[str | None]] = {}
 
@@ -56,11 +56,11 @@ class Joins:
     async def _join_address(self, address: Address) -> str | None:
         """Join through one address. Returns None, or why it failed."""
         try:
-            stopped = await self._consul.validate_join(address)
+            stopped = await self._foreign.validate_join(address)
             await self._exchange_states(address)
         except RemoteProtocolError as error:
             return f"Failed to join {address[0]}: {error}"
-        self._consul.remove(stopped)
+        self._foreign.remove(stopped)
         return None
 
     async def _exchange_states(self, address: Address) -> None:

@@ -38,8 +38,8 @@ from registry.membership.serf.values import (
     SerfEvent,
 )
 from registry.membership.settings import PoolSettings
-from registry.membership.shell.consul_servers import ConsulServers
 from registry.membership.shell.files import PoolFiles
+from registry.membership.shell.foreign_servers import ForeignServerGuard
 from registry.membership.shell.joins import Joins
 from registry.membership.shell.listeners import EventStream, Listeners
 from registry.membership.shell.live_core import LiveCore, now_ms
@@ -69,8 +69,8 @@ class GossipPool:
         self._listeners = Listeners()
         self._files = PoolFiles(live)
         self._streams = Streams(live)
-        self._consul = ConsulServers(live, self._streams)
-        self._joins = Joins(live, self._consul)
+        self._foreign = ForeignServerGuard(live, self._streams)
+        self._joins = Joins(live, self._foreign)
         self._answers: dict[int, asyncio.Queue[QueryAnswer | QueryClosed]] = {}  # by query id
         #: The addresses of the other members that were alive in the last run.
         self._last_addresses: list[str] = []
@@ -206,7 +206,7 @@ class GossipPool:
             level = logging.DEBUG if event.kind is MemberEventKind.UPDATE else logging.INFO
             text = "serf: EventMember%s: %s %s"
             self._log.log(level, text, kind.title(), member.name, member.address)
-            self._consul.member_changed(event)
+            self._foreign.member_changed(event)
         self._listeners.put(event)
 
     # Joining and leaving.

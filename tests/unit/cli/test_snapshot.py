@@ -20,7 +20,7 @@ from registry.testing.command_line import RunCommand, Stub, StubRequest
 from registry.testing.process import AgentProcess
 from support.consul_archives import key, write_records
 
-OF_CONSUL = Path(__file__).parents[1] / "state/backup/testdata/consul-1.8.4.snap"
+OF_CONSUL = Path(__file__).parents[1] / "features/from_consul/testdata/consul-1.8.4.snap"
 META = {"Version": 1, "ID": "2-7-1", "Index": 7, "Term": 2, "Size": 5}
 
 

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from registry.agent.gossip.consul_servers import CONSUL_SERVERS
 from registry.errors import NotLeader, Unavailable
 from registry.raft.membership import (
     AddLearner,
@@ -102,7 +103,15 @@ class Cluster:
 
     def reconciler(self, pool: FakePool, **options: Any) -> Reconciler:
         options = {"on_server_added": lambda: None, "change_error": lambda change: None} | options
-        return Reconciler(FACTS, self.backend.machine, self.propose, self, pool, **options)
+        return Reconciler(
+            FACTS,
+            self.backend.machine,
+            self.propose,
+            self,
+            pool,
+            foreign_servers=CONSUL_SERVERS,
+            **options,
+        )
 
     def status(self, node: str) -> str:
         check = get_check(self.backend.machine.reader, node, "serfHealth")
@@ -243,7 +252,7 @@ async def test_details_registered_just_before_the_command_are_kept(
 ) -> None:
     """The leader had no node in the catalog when it created its command."""
     machine = cluster.backend.machine
-    command = catalog_command(client_member("c"), machine.reader, FACTS)
+    command = catalog_command(client_member("c"), machine.reader, FACTS, CONSUL_SERVERS)
     assert command is not None
     registered = Register(
         node="c", id=server_id("c"), address="10.0.0.9", node_meta={"os": "linux"}, datacenter="dc1"
@@ -338,7 +347,7 @@ async def test_a_member_that_left_is_removed_from_catalog_and_raft(
     ],
 )
 def test_members_that_need_no_change(cluster: Cluster, member: Member) -> None:
-    assert catalog_command(member, cluster.backend.machine.reader, FACTS) is None
+    assert catalog_command(member, cluster.backend.machine.reader, FACTS, CONSUL_SERVERS) is None
     assert raft_change(member, [member], cluster.configuration, FACTS) is None
 
 

@@ -6,7 +6,6 @@ from pathlib import Path
 from types import ModuleType
 
 import registry
-from registry.state.backup.consul import core
 from registry.state.backup.consul.importer import ConsulRecords
 from registry.state.base import Command, Listener, Query
 from registry.state.machine import SCHEMA
@@ -43,7 +42,7 @@ def test_each_module_with_parts_is_in_the_schema() -> None:
     paths = (*(PACKAGE / "state").rglob("*.py"), *(PACKAGE / "features").rglob("*.py"))
     names = (".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts) for path in paths)
     modules = [import_module(name) for name in names if not name.endswith("__init__")]
-    others = [module for module in modules if module not in (*SCHEMA.modules, core)]
+    others = [module for module in modules if module not in SCHEMA.modules]
     known = {id(part) for kind in PARTS for part in declared_in(SCHEMA.modules, kind)}
     missing = [
         f"{module.__name__}.{name}"

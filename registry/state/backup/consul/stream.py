@@ -28,13 +28,6 @@ class BadRecord(Corrupt):
     """A record cannot be decoded, or a value has the wrong type. The text shows no values."""
 
 
-def is_consul_state(state: IO[bytes]) -> bool:
-    """Whether Consul has written this rewound `state.bin`. It is rewound again."""
-    head = state.read(64)
-    state.seek(0)
-    return b"\x81" <= head[:1] <= b"\x8f" and b"\xa9LastIndex" in head
-
-
 class RecordStream:
     """Reads a file from its current position. All methods raise `BadRecord`."""
 

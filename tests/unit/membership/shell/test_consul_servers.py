@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from registry.agent.gossip.consul_servers import CONSUL_SERVERS
 from registry.errors import Unavailable
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import AgentTags
@@ -48,6 +49,7 @@ class Pools:
                 bind=bind,
                 compile_pattern=compile_pattern,
                 swim=SWIM,
+                foreign_servers=CONSUL_SERVERS,
             )
         )
         await pool.start()

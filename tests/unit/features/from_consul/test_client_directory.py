@@ -19,12 +19,12 @@ from msgspec.structs import replace
 
 from registry import builtins
 from registry.agent.build import Resources
-from registry.agent.data_directory import validate_consul_stopped
 from registry.agent.local.state import LocalState
 from registry.agent.process.startup import read_startup
-from registry.agent.takeover import directory
 from registry.app.validation import validate_paths
 from registry.errors import ConfigError, StorageError
+from registry.features.from_consul.client import directory
+from registry.features.from_consul.client.process import validate_consul_stopped
 from registry.membership.shell.files import load_keyring, write_keyring
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import NodeChecks
@@ -200,7 +200,42 @@ async def test_a_script_runs_when_it_is_allowed_and_is_critical_when_no_longer(
         assert (local.checks["x"].status, local.has_lost_states) == ("critical", True)
 
 
-def test_validate_previews_the_takeover(client: Client) -> None:
+DISABLED = {"plugins": {"disable": ["from_consul"]}}
+REFUSAL = 'has data of a Consul client that was not imported, and the feature "from_consul" is off'
+
+
+async def test_without_the_feature_the_directory_is_refused_and_not_changed(client: Client) -> None:
+    client.config |= DISABLED | {"check": {"name": "c", "ttl": "1h", "service_id": "web1"}}
+    before = client.consul_files()
+    with pytest.raises(ConfigError, match=REFUSAL):
+        await client.services()
+    (error,) = validate_paths([client.write_config()]).errors.found
+    assert REFUSAL in str(error)
+    assert client.consul_files() == before
+    assert not (client.path / "registry").exists()
+
+
+async def test_an_imported_directory_needs_no_feature_until_consul_has_run_again(
+    client: Client,
+) -> None:
+    assert await client.services() == SERVICES
+    client.config |= DISABLED
+    assert await client.services() == SERVICES
+    client.write(MEMBERS, RECORDED[MEMBERS] + "clock: 9\n")
+    with pytest.raises(ConfigError, match=REFUSAL):
+        await client.services()
+
+
+async def test_without_the_feature_an_unfinished_import_is_refused(client: Client) -> None:
+    await client.services()
+    for path in (client.path / "registry").glob("taken-over*"):
+        path.unlink()
+    client.config |= DISABLED
+    with pytest.raises(ConfigError, match=REFUSAL):
+        await client.services()
+
+
+def test_validate_previews_the_import(client: Client) -> None:
     before = client.consul_files()
     findings, errors = validate_paths([client.write_config()])
     assert not errors.found

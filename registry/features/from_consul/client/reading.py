@@ -1,4 +1,4 @@
-"""Reads the data directory of a Consul client, and notes what cannot be taken. Writes nothing."""
+"""Reads the data directory of a Consul client, and notes what cannot be imported. Only reads."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ from registry.agent import identity
 from registry.agent.access import tokens
 from registry.agent.local.persistence import StoredCheck, StoredService
 from registry.agent.records import UNUSABLE
-from registry.agent.takeover.formats import (
+from registry.config.data_dir import MEMBERS_FILE
+from registry.config.findings import Finding, Verdict
+from registry.config.values import AgentConfig
+from registry.errors import ConfigError
+from registry.features.from_consul.client.formats import (
     CHECKS,
     PROXIES,
     SERVICES,
@@ -24,10 +28,6 @@ from registry.agent.takeover.formats import (
     read_service_file,
     read_state_file,
 )
-from registry.config.data_dir import MEMBERS_FILE
-from registry.config.findings import Finding, Verdict
-from registry.config.values import AgentConfig
-from registry.errors import ConfigError
 from registry.hooks import CheckType
 from registry.membership.shell.files import parse_keyring
 
@@ -54,7 +54,7 @@ class ConsulFiles:
         self, source: Path, files: Mapping[str, bytes], types: Sequence[CheckType]
     ) -> None:
         self._source, self._files, self._types = source, files, types
-        #: What was not taken so far. The verdict is `FAILS` for a service or a check.
+        #: What was not imported so far. The verdict is `FAILS` for a service or a check.
         self.findings: list[Finding] = []
 
     def copies(self, config: AgentConfig) -> dict[str, bytes]:

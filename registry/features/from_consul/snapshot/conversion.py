@@ -7,8 +7,8 @@ from types import ModuleType
 from typing import IO, Final
 
 from registry.errors import Corrupt
+from registry.features.from_consul.snapshot.scratch import ScratchStore
 from registry.runtime.background import Throttle
-from registry.state.backup.consul import core
 from registry.state.backup.consul.fields import Fields
 from registry.state.backup.consul.importer import (
     ConsulRecords,
@@ -16,7 +16,6 @@ from registry.state.backup.consul.importer import (
     Importer,
     ImportTransaction,
 )
-from registry.state.backup.consul.scratch import ScratchStore
 from registry.state.backup.consul.stream import BadRecord, RecordStream
 from registry.state.backup.rows import INDEX_MAX
 from registry.state.schema import declared_in
@@ -65,7 +64,7 @@ def convert_state(
     `modules` are those of the schema, and `index` is that of the snapshot. Raises `Corrupt` if the
     data is damaged.
     """
-    declared = declared_in((core, *modules), ConsulRecords)
+    declared = declared_in(modules, ConsulRecords)
     converters = {kind: convert for each in declared for kind, convert in each.converters.items()}
     stream = RecordStream(state)
     index = max(index, _last_index(stream))

@@ -11,7 +11,6 @@ because ours may be newer.
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,6 +20,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from registry.agent.consul_import import digest_of, imported_digests
 from registry.agent.gossip import cluster_file
 from registry.agent.local.check_states import IN_CATALOG, CheckState, store_states
 from registry.agent.local.persistence import StoredCheck, encode_change, store_change
@@ -31,32 +31,29 @@ from registry.agent.local.preparing import (
     service_checks,
 )
 from registry.agent.records import FROM_API, LocalCheck
-from registry.agent.takeover.formats import TtlState
-from registry.agent.takeover.reading import ConsulFiles, read_files
-from registry.config.data_dir import MEMBERS_FILE, own_directory
+from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, own_directory
 from registry.config.definitions import CheckDefinition
 from registry.config.findings import Finding, Verdict
 from registry.config.loading import LoadedConfig
 from registry.errors import ConfigError, Rejected, StorageError
+from registry.features.from_consul.client.formats import TtlState
+from registry.features.from_consul.client.reading import ConsulFiles, read_files
 from registry.hooks import CheckType
 from registry.plugins import Plugins
-from registry.runtime.checksummed_files import crc_path, read_checksummed, write_checksummed
+from registry.runtime.checksummed_files import crc_path, write_checksummed
 from registry.runtime.private_files import make_private_directory, replace_private_file
 from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-_RECORD = "taken-over"
-_REMEDY = "then start the agent: Consul's registrations replace those that were made since"
-
 
 class _Pending(NamedTuple):
-    """What Consul's directory has that was not taken yet."""
+    """What Consul's directory has that was not imported yet."""
 
     changed: dict[str, bytes]
     #: Whether Consul has run since. Its registrations then replace ours.
     has_run: bool
-    #: The files whose registrations are taken.
+    #: The files whose registrations are imported.
     files: dict[str, bytes]
     #: The next content of the record.
     digests: dict[str, str]
@@ -64,8 +61,8 @@ class _Pending(NamedTuple):
 
 def _pending(source: Path, own: Path) -> _Pending | None:
     files = read_files(source)
-    digests = {name: hashlib.sha256(raw).hexdigest() for name, raw in files.items()}
-    before = read_checksummed(own / _RECORD, msgspec.json.Decoder(dict[str, str]).decode, _REMEDY)
+    digests = {name: digest_of(raw) for name, raw in files.items()}
+    before = imported_digests(own)
     if before is None:
         return _Pending(files, True, files, digests)
     changed = {name: raw for name, raw in files.items() if before.get(name) != digests[name]}
@@ -75,7 +72,9 @@ def _pending(source: Path, own: Path) -> _Pending | None:
     return _Pending(changed, has_run, files if has_run else changed, before | digests)
 
 
-def take_over(source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]) -> None:
+def import_directory(
+    source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]
+) -> None:
     """Store in `own` what is new in Consul's directory `source`.
 
     An unusable file is logged and skipped. Raises `StorageError` if the directories cannot be
@@ -96,7 +95,7 @@ def take_over(source: Path, own: Path, loaded: LoadedConfig, types: Sequence[Che
         if pending.has_run:
             reports, running = consul.reports(), _running_checks(loaded, checks)
             store_states(own, [_first_state(each, reports.get(each.id)) for each in running])
-        write_checksummed(own / _RECORD, msgspec.json.encode(pending.digests))
+        write_checksummed(own / IMPORTED_FILE, msgspec.json.encode(pending.digests))
     except OSError as error:
         raise StorageError(_error_text(error, own)) from error
     for each in changed.findings + consul.findings:
@@ -106,7 +105,7 @@ def take_over(source: Path, own: Path, loaded: LoadedConfig, types: Sequence[Che
 
 
 def preview(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
-    """Return what the next start would take from Consul, and what not. Consul may still run.
+    """Return what the next start would import from Consul, and what not. Consul may still run.
 
     The verdict is `FAILS` for a service that would be lost, and for a check that would not run.
     """

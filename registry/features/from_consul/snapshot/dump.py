@@ -1,4 +1,4 @@
-"""Makes a dump of the state in a Consul snapshot (`registry.state.backup.consul`)."""
+"""Makes a dump of the state in a Consul snapshot."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from collections.abc import Coroutine, Iterable
 from itertools import takewhile
 from typing import IO, Any
 
+from registry.agent.consul_import import SnapshotRefused
 from registry.agent.facade import AgentFacade
 from registry.agent.snapshot_file import STATE_BYTES_MAX, ConvertState, spool
-from registry.errors import Corrupt, Rejected
+from registry.errors import Corrupt
 from registry.runtime.background import Throttle
 from registry.server.peers.calls import DumpCall
 from registry.state.authority import AUTHORITY_KEY
@@ -22,10 +23,6 @@ from registry.storage.store import Batch
 from registry.values.consul_report import ConsulReport
 
 logger = logging.getLogger("registry.agent")
-
-
-class SnapshotRefused(Rejected):
-    """A snapshot of Consul has a record that can be neither taken nor skipped."""
 
 
 def convert(
@@ -40,8 +37,8 @@ def convert(
     Restore it only if the report refuses nothing. Raises `Corrupt` and `StorageError`.
     """
     # Few agents ever need SQLite.
-    from registry.state.backup.consul.conversion import convert_state
-    from registry.state.backup.consul.scratch import scratch_store
+    from registry.features.from_consul.snapshot.conversion import convert_state
+    from registry.features.from_consul.snapshot.scratch import scratch_store
 
     if type(index := meta.get("Index")) is not int:
         raise Corrupt("meta.json has no index")

@@ -200,6 +200,19 @@ async def test_the_index_rises_above_any_of_the_source(
     assert (await agent.http.put("/v1/acl/bootstrap")).status_code == 403
 
 
+async def test_without_the_feature_only_our_own_snapshots_are_restored() -> None:
+    async with agent_in_process(config={"plugins": {"disable": ["from_consul"]}}) as agent:
+        await agent.http.put("/v1/kv/own", content=b"1")
+        assert await restore(agent) == (
+            400,
+            "the snapshot cannot be restored: it is a snapshot of Consul, and the feature "
+            '"from_consul" is off: remove it from plugins.disable',
+        )
+        assert (await agent.http.get("/v1/kv/?keys")).json() == ["own"]
+        own = (await agent.http.get("/v1/snapshot")).content
+        assert (await agent.http.put("/v1/snapshot", content=own)).status_code == 200
+
+
 async def test_the_cluster_keeps_its_authority(agent: InProcessAgent) -> None:
     own = Replica()
     own.apply(CreateAuthority(authority=AgentAuthority(certificate="c", key="k")))

@@ -358,7 +358,7 @@ def test_bombs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("registry.state.backup.consul.stream.RECORD_BYTES_MAX", 1 << 17)
     with pytest.raises(Corrupt, match="more than 131072 bytes"):
         report_of(write_records(tmp_path / "a", [(2, [bytes(1000)] * 1000)]))
-    monkeypatch.setattr("registry.agent.consul_snapshot.STATE_BYTES_MAX", 1 << 17)
+    monkeypatch.setattr("registry.features.from_consul.snapshot.dump.STATE_BYTES_MAX", 1 << 17)
     with pytest.raises(StorageError, match="needs room"):
         report_of(write_records(tmp_path / "a", [key(name, bytes(99_999)) for name in "abcd"]))
 

@@ -1,9 +1,8 @@
-"""Keeps this program's servers and Consul's servers out of each other's pool.
+"""Keeps this program's servers and foreign servers (`ForeignServers`) out of each other's pool.
 
-A Consul client sends its requests to any live server of its pool, and Consul's leader adds each one
-to Raft. The first message of a join already announces the sender, so a refusal afterwards would be
-too late. So an agent that knows one of our servers first reads the members of the other pool, with
-a push/pull that lists no node.
+The first message of a join already announces the sender, so a refusal afterwards would be too late.
+So an agent that knows one of our servers first reads the members of the other pool, with a
+push/pull that lists no node.
 
 A stopped server stays alive in gossip for some seconds. Only a refused connection proves that it
 has stopped. One that cannot be reached counts as running, until gossip marks it as failed.
@@ -18,8 +17,7 @@ from collections.abc import Sequence
 
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import Address
-from registry.membership.agent_tags import is_consul_server
-from registry.membership.merge_rules import consul_pool_error, has_server, live_consul_servers
+from registry.membership.merge_rules import ForeignServers, has_server
 from registry.membership.serf.member_table import member_of
 from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.shell.live_core import LiveCore
@@ -28,21 +26,24 @@ from registry.membership.swim.wire import SwimNode
 from registry.runtime.log_limiter import LogLimiter
 from registry.values.members import Member, MemberStatus
 
-#: Consul's servers that are checked for one join, or in one minute. A datacenter has at most
+#: Foreign servers that are checked for one join, or in one minute. A datacenter has at most
 #: seven, but any member can forge more.
 SERVERS_MAX = 32
 
 
-class ConsulServers:
+class ForeignServerGuard:
     def __init__(self, live: LiveCore, streams: Streams) -> None:
         self._live, self._streams = live, streams
+        self._rule = live.settings.foreign_servers
         self._log_limiter = LogLimiter(SERVERS_MAX)
 
     async def validate_join(self, address: Address) -> Sequence[SwimNode]:
-        """Return the stopped Consul servers in the pool at `address`, if ours enter it first.
+        """Return the stopped foreign servers in the pool at `address`, if ours enter it first.
 
         Raises `RemoteProtocolError` if one may still run, or if the address does not answer.
         """
+        if (rule := self._rule) is None:
+            return ()
         alive = [m for m in self._live.running.serf.members if m.status is MemberStatus.ALIVE]
         if not has_server(alive) or any(_address(member) == address for member in alive):
             return ()
@@ -50,50 +51,38 @@ class ConsulServers:
         members = [member_of(node) for node in nodes]
         if has_server(members):
             return ()
-        servers = live_consul_servers(members)
+        servers = rule.alive_in(members)
         async with asyncio.TaskGroup() as group:
             checks = {
                 server.name: group.create_task(self._streams.is_refused(_address(server)))
                 for server in servers[:SERVERS_MAX]
             }
         stopped = {name for name, check in checks.items() if check.result()}
-        if reason := consul_pool_error([each for each in servers if each.name not in stopped]):
+        if reason := rule.pool_error([each for each in servers if each.name not in stopped]):
             raise RemoteProtocolError(reason)
         listed = zip(nodes, members, strict=True)
-        return [node for node, member in listed if is_consul_server(member.tags)][:SERVERS_MAX]
+        return [node for node, member in listed if rule.has_tags(member.tags)][:SERVERS_MAX]
 
     def remove(self, stopped: Sequence[SwimNode]) -> None:
-        """Make them leave now, or Consul's clients would call them for some more seconds."""
+        """Make them leave now, or their clients would call them for some more seconds."""
         for node in stopped:
             core = self._live.now()
             core.swim.declare_dead(node)
             core.serf.intents.force_leave(node.name)
 
     def member_changed(self, event: MemberEvent) -> None:
-        """Log a Consul server that has entered this pool, unless it only seems alive."""
-        member = event.member
+        """Log a foreign server that has entered this pool, unless it only seems alive."""
+        member, rule = event.member, self._rule
         is_new = event.kind is MemberEventKind.JOIN and member.name != self._live.settings.name
-        if is_new and is_consul_server(member.tags) and self._log_limiter.admits():
-            self._live.spawn(self._report(member))
+        if is_new and rule and rule.has_tags(member.tags) and self._log_limiter.admits():
+            self._live.spawn(self._report(member, rule))
 
-    async def _report(self, server: Member) -> None:
+    async def _report(self, server: Member, rule: ForeignServers) -> None:
         if await self._streams.is_refused(_address(server)):
             return
-        if has_server(self._live.running.serf.members):
-            self._live.log.error(
-                "a Consul server runs in this pool, and what Consul's agents write to it is lost "
-                "(to rescue that, see `registry docs from-consul`); stop it, disable its service, "
-                "and run `registry force-leave %s`: address=%s",
-                server.name,
-                server.address,
-            )
-        else:
-            self._live.log.error(
-                "this agent cannot use a Consul server; move the servers first, with "
-                "`registry from-consul run`: server=%s address=%s",
-                server.name,
-                server.address,
-            )
+        has_ours = has_server(self._live.running.serf.members)
+        text = rule.beside_ours if has_ours else rule.instead_of_ours
+        self._live.log.error("%s", text.format(name=server.name, address=server.address))
 
 
 def _address(member: Member) -> Address:

@@ -1,0 +1,33 @@
+"""The rule about Consul's servers, for the gossip pools and for the leader.
+
+A Consul client sends its requests to any live server of its pool, and Consul's leader adds each one
+to Raft. So servers of both programs in one pool would damage both clusters. One wrong address in
+`retry_join` is enough for that, so the rule holds without the feature `from_consul`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from registry.membership.agent_tags import is_consul_server
+from registry.membership.merge_rules import ForeignServers
+
+CONSUL_SERVERS: Final = ForeignServers(
+    has_tags=is_consul_server,
+    # Consul's versions write either no meta for this service, or more than our leader does.
+    has_service=lambda service: not service.meta or "version" in service.meta,
+    refusal=(
+        "Consul servers are alive in that pool ({names}), and its clients would use both clusters: "
+        "join the new servers only to each other, and switch with `registry from-consul run`; "
+        "after the switch, stop Consul's servers and disable them"
+    ),
+    beside_ours=(
+        "a Consul server runs in this pool, and what Consul's agents write to it is lost "
+        "(to rescue that, see `registry docs from-consul`); stop it, disable its service, "
+        "and run `registry force-leave {name}`: address={address}"
+    ),
+    instead_of_ours=(
+        "this agent cannot use a Consul server; move the servers first, with "
+        "`registry from-consul run`: server={name} address={address}"
+    ),
+)

@@ -1,0 +1,10 @@
+"""Imports Consul's data: the data directory of a client agent, and snapshots.
+
+    plugin     implements `registry.agent.consul_import.ConsulImport`; start here
+    client/    the data directory of a Consul client
+    snapshot/  the `state.bin` of a Consul snapshot
+
+The move from Consul has two more parts: the commands in `registry.cli.from_consul`, and the plugin
+`registry-consul-bridge`. The rule about Consul's servers in a gossip pool protects a cluster, so it
+belongs to the core (`registry.agent.gossip.consul_servers`).
+"""

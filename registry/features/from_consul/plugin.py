@@ -1,0 +1,77 @@
+"""Imports the data directory of a Consul client, and the snapshots of Consul."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from types import ModuleType
+from typing import IO, TYPE_CHECKING, Any
+
+from registry.agent.consul_import import ConsulImport, import_hook
+from registry.config.findings import Finding
+from registry.config.loading import LoadedConfig
+from registry.config.values import AgentConfig
+from registry.hooks import CheckType, LoginType
+from registry.plugins import Plugins
+from registry.state.extensions import state_hook
+
+if TYPE_CHECKING:
+    from registry.agent.facade import AgentFacade
+    from registry.agent.snapshot_file import ConvertState
+    from registry.values.consul_report import ConsulReport
+
+
+@state_hook
+def registry_state() -> list[ModuleType]:
+    from registry.features.from_consul.snapshot import consul_records
+
+    return [consul_records]
+
+
+@import_hook
+def registry_consul_import() -> ConsulImport:
+    return _Import()
+
+
+class _Import(ConsulImport):
+    """Loads each part when it is needed. Most agents need none."""
+
+    def directory_error(self, config: AgentConfig) -> None:
+        return None
+
+    def service_ids(self, data_dir: str, types: Sequence[CheckType]) -> set[str]:
+        from registry.features.from_consul.client.formats import consul_services
+
+        return consul_services(data_dir, types)
+
+    def validate_stopped(self, data_dir: str) -> None:
+        from registry.features.from_consul.client.process import validate_consul_stopped
+
+        validate_consul_stopped(data_dir)
+
+    def import_directory(
+        self, source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]
+    ) -> None:
+        from registry.features.from_consul.client.directory import import_directory
+
+        import_directory(source, own, loaded, types)
+
+    def preview(self, loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
+        from registry.features.from_consul.client.directory import preview
+
+        return preview(loaded, plugins)
+
+    def converter_of(self, agent: AgentFacade) -> ConvertState:
+        from registry.features.from_consul.snapshot.dump import converter_of
+
+        return converter_of(agent)
+
+    def convert_offline(
+        self, state: IO[bytes], meta: dict[str, Any], login_types: Callable[[], Sequence[LoginType]]
+    ) -> tuple[IO[bytes], ConsulReport]:
+        from registry.features.from_consul.snapshot.dump import convert
+        from registry.runtime.background import Unthrottled
+        from registry.state.backup.consul.importer import Destination
+
+        return convert(state, meta, Destination("", login_types, asyncio.run), Unthrottled())
