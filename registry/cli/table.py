@@ -95,6 +95,7 @@ COMMANDS = {
     "operator autopilot get-config": ("operator", "Show the settings of autopilot"),
     "operator autopilot set-config": ("operator", "Change the settings of autopilot"),
     "operator autopilot state": ("operator", "Show the health and the role of each server"),
+    "operator compare": ("on_call.comparison", "Check that all servers have the same state"),
     "operator migrate": ("operator", "Move the log to PostgreSQL, etcd or Raft"),
     "operator ok-to-stop": ("operator", "Tell whether an agent can be stopped now"),
     "operator raft list-peers": ("operator", "List the servers in the Raft configuration"),

@@ -13,7 +13,7 @@ import msgspec
 
 
 class EntryKind(enum.IntEnum):
-    """The purpose of an entry; only COMMAND has data for the state machine."""
+    """The purpose of an entry; only COMMAND changes the state."""
 
     COMMAND = 0
     NOOP = 1  # a new leader's first entry (R-21)

@@ -39,6 +39,8 @@ from registry.server.bootstrap import Bootstrap
 from registry.server.change_feed import ChangeFeed
 from registry.server.datacenters import DatacenterClients
 from registry.server.departure import Departure
+from registry.server.digests.comparer import Comparer
+from registry.server.digests.local import LocalDigests
 from registry.server.expiry import SessionExpiry
 from registry.server.extensions import Extender, ServerExtension, ServerParts
 from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
@@ -124,9 +126,18 @@ def build_server(
     reads.failures.subscribe(host.on_failure)
 
     extensions = extend(_parts(core, access))
+    comparer = Comparer(
+        consensus=core.driver,
+        peers=core.peers,
+        store=store,
+        local=LocalDigests(machine, host.on_failure),
+        token=access.authorizer.server_tokens.own if access.authorizer else "",
+        on_failure=host.on_failure,
+    )
 
     handlers: CallHandlers = {
         **_own_handlers(core, access, cluster),
+        **comparer.handlers(),
         **{kind: answer for each in extensions for kind, answer in each.calls.items()},
         **{kind: partial(answer, state) for kind, answer in (calls or {}).items()},
     }
@@ -163,6 +174,7 @@ def build_server(
             core.feed.lead,
             partial(drop_abandoned, machine, state.propose),
             cluster.verifier.run,
+            comparer.lead,
             *access.leader_tasks,
             *(task for each in extensions for task in each.leader_tasks),
             of_plugins.run,
@@ -200,6 +212,7 @@ def build_server(
         autopilot=cluster.autopilot,
         reconciler=cluster.reconciler,
         sessions=sessions,
+        comparer=comparer,
         admit=core.admit,
         use_plugins=use_plugins,
         tasks=(
@@ -211,6 +224,7 @@ def build_server(
             core.feed.run,
             subscriptions.run,
             core.datacenters.run,
+            comparer.local.run,
             *(cache.warm_up for cache in caches),
             *access.tasks,
         ),

@@ -117,6 +117,7 @@ class ClusterConsensus(Consensus, Protocol):
 
     # Progress
 
+    async def mark(self, data: bytes) -> None: ...
     @property
     def term(self) -> int: ...
     @property

@@ -18,6 +18,7 @@ from registry.server.bootstrap import Bootstrap
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
 from registry.server.departure import Departure
+from registry.server.digests.comparer import Comparer
 from registry.server.expiry import SessionExpiry
 from registry.server.host import ServerPlugins
 from registry.server.members import (
@@ -75,6 +76,7 @@ class Server:
     autopilot: Autopilot
     reconciler: Reconciler
     sessions: SessionExpiry
+    comparer: Comparer
     #: Counts a request from outside, with its consistency mode. Raises `RateLimited`.
     admit: Callable[[object, str], None]
     #: Makes the server use these contributions from now on.

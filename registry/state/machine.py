@@ -50,6 +50,7 @@ from registry.state.catalog import coordinates, health, history, summaries
 from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
 from registry.state.changes import ChangeJournal
+from registry.state.digest import MARK
 from registry.state.recent import RecentChanges
 from registry.state.schema import Schema
 from registry.state.subjects import note_subjects
@@ -57,6 +58,7 @@ from registry.state.topics import ALL, Topic, TopicHub
 from registry.storage.keys import STATE, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
 from registry.storage.throttled import ThrottledReader
+from registry.values.publisher import Publisher
 
 #: The tables, commands and queries: those of the core, and those that features have added.
 SCHEMA: Final = Schema(
@@ -222,6 +224,8 @@ class StateMachine:
         self._skipped = frozenset(skipped)
         self._report = report
         self.topics = TopicHub()
+        #: The id of each mark (`registry.state.digest`), while the store is at exactly its index.
+        self.marks = Publisher[str]()
         #: The number of times that the whole state was replaced.
         self.generation = 0
         self.restores = Restores(store)
@@ -271,10 +275,10 @@ class StateMachine:
     def apply(self, entries: Sequence[LogEntry]) -> list[Any]:
         """Apply committed entries in index order.
 
-        Returns the result of each command, and None for other entries. All changes are one store
-        write; the topics are published after it. Entries that are already applied change nothing
-        and return None (after a restart, the log is read again). The changes are durable after the
-        next `sync` of the store.
+        Returns the result of each command, and None for other entries. All changes up to a slow
+        command or a mark are one store write; the topics are published after it. Entries that are
+        already applied change nothing and return None (after a restart, the log is read again).
+        The changes are durable after the next `sync` of the store.
 
         Raises `CannotApply` for a command that this version does not know, and `StorageError` if
         the store fails. Then nothing of the batch is applied, and the server must stop.
@@ -297,7 +301,14 @@ class StateMachine:
                 continue
             assert entry.index > last, f"entry {entry.index} after {last}"
             last = entry.index
-            results.append(self._apply_command(tx, entry) if entry.kind == COMMAND else None)
+            if entry.kind == COMMAND:
+                results.append(self._apply_command(tx, entry))
+                continue
+            results.append(None)
+            if entry.data.startswith(MARK):
+                self._write(tx, last)
+                self.marks.publish(entry.data[len(MARK) :].decode("ascii", "replace"))
+                tx = Transaction(self._store)
         if last > self._applied_index:
             self._write(tx, last)
         return results

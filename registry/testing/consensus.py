@@ -12,6 +12,8 @@ from registry.errors import Rejected
 from registry.raft.messages import Entry, EntryKind
 from registry.raft.ready import RaftRole, RoleChange
 from registry.server.autopilot import AutopilotReport
+from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
+from registry.server.digests.findings import Comparison
 from registry.server.peers.calls import (
     AutopilotCall,
     Call,
@@ -97,6 +99,8 @@ class InstantBackend:
             AutopilotCall: lambda call: AutopilotReport(False, 0, ()),
             ReadyCall: lambda call: "",
             ReplicationHistoryCall: lambda call: [],
+            ReportCall: lambda call: ComparisonReport(Comparison(), []),
+            CompareCall: lambda call: ComparisonReport(Comparison(), []),
             RemoveCall: _remove_server,
             TransferCall: _transfer_leader,
             DumpCall: self._dump,

@@ -51,6 +51,7 @@ def test_the_commands_work_without_a_leader_and_name_the_missing_servers(
         status, out, _ = run("status")
         assert (status, out.startswith("Leader: none.")) == (2, True)
         assert "0 of 1 healthy  since " in out
+        assert "State: unknown" not in out
         for line in ("status", "health web", "why web", "timeline -service=web"):
             _, out, err = run(*line.split())
             assert ("web" in out, "stale data" in err) == (True, True), line

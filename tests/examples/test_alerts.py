@@ -38,6 +38,7 @@ SERVER = AGENT | {
     "consul_autopilot_healthy": 1,
     "consul_autopilot_failure_tolerance": 1,
     "consul_members_failed": 0,
+    "consul_state_differing_servers": 0,
     "consul_raft_state_leader": 5,
     "consul_raft_transition_heartbeat_timeout": 5,
     "consul_raft_last_index": 9000,
@@ -88,6 +89,7 @@ DEGRADED = {**LEADERLESS, "consul_server_hasLeader": 1, "consul_members_failed":
 RESTARTS = {name: f"{value}x14 stale 0x9" for name, value in SERVER.items() if value in (5, 7)}
 
 CASES = [
+    Case("a server differs", {"a": {"consul_state_differing_servers": 1}}, "ServersDiffer"),
     Case("healthy", {}),
     Case(
         "a restart resets the counters, and the server has no leader for a moment",

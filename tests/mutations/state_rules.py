@@ -3,6 +3,7 @@
 from mutations.rule import Rule, Seed
 from registry.features.dns.records import is_critical
 from registry.features.mesh import entries
+from registry.server.digests import findings
 from registry.server.expiry import SessionExpiry, SessionTimers
 from registry.server.leader import Housekeeping
 from registry.server.peers.forwarding import Forwarding
@@ -11,6 +12,7 @@ from registry.state import kv, locks, sessions
 from registry.state.catalog.commands import set_check
 from registry.state.catalog.lookup import instance_topics
 from registry.state.catalog.queries import NodeServices
+from registry.state.digest import StateDigest
 from registry.state.machine import StateMachine
 from registry.state.txn import Txn
 
@@ -19,6 +21,32 @@ _LEADER = "server/test_leader.py::"
 _WATCHERS = "state/test_watchers.py::test_readers_are_woken_when_their_answer_changes"
 
 STATE_RULES = {
+    "digest-index": Rule(
+        "servers compute their digests at different indexes, and report a false difference",
+        [
+            (
+                StateMachine._apply_batch,
+                "self._write(tx, last)\n            self.marks",
+                "self.marks",
+            )
+        ],
+        "server/test_digests.py::test_a_mark_within_a_batch_shows_the_state_at_its_index",
+    ),
+    "digest-range": Rule(
+        "a digest covers rows that belong to one server, and reports a false difference",
+        [(StateDigest.__init__, "self._next_key = STATE", 'self._next_key = b""')],
+        Seed(0, "--seconds 70 --servers 3 --engine raft --faults transfer"),
+    ),
+    "digest-values": Rule(
+        "a changed value of the same length is not reported",
+        [(StateDigest._add, "update(value)", "pass")],
+        "server/test_digests.py::test_the_digest_is_that_of_other_versions_in_steps_of_any_size",
+    ),
+    "digest-minority": Rule(
+        "servers with the same fault find each other equal, and their difference is forgotten",
+        [(findings.judge, "elif len(digests) >= needed:", "elif digests:")],
+        "server/test_digests.py::test_the_verdicts",
+    ),
     "node-gone": Rule(
         "the index of a node falls when it is deregistered",
         [(NodeServices.topics, "(node_topic(self.node), *by_id", "(*by_id")],

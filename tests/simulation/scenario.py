@@ -215,7 +215,14 @@ def simulate(seed: int, options: Options) -> Outcome:
 def _run(scheduler: Scheduler, options: Options) -> Outcome:
     # No setting turns the compression of gossip off, and it takes a sixth of a run's CPU time.
     swim = replace(LAN_SWIM, compresses=scheduler.rng("compression").random() < 0.05)
-    with substituted(scheduler), patch("registry.agent.gossip.pool_settings.LAN_SWIM", swim):
+    # Frequent comparisons meet more faults. But their entries could hide a log that is stuck.
+    pause_s = scheduler.rng("comparisons").choice((2.0, 60.0))
+    pauses = {"INTERVAL_S": pause_s, "RETRY_S": pause_s, "PAUSE_MIN_S": pause_s}
+    with (
+        substituted(scheduler),
+        patch("registry.agent.gossip.pool_settings.LAN_SWIM", swim),
+        patch.multiple("registry.server.digests.comparer", **pauses),  # type: ignore[call-overload]
+    ):
         scenario = Scenario(scheduler, options)
         logging.root.handlers = [_LogReader(scenario.cluster)]
         scenario.cluster.tester.spawn(scenario.run())

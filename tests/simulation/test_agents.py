@@ -19,6 +19,7 @@ EVENTS = [
     *("address changed", "disk hangs", "ended by its disk", "raft message duplicated", "upgraded"),
     *("restore under load 200", "commits checked", "dns compared", "stale watches answered"),
     *("views compared", "configurations checked", "released keys checked"),
+    "digests compared",
 ]
 
 
@@ -85,6 +86,12 @@ def test_views_pass_a_lagging_server_and_show_no_hidden_row() -> None:
 def test_canaries_get_their_verdicts_while_leaders_change() -> None:
     options = "--seeds 0-40 --seconds 30 --servers 3 --faults transfer crash"
     simulate(options, "--until", "canaries served", "canaries promoted", "canaries aborted")
+
+
+@pytest.mark.slow
+def test_a_planted_difference_is_found_in_the_background() -> None:
+    options = "--seeds 0-5 --seconds 1 --servers 3 --faults transfer planted_difference"
+    simulate(options, "--until", "planted difference found")
 
 
 @pytest.mark.slow

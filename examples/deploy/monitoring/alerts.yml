@@ -52,6 +52,13 @@ groups:
           summary: A server of datacenter {{ $labels.datacenter }} is down, cut off or behind.
           runbook_url: http://127.0.0.1:8000/monitoring.html#registryserverunhealthy
 
+      - alert: RegistryServersDiffer
+        expr: max by (job, datacenter) (consul_state_differing_servers{job=~"registry.*"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The servers of datacenter {{ $labels.datacenter }} do not have the same state.
+          runbook_url: http://127.0.0.1:8000/monitoring.html#registryserversdiffer
+
       # A leader that is stopped hands over without a timeout, so a rolling restart is no alarm.
       - alert: RegistryLeaderUnstable
         expr: |

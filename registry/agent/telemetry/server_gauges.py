@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -43,6 +44,7 @@ class ServerGauges:
         self._reported: tuple[str, ClusterHealth] | None = None
         self._counted_index = -1
         metrics.collectors += [self._set_consensus, self._set_health, self._set_members]
+        metrics.collectors.append(self._set_comparison)
         metrics.slow_collectors += [SlowCollector(self._ask_leader), SlowCollector(self._count)]
 
     def _set_consensus(self, metrics: Metrics) -> None:
@@ -78,6 +80,13 @@ class ServerGauges:
         tolerance = health.failure_tolerance if health else math.nan
         metrics.gauge("autopilot.healthy", int(health.healthy) if health else math.nan)
         metrics.gauge("autopilot.failure_tolerance", tolerance)
+
+    def _set_comparison(self, metrics: Metrics) -> None:
+        found = [each.finding for each in self._server.comparer.verdicts()]
+        oldest_ms = min((each.comparison.at_ms for each in found), default=0)
+        age_s = max(0.0, time.time() - oldest_ms / 1000) if oldest_ms else math.nan
+        metrics.gauge("state.differing_servers", sum(bool(each.tables) for each in found))
+        metrics.gauge("state.comparison_age", age_s)
 
     async def _ask_leader(self) -> None:
         server, leader = self._server, self._server.driver.leader_id

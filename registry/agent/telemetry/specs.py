@@ -129,6 +129,12 @@ SERVER = (
     gauge("state.service_instances", "instances", "Instances of services.", "datacenter"),
     gauge("state.billable_service_instances", "instances", "As Consul counts them.", "datacenter"),
     gauge("state.kv_entries", "keys", "Keys in the KV store.", "datacenter"),
+    gauge("state.differing_servers", "servers", "Those whose state is known to differ."),
+    gauge(
+        "state.comparison_age",
+        "seconds",
+        "Since each server's state was last compared. NaN if one never was.",
+    ),
     gauge("raft.last_index", "index", "The last entry of this server's log."),
     gauge("raft.applied_index", "index", "The last entry that it has applied."),
     counter("raft.state.candidate", "elections", "This server began an election."),

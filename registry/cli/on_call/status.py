@@ -5,12 +5,14 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Sequence
+from typing import Any
 
 import msgspec
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.on_call import capacity, screen
 from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
+from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
 from registry.cli.on_call.health import exit_status, no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
@@ -34,6 +36,7 @@ class Certificate(Fact, frozen=True):
 class Report(Triage, frozen=True):
     """`leader` is a name or an address, and "" if there is none. `problems` are those of the
     servers, with the next step. `services` is the number of all; None if they cannot be read.
+    `comparison` is the response of `/v1/operator/compare`, or None with a `comparison_error`.
     """
 
     leader: str
@@ -41,13 +44,16 @@ class Report(Triage, frozen=True):
     problems: list[str]
     services: int | None
     certificates: list[Certificate]
+    comparison: Any
+    comparison_error: str
 
     def exit_status(self) -> int:
         of_services = exit_status(self.failing_services)
         has_expired = any(each.has_expired for each in self.certificates)
         if not self.leader or has_expired or of_services == OUTAGE:
             return OUTAGE
-        if of_services or self.problems or self.failing_nodes or self.certificates:
+        differs = self.comparison and has_difference(self.comparison)
+        if of_services or self.problems or self.failing_nodes or self.certificates or differs:
             return DEGRADED
         return 1 if self.services is None else 0
 
@@ -59,10 +65,10 @@ class Report(Triage, frozen=True):
     http="client",
 )
 def status(call: Invocation) -> int:
-    """Shows the agent's datacenter on one screen: the leader and the servers, failing services by
-    their lost capacity, failing nodes, certificates that expire, planned maintenance, and what has
-    recovered in the last hour. Without a leader, it shows stale data and says so. It judges only
-    what the token may read.
+    """Shows the agent's datacenter on one screen: the leader, the servers and whether their states
+    are equal, failing services by their lost capacity, failing nodes, certificates that expire,
+    planned maintenance, and what has recovered in the last hour. Without a leader, it shows stale
+    data and says so. It judges only what the token may read.
 
     The exit status is 0 if nothing fails; maintenance is no failure. It is 2 for an outage: there
     is no leader, a service has no healthy instance, or a certificate has expired. It is 3 for other
@@ -85,6 +91,7 @@ def _read_report(reader: Reader) -> Report:
     if reader.leader:  # those reads may have waited for the election of another one
         reader.find_leader()
     servers = read_servers(reader, histories)
+    comparison, comparison_error = read_comparison(reader)
     return Report(
         **msgspec.structs.asdict(triage(services or (), nodes)),
         leader=next((each.title for each in servers if each.leader), reader.leader),
@@ -92,6 +99,8 @@ def _read_report(reader: Reader) -> Report:
         problems=_engine_problems(reader) + _server_problems(reader, servers),
         services=None if services is None else len(services),
         certificates=_read_certificates(reader),
+        comparison=comparison,
+        comparison_error=comparison_error,
     )
 
 
@@ -166,6 +175,10 @@ def _print_report(report: Report, rows_max: int | None) -> None:
     _print_servers(report.servers)
     for problem in report.problems:
         screen.say(f"  {problem}", screen.BOLD)
+    if report.comparison:
+        print_comparison(report.comparison)
+    else:
+        screen.say(f"State: unknown ({report.comparison_error})", screen.YELLOW)
     if report.services is None:
         screen.say("Services: unknown", screen.YELLOW)
     else:

@@ -236,6 +236,10 @@ class RaftDriver:
         """Return once all earlier proposals are applied here (R-68). Raises like `propose`."""
         await self.submit(b"", EntryKind.BARRIER)
 
+    async def mark(self, data: bytes) -> None:
+        """Like `barrier`, with data that the state machine of each server sees at that index."""
+        await self.submit(data, EntryKind.BARRIER)
+
     def try_lease_read(self) -> bool:
         """Whether the applied state may answer a default read now, under the lease (R-36)."""
         return self._freshness.has_lease() and not self.engine_health.refusal

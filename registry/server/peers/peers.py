@@ -24,7 +24,7 @@ class Peers:
         """Return the answer of the server at an address."""
         return await call.send(with_token(await self._pool.connect(address), token))
 
-    async def probe(self, address: str, call: Call[T]) -> T:
+    async def probe(self, address: str, call: Call[T], token: str = "") -> T:
         """Like `ask_at`, but dials at once: an earlier failure says nothing about the present."""
         self._pool.revive(address)
-        return await self.ask_at(address, call)
+        return await self.ask_at(address, call, token)

@@ -1,7 +1,11 @@
-"""At the same index, all servers apply the same entry and have the same state."""
+"""At the same index, all servers apply the same entry and have the same state.
+
+The servers' own comparison of digests is no part of this check, but must not contradict it.
+"""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 
 from registry.raft.messages import Entry
@@ -24,3 +28,12 @@ class Replicas(Check):
         self.cluster.scheduler.counts["states compared"] += index in self._hashes
         if self._hashes.setdefault(index, state_hash) != state_hash:
             self.cluster.fail("equal state", f"{server.name} differs at index {index}")
+
+    def logged(self, host: str, record: logging.LogRecord) -> None:
+        if record.name == "registry.server.digests" and not self.cluster.has_planted_difference:
+            self.cluster.fail("false difference", f"{host} logs {record.getMessage()}")
+
+    async def verify(self) -> None:
+        leader = self.cluster.leader()
+        if leader and any(each.status == "equal" for each in leader.server.comparer.verdicts()):
+            self.cluster.note("digests compared")

@@ -40,6 +40,8 @@ class Cluster:
         self.has_restores = False
         #: Whether new servers may replace all voters in one step.
         self.has_lost_all_servers = False
+        #: Whether a drill has made the state of a server differ.
+        self.has_planted_difference = False
         ips = {f"s{number}": f"10.0.0.{number}" for number in range(1, servers + 1)}
         joining = {"retry_join": list(ips), "retry_interval": "1s"}
         keys = {"server": True, "bootstrap_expect": servers, "storage_engine": "simulated"}

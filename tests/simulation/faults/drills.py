@@ -11,6 +11,7 @@ from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES, Mishap
 from simulation.faults import (
     databases,
+    differences,
     disks,
     firewalls,
     foreign,
@@ -108,6 +109,7 @@ ENGINE_DRILLS = (
 DRILLS = (
     *ENGINE_DRILLS,
     big_tree,
+    differences.planted_difference,
     disks.cloned_server,
     disks.damaged_table,
     foreign.foreign_cluster,

@@ -29,7 +29,7 @@ KV_COMMANDS += ["purge", "put", "rollback", "versioning"]
         pytest.param(
             "registry operator ",
             "",
-            ["autopilot", "migrate", "ok-to-stop", "raft", "take-over", "usage"],
+            ["autopilot", "compare", "migrate", "ok-to-stop", "raft", "take-over", "usage"],
             id="group-of-groups",
         ),
         pytest.param("registry kv get -ke", "", ["-keys"], id="flag"),

@@ -52,6 +52,7 @@ PARTS: dict[str, tuple[Callable[[Any], object], object]] = {
     "members -status=alive": (lambda found: "cli-node" in [each["Name"] for each in found], True),
     "members -status=none": (lambda found: found, []),
     "operator autopilot get-config": (lambda found: type(found["MinQuorum"]), int),
+    "operator compare": (lambda found: found["Running"], None),
     "operator ok-to-stop cli-node": (lambda found: type(found["OK"]), bool),
     "operator raft list-peers": (lambda found: found[0]["Leader"], True),
     "operator raft list-peers -detailed": (lambda found: found[0]["TrailsLeaderBy"], None),

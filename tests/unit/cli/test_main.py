@@ -193,6 +193,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     ),
     "operator autopilot state": ("format", SERVER_FLAGS),
     "operator migrate": ("to", SERVER_FLAGS),
+    "operator compare": ("format", SERVER_FLAGS),
     "operator ok-to-stop": ("format", SERVER_FLAGS),
     "operator raft list-peers": ("detailed format", SERVER_FLAGS),
     "operator raft remove-peer": ("address id", SERVER_FLAGS),

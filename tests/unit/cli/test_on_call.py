@@ -433,3 +433,52 @@ def test_follow_continues_at_its_cursor_after_a_failure(
 )
 def test_spans(seconds: int, text: str) -> None:
     assert screen.span(seconds) == text
+
+
+def comparison(*statuses: str, has_majority: bool = True, **more: Any) -> dict[str, Any]:
+    when = {"Index": 7, "Time": "2020-01-01T00:00:00Z"}
+    servers = [
+        {
+            "Name": f"s{number}",
+            "Status": status,
+            "Reason": "does not answer" if status == "not-compared" else "",
+            "Tables": ["kv", "sessions"] if status == "different" else [],
+            "HasMajority": has_majority,
+            **when,
+        }
+        for number, status in enumerate(statuses, 1)
+    ]
+    return {**when, "Servers": servers, "Running": None, **more}
+
+
+@pytest.mark.parametrize(
+    ("report", "statuses", "text"),
+    [
+        (comparison("equal", "equal"), (0, 0), "State: 2 of 2 servers equal at index 7, "),
+        (comparison("not-compared"), (0, 0), "State: one server, so nothing to compare"),
+        (comparison(*["not-compared"] * 2, Time=None), (3, 0), "State: not compared yet"),
+        (comparison("equal", "equal", "not-compared"), (3, 0), "Not compared: s3 does not answer."),
+        (comparison("equal", "equal", "different"), (2, 3), "Replace the data of s3: see"),
+        (comparison(*["different"] * 2, has_majority=False), (2, 3), "No majority says which"),
+    ],
+)
+def test_compare_and_status_show_the_same_comparison(
+    cli: RunCommand, stub: Stub, report: Any, statuses: tuple[int, int], text: str
+) -> None:
+    running = comparison("equal", "equal", Running={"ID": "x", "Rows": 1500})
+    answers = iter([running, report])
+    stub.answers["PUT /v1/operator/compare"] = lambda _: (200, json.dumps(next(answers)).encode())
+    stub.answer("GET /v1/operator/compare", report)
+    stub.answer("GET /v1/status/leader", "s1:8300")
+    for path in ("internal/ui/instances", "health/state/any", "agent/members"):
+        stub.answer(f"GET /v1/{path}", [])
+    compared, shown = cli("operator", "compare"), cli("status")
+    assert (compared.status, shown.status) == statuses
+    assert (text in compared.out, text in shown.out) == (True, True)
+    assert compared.err == "Comparing: the slowest server has read 1,500 rows...\n"
+
+
+def test_an_agent_without_digests_is_named(cli: RunCommand, stub: Stub) -> None:
+    stub.answers["PUT /v1/operator/compare"] = 404, b""
+    done = cli("operator", "compare")
+    assert (done.status, done.err.endswith("without digests; upgrade it first\n")) == (1, True)

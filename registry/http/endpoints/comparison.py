@@ -1,0 +1,94 @@
+"""`/v1/operator/compare`: whether all servers have the same state."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from registry.http.api import ApiRequest, Routes
+from registry.http.operations import Parameter
+from registry.http.params import DATACENTER
+from registry.http.schemas.views import View
+from registry.http.targets import validate_datacenter
+from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
+from registry.server.digests.findings import Comparison, ServerVerdict
+
+routes = Routes()
+
+_ID = Parameter("id", "`Running.ID` of an earlier response, to wait for that comparison.")
+
+
+class ComparedServerObject(View, frozen=True):
+    """`Status` is "equal", "different" or "not-compared". `Reason` says why the last comparison has
+    no result for the server.
+
+    The other fields are of the last comparison that had one. `Tables` are those in which the server
+    differed: from most servers if `HasMajority`, else from some, so that it may be right.
+    """
+
+    id: str
+    name: str
+    status: str
+    reason: str
+    tables: tuple[str, ...]
+    has_majority: bool
+    index: int
+    time: str | None
+
+
+class RunningComparisonObject(View, frozen=True):
+    """`Rows` is how many the slowest server has read."""
+
+    id: str
+    rows: int
+
+
+class ComparisonObject(View, frozen=True):
+    """`Index` in the log and `Time` of the last comparison; 0 and null if there was none."""
+
+    index: int
+    time: str | None
+    servers: list[ComparedServerObject]
+    running: RunningComparisonObject | None
+
+
+@routes.get("/v1/operator/compare", DATACENTER)
+async def last_comparison(request: ApiRequest) -> ComparisonObject:
+    """Return what the comparisons of the servers' states have found, without starting one.
+
+    A server stays "different" until a comparison finds it equal, or it leaves the cluster.
+    """
+    validate_datacenter(request)
+    return _report(await request.agent.backend.ask(ReportCall()))
+
+
+@routes.put("/v1/operator/compare", DATACENTER, _ID)
+async def compare(request: ApiRequest) -> ComparisonObject:
+    """Compare the states of all servers at one index, or join the comparison that is running.
+
+    If it takes more than two seconds, the response has `Running`, and its other fields are of
+    earlier comparisons. Then repeat the request with `id`.
+    """
+    validate_datacenter(request)
+    return _report(await request.agent.backend.ask(CompareCall(id=_ID.of(request))))
+
+
+def _report(report: ComparisonReport) -> ComparisonObject:
+    running = RunningComparisonObject.of(report.running) if report.running else None
+    servers = list(map(_server, report.servers))
+    return ComparisonObject(report.last.index, _time(report.last), servers, running)
+
+
+def _server(server: ServerVerdict) -> ComparedServerObject:
+    finding = server.finding
+    return ComparedServerObject.of(
+        server,
+        tables=finding.tables,
+        has_majority=finding.has_majority and bool(finding.comparison.id),
+        index=finding.comparison.index,
+        time=_time(finding.comparison),
+    )
+
+
+def _time(comparison: Comparison) -> str | None:
+    time = datetime.fromtimestamp(comparison.at_ms // 1000, UTC)
+    return time.isoformat().replace("+00:00", "Z") if comparison.id else None

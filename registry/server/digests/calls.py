@@ -1,0 +1,76 @@
+"""The calls of a comparison. The first two come from operators, the others from servers."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from registry.server.digests.findings import Comparison, Findings, ServerVerdict
+from registry.server.peers.calls import Call, LeaderCall
+from registry.state.access import needs
+
+#: How long a call waits for long work before it answers with the progress.
+WAIT_S: Final = 2.0
+
+
+class Progress(msgspec.Struct, frozen=True):
+    """A comparison that has not ended. `rows` is how many its slowest server has read."""
+
+    id: str
+    rows: int
+
+
+class ComparisonReport(msgspec.Struct, frozen=True):
+    last: Comparison
+    servers: list[ServerVerdict]
+    running: Progress | None = None
+
+
+class ReportCall(Call[ComparisonReport], frozen=True, array_like=True):
+    """Asks any server what the servers that it reaches know of comparisons. It starts none."""
+
+    method = "comparison"
+    authorize = needs("operator", "read")
+    ignores_token = True  # so the token is checked also while there is no leader
+    takes_s = WAIT_S
+
+
+class CompareCall(LeaderCall[ComparisonReport], frozen=True, array_like=True):
+    """Starts a comparison or joins the running one, unless the one with this `id` has ended.
+
+    The answer has `running` if the comparison does not end within `WAIT_S`.
+    """
+
+    method = "compare"
+    authorize = needs("operator", "write")
+    takes_s = WAIT_S
+
+    id: str = ""
+
+
+class DigestAnswer(msgspec.Struct, frozen=True):
+    """`rows` is None until the server has applied the mark, and `tables` until it has read all."""
+
+    rows: int | None = None
+    tables: dict[str, bytes] | None = None
+
+
+class DigestCall(Call[DigestAnswer], frozen=True, array_like=True):
+    """Asks a server for its digests at the mark with this id. Waits for them for `WAIT_S`."""
+
+    method = "raft.digest"
+    authorize = needs("acl", "write")  # as for a dump: a digest confirms a guessed secret
+
+    server_id: str
+    id: str
+
+
+class FindingsCall(Call[Findings], frozen=True, array_like=True):
+    """Gives a server the caller's findings, and returns them merged with its own."""
+
+    method = "raft.findings"
+    authorize = needs("acl", "write")
+
+    server_id: str
+    findings: Findings

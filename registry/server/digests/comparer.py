@@ -1,0 +1,242 @@
+"""Runs comparisons on the leader, and keeps and reports their findings on every server."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from registry.errors import NotLeader, RegistryError, Rejected, StorageError, Unavailable
+from registry.runtime.single_flight import SingleFlight
+from registry.runtime.tasks import is_set_within
+from registry.server.consensus import ClusterConsensus
+from registry.server.digests.calls import (
+    WAIT_S,
+    CompareCall,
+    ComparisonReport,
+    DigestAnswer,
+    DigestCall,
+    FindingsCall,
+    Progress,
+    ReportCall,
+)
+from registry.server.digests.findings import (
+    Comparison,
+    Digests,
+    Findings,
+    ServerVerdict,
+    judge,
+    merge,
+    verdicts,
+)
+from registry.server.digests.local import LocalDigests
+from registry.server.peers.calls import CallHandlers
+from registry.server.peers.peers import Peers
+from registry.state.digest import MARK
+from registry.storage.keys import AGENT, encode_parts
+from registry.storage.store import Batch, Store
+
+logger = logging.getLogger("registry.server.digests")
+
+#: The time between comparisons in the background: after one that found all servers equal, and after
+#: any other.
+INTERVAL_S, RETRY_S = 3600.0, 600.0
+#: The shortest such time, also from the start of a leadership: a new leader has more urgent work.
+PAUSE_MIN_S = 60.0
+
+#: A server is left out if it does not reach the mark, or reads no further row, within these times.
+LAG_MAX_S, STALL_MAX_S = 15.0, 60.0
+
+#: Time limits of a `DigestCall` and of a `FindingsCall`. `status` waits for the second.
+_DIGEST_S: Final = WAIT_S + 8.0
+_EXCHANGE_S: Final = 1.0
+
+_FINDINGS_KEY: Final = AGENT + encode_parts("digest-findings")
+
+
+@dataclass(slots=True)
+class _Run:
+    """A comparison that is requested or running."""
+
+    id: str = field(default_factory=lambda: secrets.token_hex(8))
+    #: The rows that each unfinished server has read.
+    rows: dict[str, int] = field(default_factory=dict)
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+@dataclass(eq=False, kw_only=True)
+class Comparer:
+    """One server's part in comparisons."""
+
+    consensus: ClusterConsensus
+    peers: Peers
+    store: Store
+    local: LocalDigests
+    #: This server's token for other servers; "" without access control.
+    token: str
+    on_failure: Callable[[Exception], None]
+
+    def __post_init__(self) -> None:
+        raw = self.store.get(_FINDINGS_KEY)
+        self._known = Findings() if raw is None else msgspec.msgpack.decode(raw, type=Findings)
+        self._run: _Run | None = None
+        self._is_requested = asyncio.Event()
+        self._exchanges = SingleFlight()
+
+    def handlers(self) -> CallHandlers:
+        return {
+            ReportCall: self._answer_report,
+            CompareCall: self._answer_compare,
+            DigestCall: self._answer_digest,
+            FindingsCall: self._answer_findings,
+        }
+
+    def verdicts(self) -> list[ServerVerdict]:
+        """The verdict on each server of the configuration, as far as this server knows."""
+        names = {each: self.consensus.name_of(each) for each in self._server_ids()}
+        return verdicts(self._known, names)
+
+    def _server_ids(self) -> list[str]:
+        return [server.id for server in self.consensus.configuration.servers]
+
+    # Requests of operators
+
+    async def _answer_report(self, call: ReportCall) -> ComparisonReport:
+        await self._exchanges.queued(None, self._exchange)
+        return ComparisonReport(self._known.last, self.verdicts())
+
+    async def _answer_compare(self, call: CompareCall) -> ComparisonReport:
+        self._validate_leader()
+        running = None
+        if len(self._server_ids()) > 1 and not (call.id and call.id == self._known.last.id):
+            run = self._run = self._run or _Run()
+            self._is_requested.set()
+            await is_set_within(run.ended, WAIT_S)
+            self._validate_leader()
+            if self._known.last.id != run.id:  # also if it has failed: the next call starts another
+                running = Progress(run.id, min(run.rows.values(), default=0))
+        return ComparisonReport(self._known.last, self.verdicts(), running)
+
+    def _validate_leader(self) -> None:
+        if not self.consensus.is_leader:
+            raise NotLeader(self.consensus.leader_id)
+
+    # The leader's task
+
+    async def lead(self) -> None:
+        """Compare when it is requested or due, until cancelled."""
+        while True:
+            await is_set_within(self._is_requested, self._pause_s())
+            run = self._run = self._run or _Run()
+            try:
+                if len(self._server_ids()) > 1:
+                    await self._compare(run)
+            except Unavailable as error:  # it must not restart the other tasks of the leader
+                logger.info("could not start to compare the servers' states: error=%s", error)
+                await asyncio.sleep(WAIT_S)
+            finally:
+                self._run = None
+                self._is_requested.clear()
+                run.ended.set()
+
+    def _pause_s(self) -> float:
+        is_settled = all(each.status == "equal" for each in self.verdicts())
+        age_s = max(0.0, time.time() - self._known.last.at_ms / 1000)
+        return max(PAUSE_MIN_S, (INTERVAL_S if is_settled else RETRY_S) - age_s)
+
+    async def _compare(self, run: _Run) -> None:
+        await self.consensus.mark(MARK + run.id.encode())
+        index, at_ms = self.local.index_of(run.id), time.time_ns() // 1_000_000
+        servers = self._server_ids()
+        answers = await asyncio.gather(*(self._fetch(each, run) for each in servers))
+        await self._exchange()  # this leader may have missed a comparison
+        comparison = Comparison(max(index, self._known.last.number + 1), run.id, index, at_ms)
+        self._learn(judge(self._known, comparison, dict(zip(servers, answers, strict=True))))
+        await self._exchange()
+
+    async def _fetch(self, server_id: str, run: _Run) -> Digests | str:
+        """Return a server's digests, or why it has given none."""
+        rows, since_s = None, time.monotonic()
+        try:
+            while (answer := await self._ask_digest(server_id, run.id)).tables is None:
+                if answer.rows != rows:
+                    rows, since_s = answer.rows, time.monotonic()
+                    run.rows[server_id] = rows or 0
+                elif rows is None and time.monotonic() - since_s > LAG_MAX_S:
+                    return "is too far behind the leader"
+                elif time.monotonic() - since_s > STALL_MAX_S:
+                    return "is too busy to read its state"
+        except Rejected as error:
+            is_older = "unknown RPC method" in str(error)
+            return "runs a version without digests" if is_older else f"refuses: {error}"
+        except (RegistryError, TimeoutError):
+            return "does not answer"
+        finally:
+            run.rows.pop(server_id, None)
+        return answer.tables
+
+    async def _ask_digest(self, server_id: str, mark_id: str) -> DigestAnswer:
+        if server_id == self.consensus.server_id:
+            return await self.local.answer(mark_id)
+        address, call = self.peers.address_of(server_id), DigestCall(server_id, mark_id)
+        async with asyncio.timeout(_DIGEST_S):
+            return await self.peers.probe(address, call, self.token)
+
+    # Between servers
+
+    async def _answer_digest(self, call: DigestCall) -> DigestAnswer:
+        self._validate_addressee(call.server_id)
+        return await self.local.answer(call.id)
+
+    async def _answer_findings(self, call: FindingsCall) -> Findings:
+        self._validate_addressee(call.server_id)
+        self._learn(call.findings)
+        return self._known
+
+    def _validate_addressee(self, server_id: str) -> None:
+        if server_id != self.consensus.server_id:
+            raise Rejected("another server has its address now")
+
+    async def _exchange(self) -> None:
+        """Exchange findings with each server that answers in time."""
+
+        async def exchange(server_id: str) -> None:
+            address, call = self.peers.address_of(server_id), FindingsCall(server_id, self._known)
+            with suppress(RegistryError, TimeoutError):
+                async with asyncio.timeout(_EXCHANGE_S):
+                    self._learn(await self.peers.ask_at(address, call, self.token))
+
+        others = (each for each in self._server_ids() if each != self.consensus.server_id)
+        await asyncio.gather(*map(exchange, others))
+
+    def _learn(self, findings: Findings) -> None:
+        """Merge findings with the known ones, store them, and log what is new."""
+        before, self._known = self._known, merge(self._known, findings, self._server_ids())
+        if self._known == before:
+            return
+        for server_id, finding in self._known.servers.items():
+            name, former = self.consensus.name_of(server_id), before.servers.get(server_id)
+            if finding.tables and finding != former:
+                logger.error(
+                    'the state of a server differs from %s; see "Servers that differ" in '
+                    "`registry docs operations`: server=%s tables=%s index=%d",
+                    "the majority" if finding.has_majority else "that of another one",
+                    name,
+                    ",".join(finding.tables),
+                    finding.comparison.index,
+                )
+            elif not finding.tables and former is not None and former.tables:
+                logger.info("the state of a server is equal again: server=%s", name)
+        batch = Batch()
+        batch.put(_FINDINGS_KEY, msgspec.msgpack.encode(self._known))
+        try:
+            self.store.write(batch)
+        except StorageError as error:
+            self.on_failure(error)

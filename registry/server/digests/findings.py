@@ -1,0 +1,126 @@
+"""What digests prove about each server, and how servers merge what they know. Pure functions.
+
+Only evidence replaces a finding. A server is *equal* if each of its tables is that of a majority of
+all servers, those that gave no digest included: a minority may share the same fault.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from typing import Final, Literal
+
+import msgspec
+
+from registry.raft.quorum import majority
+
+#: The digest of each table that has rows.
+Digests = Mapping[str, bytes]
+
+#: Reasons why a server was not compared. Each completes a sentence that starts with its name.
+TOO_FEW: Final = "has too few servers to compare with"
+ALONE: Final = "is the only server"
+NOT_YET: Final = "has not taken part in a comparison yet"
+
+
+class Comparison(msgspec.Struct, frozen=True, order=True):
+    """One comparison. A later one is greater."""
+
+    #: Its index, or more if a recovery has cut the log behind an earlier comparison.
+    number: int = 0
+    id: str = ""
+    #: The log index of its mark; 0 if there was no comparison.
+    index: int = 0
+    #: The leader's wall clock at the mark.
+    at_ms: int = 0
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """The last evidence about one server. Without `tables` it was equal."""
+
+    comparison: Comparison
+    #: The tables in which it differed.
+    tables: tuple[str, ...] = ()
+    #: False if it only differed from other servers, so that it may be the one that is right.
+    has_majority: bool = True
+
+
+class Findings(msgspec.Struct, frozen=True):
+    """What a server knows of all comparisons. The keys are the ids of servers."""
+
+    last: Comparison = Comparison()
+    #: Why the last comparison has no evidence about a server.
+    reasons: dict[str, str] = {}
+    servers: dict[str, Finding] = {}
+
+
+class ServerVerdict(msgspec.Struct, frozen=True):
+    """One server in a report. A difference stays until a comparison finds the server equal."""
+
+    id: str
+    name: str
+    status: Literal["equal", "different", "not-compared"]
+    #: Why the last comparison has no evidence about it, or "".
+    reason: str
+    finding: Finding
+
+
+def judge(
+    known: Findings, comparison: Comparison, answers: Mapping[str, Digests | str]
+) -> Findings:
+    """Add a comparison. `answers` has each server, with its digests or why it gave none."""
+    reasons = {server: each for server, each in answers.items() if isinstance(each, str)}
+    digests = {server: each for server, each in answers.items() if not isinstance(each, str)}
+    needed = majority(len(answers))
+    outvoted: dict[str, list[str]] = {server: [] for server in digests}
+    disputed = []
+    for table in sorted({table for each in digests.values() for table in each}):
+        votes = Counter(each.get(table) for each in digests.values())
+        ((usual, count),) = votes.most_common(1)
+        if count >= needed:
+            for server, each in digests.items():
+                if each.get(table) != usual:
+                    outvoted[server].append(table)
+        elif len(votes) > 1:
+            disputed.append(table)
+    found = {server: each for server, each in known.servers.items() if server in answers}
+    for server, tables in outvoted.items():
+        before = found.get(server)
+        if tables:
+            found[server] = Finding(comparison, tuple(sorted(tables + disputed)))
+        elif disputed:
+            was_outvoted = before is not None and bool(before.tables) and before.has_majority
+            if not was_outvoted:  # that is the better evidence
+                found[server] = Finding(comparison, tuple(disputed), has_majority=False)
+        elif len(digests) >= needed:
+            found[server] = Finding(comparison)
+        else:
+            reasons[server] = TOO_FEW
+    return Findings(comparison, reasons, found)
+
+
+def merge(ours: Findings, theirs: Findings, server_ids: Collection[str]) -> Findings:
+    """The later comparison, and the later finding about each of these servers."""
+    later = max(ours, theirs, key=lambda each: each.last)
+    servers = {}
+    for server in server_ids:
+        if found := [each.servers[server] for each in (ours, theirs) if server in each.servers]:
+            servers[server] = max(found, key=lambda each: each.comparison)
+    return Findings(later.last, later.reasons, servers)
+
+
+def verdicts(known: Findings, names: Mapping[str, str]) -> list[ServerVerdict]:
+    """The verdict on each present server, by name. `names` has their names by id."""
+    nothing = Finding(Comparison())
+    if len(names) == 1:
+        return [ServerVerdict(*each, "not-compared", ALONE, nothing) for each in names.items()]
+    found = []
+    for server, name in sorted(names.items(), key=lambda each: each[1]):
+        finding, reason = known.servers.get(server, nothing), known.reasons.get(server, "")
+        if finding.tables:
+            found.append(ServerVerdict(server, name, "different", reason, finding))
+        elif finding is not nothing and finding.comparison == known.last:
+            found.append(ServerVerdict(server, name, "equal", "", finding))
+        else:
+            found.append(ServerVerdict(server, name, "not-compared", reason or NOT_YET, finding))
+    return found

@@ -1,0 +1,91 @@
+"""Computes the digests of this server's state at the last mark."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from registry.errors import StorageError
+from registry.runtime.background import Throttle, in_background
+from registry.runtime.tasks import is_set_within
+from registry.server.digests.calls import WAIT_S, DigestAnswer
+from registry.state.digest import StateDigest
+from registry.state.machine import StateMachine
+from registry.storage.store import Snapshot
+from registry.storage.throttled import ThrottledReader
+
+#: A step is followed by a pause of this many times its length, so a large state takes a fifth of a
+#: core. The limit is for a step that has waited for a thread.
+_PAUSE_FACTOR: Final = 2
+_PAUSE_MAX_S: Final = 1.0
+
+
+@dataclass(slots=True)
+class _Job:
+    id: str
+    index: int
+    snapshot: Snapshot
+    digest: StateDigest = field(default_factory=StateDigest)
+    tables: dict[str, bytes] | None = None
+
+    def advance(self, throttle: Throttle) -> dict[str, bytes] | None:
+        return self.digest.advance(ThrottledReader(self.snapshot, throttle))
+
+
+class LocalDigests:
+    """Works on one mark at a time: a new one ends the work on the one before."""
+
+    def __init__(self, machine: StateMachine, on_failure: Callable[[Exception], None]) -> None:
+        self._machine, self._on_failure = machine, on_failure
+        self._job: _Job | None = None
+        self._has_new_job = asyncio.Event()
+        self._finished = asyncio.Event()  # each job that ends sets it, and makes a new one
+        machine.marks.subscribe(self._begin)
+
+    def _begin(self, mark_id: str) -> None:
+        if self._job is not None and self._has_new_job.is_set():
+            self._job.snapshot.close()  # `run` has not taken it
+        self._job = _Job(mark_id, self._machine.applied_index, self._machine.snapshot())
+        self._has_new_job.set()
+
+    def index_of(self, mark_id: str) -> int:
+        """The log index of the last mark if it has this id, else 0."""
+        return self._job.index if self._job is not None and self._job.id == mark_id else 0
+
+    async def run(self) -> None:
+        """Compute the digests at each mark, until cancelled."""
+        while True:
+            await self._has_new_job.wait()
+            self._has_new_job.clear()
+            job = self._job
+            assert job is not None, "`_begin` has set it"
+            try:
+                await self._compute(job)
+            except StorageError as error:
+                self._on_failure(error)
+            finally:
+                job.snapshot.close()
+
+    async def _compute(self, job: _Job) -> None:
+        while job is self._job:
+            began_s = time.monotonic()
+            job.tables = await in_background(job.advance)
+            if job.tables is not None:
+                self._finished.set()
+                self._finished = asyncio.Event()
+                return
+            await asyncio.sleep(min(_PAUSE_MAX_S, _PAUSE_FACTOR * (time.monotonic() - began_s)))
+
+    async def answer(self, mark_id: str) -> DigestAnswer:
+        """The digests at this mark, or after at most `WAIT_S` the progress."""
+        if self._progress(mark_id).tables is None:
+            await is_set_within(self._finished, WAIT_S)
+        return self._progress(mark_id)
+
+    def _progress(self, mark_id: str) -> DigestAnswer:
+        if self._job is None or self._job.id != mark_id:
+            return DigestAnswer()
+        return DigestAnswer(self._job.digest.rows, self._job.tables)

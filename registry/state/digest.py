@@ -1,0 +1,73 @@
+"""A digest of each table of the state, by which servers compare their copies.
+
+It covers every row of the replicated key range, the applied index and the pieces of a restore too:
+at one index they are equal on all servers. What belongs to one server lies outside that range.
+Servers of different versions compare their digests, so the computation must never change.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import struct
+from collections.abc import Iterable
+from typing import Final
+
+from registry.state.backup.dump import STATE_STOP
+from registry.storage.keys import STATE
+from registry.storage.store import Reader
+
+#: Starts the data of a log entry that is no command, and at which each server computes a digest.
+#: The id of the comparison follows. Version 1.0.0 ignores the data of such an entry.
+MARK: Final = b"digest:"
+
+#: Stands for rows outside any table, so that a report never shows a part of a damaged key.
+NO_TABLE: Final = "(no table)"
+
+#: Far more than any version has. Rows of further tables count as `NO_TABLE`.
+TABLES_MAX: Final = 500
+
+#: One call of `advance` reads about this much. A row counts with the cost of handling it.
+_STEP_BYTES, _ROW_COST_BYTES = 8 << 20, 400
+
+_TABLE = re.compile(re.escape(STATE) + rb"([a-z0-9._-]{1,64})\x00\x00")
+_lengths = struct.Struct(">II").pack
+
+
+class StateDigest:
+    """Computes the digests of a snapshot step by step, in any thread but one at a time."""
+
+    def __init__(self) -> None:
+        #: The number of rows read so far.
+        self.rows = 0
+        self._next_key = STATE
+        self._hashes: dict[str, hashlib._Hash] = {}
+
+    def advance(self, snapshot: Reader) -> dict[str, bytes] | None:
+        """Read some more rows. Returns the SHA-256 of each table with rows, or None if not done."""
+        if self._add(snapshot.scan(self._next_key, STATE_STOP)):
+            return {table: each.digest() for table, each in self._hashes.items()}
+        return None
+
+    def _add(self, rows: Iterable[tuple[bytes, bytes]]) -> bool:
+        size, prefix = 0, b""
+        for key, value in rows:
+            if size >= _STEP_BYTES:
+                self._next_key = key
+                return False
+            if not (prefix and key.startswith(prefix)):
+                prefix, table = self._table_of(key)
+                update = self._hashes.setdefault(table, hashlib.sha256()).update
+            update(_lengths(len(key), len(value)) + key)
+            update(value)
+            size += _ROW_COST_BYTES + len(value)
+            self.rows += 1
+        return True
+
+    def _table_of(self, key: bytes) -> tuple[bytes, str]:
+        """The prefix and the name of a row's table."""
+        if found := _TABLE.match(key):
+            name = found[1].decode()
+            if name in self._hashes or len(self._hashes) < TABLES_MAX:
+                return found[0], name
+        return b"", NO_TABLE

@@ -1,0 +1,81 @@
+"""An operator learns that a server differs, and follows "Servers that differ" in operations.md."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from registry.cli.main import main
+from registry.state.kv import ENTRIES
+from registry.storage.rocks import RocksStore
+from registry.storage.store import Batch
+from registry.testing.agent_cluster import AgentCluster
+from registry.testing.process import wait_until
+
+TOKENS = {"initial_management": "root", "default": "root"}
+CONFIG = {"acl": {"enabled": True, "default_policy": "deny", "tokens": TOKENS}}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_status_reports_a_planted_difference_until_the_data_is_replaced(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    with AgentCluster(tmp_path, clients=1, config=CONFIG) as cluster:
+        (client,), victim = cluster.clients, cluster.followers()[0]
+
+        def run(line: str, token: str = "root") -> tuple[int, str]:
+            status = main([*line.split(), f"-token={token}", f"-http-addr={client.http_address}"])
+            return status, "".join(capfd.readouterr())
+
+        def gauge() -> float:
+            metrics = cluster.leader().client.get("/v1/agent/metrics").json()
+            name = "state.differing_servers"
+            return float(next(g["Value"] for g in metrics["Gauges"] if g["Name"].endswith(name)))
+
+        def are_three_equal() -> bool:
+            status, out = run("operator compare")
+            return status == 0 and "3 of 3 servers equal" in out
+
+        entry = {"Key": "db/password", "Value": "aHVudGVyMg=="}
+        client.client.put("/v1/txn", json_body=[{"KV": {"Verb": "set"} | entry}])
+        wait_until(are_three_equal, "three equal servers", seconds=60)
+        assert run("operator compare", token="anonymous")[0] == 1
+        assert "State: unknown (the token lacks operator:read)" in run("status", "anonymous")[1]
+
+        victim.stop()
+        status, out = run("operator compare")
+        assert (status, f"Not compared: {victim.name} does not answer." in out) == (3, True), out
+        with closing(RocksStore.open(victim.data_dir / "store")) as store:
+            row, batch = store.get(ENTRIES + b"db/password"), Batch()
+            assert row is not None
+            batch.put(ENTRIES + b"db/password", row.replace(b"hunter2", b"hunter3"))
+            store.write(batch)
+            store.sync()
+        victim.start()
+        wait_until(lambda: run("status")[0] == 0, "a healthy cluster", seconds=60)
+        status, out = run("operator compare")
+        finding = f"The state of {victim.name} differs from the majority in the table kv, at index"
+        assert (status, finding in out, gauge()) == (2, True, 1), out
+        former = cluster.leader()
+        assert run("operator raft transfer-leader")[0] == 0
+        wait_until(lambda: cluster.leader_now() not in (None, former), "another leader")
+        status, shown = run("status")
+        assert (status, finding in shown) == (3, True), shown
+        servers = json.loads(run("status -format=json")[1])["Comparison"]["Servers"]
+        assert [each["Name"] for each in servers if each["Tables"] == ["kv"]] == [victim.name]
+        logs = "".join(each.log_path.read_text() for each in cluster.servers)
+        assert f"server={victim.name} tables=kv" in logs
+        assert not any(text in out + shown + logs for text in ("hunter", "db/password"))
+
+        wait_until(lambda: run(f"operator ok-to-stop {victim.name}")[0] == 0, "yes", seconds=60)
+        victim.stop()
+        shutil.rmtree(victim.data_dir)
+        victim.start()
+        wait_until(are_three_equal, "three equal servers", seconds=90)
+        wait_until(lambda: run("status")[0] == 0, "a healthy cluster", seconds=60)
+        assert gauge() == 0
