@@ -1,0 +1,250 @@
+"""The order in which the leader checks a write, by each way that a key can be written.
+
+The tests see only what plugins receive, what clients are told, and what is submitted to the log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from base64 import b64encode
+from collections.abc import AsyncIterator, Sequence
+from threading import Event
+from typing import Any
+
+import pytest
+
+from registry.errors import PermissionDenied
+from registry.hooks import KeyService, KvValidator, KvWrite, WriteRefused, hookimpl
+from registry.plugin_api import Rule
+from registry.raft.shell.driver import RaftDriver
+from registry.state.access.rechecked import OVERTAKEN, Rechecked
+from support.acting_plugin import ActingPlugin
+from support.guarded import ROOT, Guarded, guarded_agent
+from support.waiting import until
+
+TEXT = os.urandom(12).hex()
+VAULT = "config/web/default/vault/"
+
+
+class Witness:
+    """A plugin that notes its calls. It refuses the value "refused", and waits at "slow"."""
+
+    def __init__(self) -> None:
+        self.seen: list[Sequence[KvWrite]] = []
+        self.wrapped = 0
+        self.may_answer = Event()
+
+    def validate(self, writes: Sequence[KvWrite]) -> None:
+        self.seen.append(writes)
+        values = b" ".join(each.value or b"" for each in writes)
+        if b"slow" in values:
+            self.may_answer.wait(30)
+        if b"refused" in values:
+            raise WriteRefused("the witness objects")
+
+    @hookimpl
+    def registry_kv_validators(self) -> list[KvValidator]:
+        return [KvValidator(name="witness", validate=self.validate, on_failure="refuse")]
+
+    @hookimpl
+    def registry_key_services(self) -> list[KeyService]:
+        def wrap(key: bytes, key_file: str) -> bytes:
+            self.wrapped += 1
+            return key[::-1]
+
+        return [KeyService(name="witness", wrap=wrap, unwrap=lambda key, _: key[::-1])]
+
+
+@pytest.fixture
+def witness(monkeypatch: pytest.MonkeyPatch) -> Witness:
+    monkeypatch.setattr("registry.plugins.isolation.VALIDATE_LIMIT_S", 60)
+    return Witness()
+
+
+@pytest.fixture
+def log(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
+    """All entries that are submitted to consensus."""
+    entries: list[bytes] = []
+    submit = RaftDriver.submit
+
+    def noted(driver: RaftDriver, data: bytes, *kind: Any) -> Any:
+        entries.append(data)
+        return submit(driver, data, *kind)
+
+    monkeypatch.setattr(RaftDriver, "submit", noted)
+    return entries
+
+
+@pytest.fixture
+async def agent(witness: Witness, log: list[bytes]) -> AsyncIterator[Guarded]:
+    secrets = {"key_service": "witness", "prefixes": [VAULT]}
+    async with guarded_agent({"witness": witness}, secrets=secrets) as started:
+        yield started
+
+
+def operation(key: str, value: str) -> dict[str, Any]:
+    return {"KV": {"Verb": "set", "Key": key, "Value": b64encode(value.encode()).decode()}}
+
+
+def release(**values: Any) -> dict[str, Any]:
+    return {"Applications": {"web": {"Default": values}}}
+
+
+async def test_no_plugin_sees_a_denied_write(agent: Guarded, witness: Witness) -> None:
+    key, session = VAULT + "a", (await agent.ok("PUT session/create"))["ID"]
+    await agent.ok("PUT kv/config/web/default/b", body="first")
+    first = (await agent.ok("GET kv/config/web/default/b"))[0]["ModifyIndex"]
+    await agent.ok("PUT kv/config/web/default/b", body="second")
+    token = await agent.token(key=":read open/:write")
+    witness.seen.clear()
+    for line, body in (
+        *((f"PUT kv/{key}{form}", TEXT) for form in ("", "?secret", "?cas=0", "?dry-run")),
+        *((f"PUT kv/{key}?{verb}={session}", TEXT) for verb in ("acquire", "release")),
+        *((f"DELETE kv/{key}{form}", None) for form in ("", "?cas=1", "?recurse")),
+        ("PUT txn", [operation("open/a", TEXT), operation(key, TEXT)]),
+        ("PUT txn?dry-run", [operation("open/a", TEXT), operation(key, TEXT)]),
+        ("PUT release/apply", release(b=TEXT)),
+        (f"PUT history-rollback/config/web/default/b?to={first}", None),
+        (f"PUT history-rollback/config/web/default/b?to={first}&dry-run", None),
+    ):
+        answer = await agent.send(line, token, body)
+        assert "Permission denied" in answer.text, line
+    await agent.ok("PUT release/plan", token, release(b=TEXT))
+    assert (witness.seen, witness.wrapped) == ([], 0)
+
+
+async def test_no_secret_reaches_the_log(
+    agent: Guarded, witness: Witness, log: list[bytes]
+) -> None:
+    key, session = VAULT + "a", (await agent.ok("PUT session/create"))["ID"]
+    await agent.ok(f"PUT kv/{key}?cas=0", body=TEXT)
+    first = (await agent.ok(f"GET kv/{key}"))[0]["ModifyIndex"]
+    for line, body in (
+        *((f"PUT kv/{key}{form}", TEXT + form) for form in ("", "?dry-run")),
+        *((f"PUT kv/{key}?{verb}={session}", TEXT + verb) for verb in ("acquire", "release")),
+        ("PUT kv/elsewhere?secret", TEXT),
+        ("PUT kv/elsewhere", TEXT),
+        ("PUT txn", [operation(key, TEXT), operation("elsewhere", TEXT)]),
+        ("PUT txn?dry-run", [operation(key, TEXT)]),
+        (f"PUT history-rollback/{key}?to={first}&dry-run", None),
+        (f"PUT history-rollback/{key}?to={first}", None),
+    ):
+        witness.seen.clear()
+        assert (await agent.send(line, body=body)).is_success, line
+        (writes,) = witness.seen
+        assert all(each.secret and TEXT.encode() in (each.value or b"") for each in writes), line
+    assert (await agent.send(f"GET kv/{key}?raw")).json() == TEXT
+    assert not [entry for entry in log if TEXT.encode() in entry]
+
+
+async def test_the_writes_of_a_plugin_take_the_same_steps(
+    witness: Witness, log: list[bytes]
+) -> None:
+    acting = ActingPlugin(Rule("key", "write", prefix=VAULT))
+    secrets = {"key_service": "witness", "prefixes": [VAULT]}
+    async with guarded_agent({"witness": witness, "acting": acting}, secrets=secrets):
+        api = await acting.api()
+        with pytest.raises(PermissionDenied):
+            await api.kv.put("elsewhere", TEXT.encode())
+        assert await api.kv.put(VAULT + "a", TEXT.encode())
+    assert [(each.key, each.secret) for (each,) in witness.seen] == [(VAULT + "a", True)]
+    assert not [entry for entry in log if TEXT.encode() in entry]
+
+
+@pytest.mark.parametrize("bake", ["20ms", "1h"], ids=["by the leader", "by hand"])
+async def test_validators_see_a_canary_once_and_its_promotion_has_no_values(
+    agent: Guarded, witness: Witness, log: list[bytes], bake: str
+) -> None:
+    await agent.ok("PUT release/apply", body=release(a="first"))
+    service = {"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}
+    await agent.ok("PUT agent/service/register", body=service)
+    await agent.ok("PUT appconfig/web/running", body={"Instance": "web", "Release": 1})
+    witness.seen.clear()
+    canary = {"Count": 1, "Bake": bake, "Grace": "0s", "Timeout": "3h"}
+    await agent.ok("PUT release/apply", body=release(a=TEXT) | {"Canary": canary})
+    await agent.ok("PUT appconfig/web/running", body={"Instance": "web", "Release": 2})
+    if bake == "1h":
+        await agent.ok("PUT release/promote/2")
+
+    async def is_promoted() -> bool:
+        return (await agent.send("GET kv/config/web/default/a?raw")).text == TEXT
+
+    await until(is_promoted)
+    assert [each.value for (each,) in witness.seen] == [TEXT.encode()]
+    (promotion,) = [entry for entry in log if b"canary-promote" in entry]
+    assert TEXT.encode() not in promotion
+
+
+async def test_a_release_with_a_secret_does_not_reach_the_log(
+    agent: Guarded, witness: Witness, log: list[bytes]
+) -> None:
+    given = release(vault={"a": TEXT})
+    assert "secrets.prefixes" in str((await agent.ok("PUT release/plan", body=given))["Errors"])
+    assert (await agent.send("PUT release/apply", body=given)).status_code == 409
+    assert not [entry for entry in log if b"release-apply" in entry]  # its values are compressed
+    assert all(each.secret for writes in witness.seen for each in writes)
+
+
+@pytest.mark.parametrize(("overtaken", "status"), [(2, 200), (3, 409)])
+async def test_an_overtaken_write_is_encrypted_in_each_attempt_and_validated_once(
+    agent: Guarded,
+    witness: Witness,
+    log: list[bytes],
+    monkeypatch: pytest.MonkeyPatch,
+    overtaken: int,
+    status: int,
+) -> None:
+    await agent.register("node", "web")
+    apply, left = Rechecked.apply, [OVERTAKEN] * overtaken
+
+    def overtake(self: Rechecked, tx: Any) -> Any:
+        return left.pop() if left and self.writes == ("service:raced",) else apply(self, tx)
+
+    monkeypatch.setattr(Rechecked, "apply", overtake)
+    service = {"Service": {"Verb": "set", "Node": "node", "Service": {"Service": "raced"}}}
+    answer = await agent.send("PUT txn", body=[operation(VAULT + "a", TEXT), service])
+    assert answer.status_code == status
+    attempts = [entry for entry in log if b"service:raced" in entry]
+    assert (len(attempts), len(witness.seen)) == (3, 1)
+    assert not [entry for entry in attempts if TEXT.encode() in entry]
+    if answer.is_success:
+        assert (await agent.send(f"GET kv/{VAULT}a?raw")).text == TEXT
+
+
+async def test_the_first_check_that_fails_answers(
+    agent: Guarded, witness: Witness, log: list[bytes]
+) -> None:
+    await agent.ok("PUT kv/config/_schemas/app/", body={"type": "integer"})
+    reader = await agent.token(key=":read")
+    for token, value, text in (
+        (reader, "refused", "Permission denied"),
+        (ROOT, "refused", "the validator witness refuses"),
+        (ROOT, "no number", "violates its schema"),
+    ):
+        assert text in (await agent.send("PUT kv/app/port?secret", token, value)).text
+    assert not witness.wrapped
+    await agent.ok("PUT kv/app/port?secret", body=80)  # so the guard has seen the plain value
+    assert (witness.wrapped, sum(b"app/port" in entry for entry in log)) == (1, 1)
+
+
+async def test_a_token_that_ends_while_a_validator_works_writes_nothing(
+    agent: Guarded, witness: Witness
+) -> None:
+    issued = await agent.issue('key_prefix "" { policy = "write" }')
+    async with asyncio.TaskGroup() as group:
+        waiting = group.create_task(agent.send("PUT kv/a", issued.secret, "slow"))
+        await until(lambda: bool(witness.seen))
+        await agent.ok(f"DELETE acl/token/{issued.accessor}")
+        witness.may_answer.set()
+    assert waiting.result().text == "ACL not found"
+
+
+async def test_a_slow_validator_holds_up_no_other_write(agent: Guarded, witness: Witness) -> None:
+    async with asyncio.TaskGroup() as group:
+        waiting = group.create_task(agent.ok("PUT kv/config/web/default/a", body="slow"))
+        await until(lambda: bool(witness.seen))
+        await agent.ok("PUT kv/config/db/default/a", body="quick")
+        await agent.ok("PUT session/create")
+        assert not waiting.done()
+        witness.may_answer.set()
