@@ -1096,11 +1096,11 @@ def registry_change_sinks() -> Iterable[ChangeSink]:
 def registry_kv_validators() -> Iterable[KvValidator]:
     """Return functions that accept or refuse writes of keys.
 
-    Called once at start, on servers. `validate` runs on the server that receives the write, before
-    it is proposed: on the plugin's own event loop if it is async, otherwise in a worker thread. To
-    see every write, the plugin must be on every server. If the hook raises, this plugin's
-    validators are not available. With access control, `validate` runs on the leader instead, and
-    only for writes that the token allows. Since 0.2.
+    Called once at start, on servers. `validate` runs on the leader, for writes that the token
+    allows, before they are proposed: on the plugin's own event loop if it is async, otherwise in a
+    worker thread. It may see a write again that is retried, as after a change of leader. Each
+    server may lead, so the plugin must be on all of them. If the hook raises, this plugin's
+    validators are not available. Since 0.2.
     """
     raise NotImplementedError
 

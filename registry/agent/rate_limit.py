@@ -6,20 +6,16 @@ A server's own tasks, consensus and gossip pass neither of them.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Callable
+from typing import NamedTuple
 
-from registry.agent.protocols import Backend
 from registry.config.values import RequestLimitsConfig
 from registry.errors import LeaderRateLimited, Overloaded, RateLimited
 from registry.server.peers.calls import Call
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.base import Command, Query
 from registry.values.recorder import Recorder
 
 logger = logging.getLogger("registry.server")
-
-T = TypeVar("T")
 
 #: As in Consul, a server admits the requests of this many seconds at once.
 BURST_S = 10
@@ -104,33 +100,3 @@ class RequestLimits:
         if mode == "enforcing":
             needs_leader = operation.is_write or consistency == "consistent"
             raise LeaderRateLimited if is_leader and needs_leader else RateLimited
-
-
-@dataclass(frozen=True, slots=True)
-class LimitedBackend:
-    """Counts and limits the requests of a server's own front ends, which need no RPC.
-
-    `admit` receives each request with its consistency mode, and may raise. The methods return the
-    coroutine of the backend: a second coroutine would slow down each request.
-    """
-
-    backend: Backend
-    admit: Callable[[object, str], None]
-
-    def acting_as(self, token: str) -> Backend:
-        return LimitedBackend(self.backend.acting_as(token), self.admit)
-
-    def write(self, command: Command) -> Coroutine[Any, Any, Any]:
-        self.admit(command, "")
-        return self.backend.write(command)
-
-    def read(self, query: Query, options: ReadOptions) -> Coroutine[Any, Any, ReadResult]:
-        self.admit(query, options.mode)
-        return self.backend.read(query, options)
-
-    def ask(self, call: Call[T]) -> Coroutine[Any, Any, T]:
-        self.admit(call, "")
-        return self.backend.ask(call)
-
-    def statistics(self) -> dict[str, dict[str, str]]:
-        return self.backend.statistics()

@@ -28,7 +28,7 @@ from registry.agent.gossip.server_gossip import ServerGossip
 from registry.agent.local.anti_entropy import node_registration
 from registry.agent.plugin_calls import plugin_call_table
 from registry.agent.protocols import Backend, Datacenters
-from registry.agent.rate_limit import LimitedBackend, RateLimit, RequestLimits
+from registry.agent.rate_limit import RateLimit, RequestLimits
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.views.local import LocalViews
@@ -53,6 +53,7 @@ from registry.rpc.stream import ConnectionLimits, Hello
 from registry.runtime.backoff import OUTAGE
 from registry.runtime.private_files import remove_tree
 from registry.runtime.tasks import task_group
+from registry.server.access.bound import BoundBackend
 from registry.server.access.observer import PermissionsObserver
 from registry.server.acl.settings import AclSettings
 from registry.server.build import build_server
@@ -377,7 +378,7 @@ class ServerRole(AgentRole):
                 raise
             self.server.admit(request, consistency)
 
-        return LimitedBackend(self.server, admit)
+        return BoundBackend(self.server, "", admit)
 
     def configure(self, agent: AgentFacade) -> None:
         super().configure(agent)

@@ -6,7 +6,7 @@ Each step uses only the parts of earlier steps:
     access      how writes, reads and calls are checked, with or without access control
     cluster     joining, leaving, autopilot and the reconciliation of members
     features    what the built-in features add
-    requests    the table of calls, the routers, and the RPC endpoint
+    requests    the steps of a write, the table of calls, the routers, and the RPC endpoint
     leader      the list of tasks that run while this server leads
 """
 
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -26,11 +26,9 @@ from registry.raft.shell.parts import LocalNode
 from registry.rpc.foreign import ForeignProtocol
 from registry.server.access.authorizer import Authorizer, GrantSource
 from registry.server.access.calls import CheckedCalls
-from registry.server.access.guards import WriteGuard
 from registry.server.access.mixed import AclModeCheck
 from registry.server.access.server_tokens import ServerTokens
-from registry.server.access.unchecked import UncheckedCalls, UncheckedWrites
-from registry.server.access.writes import CheckedWrites
+from registry.server.access.unchecked import UncheckedCalls
 from registry.server.acl.secondary import SecondaryAcl, SecondaryReads
 from registry.server.acl.settings import AclSettings
 from registry.server.acl.stored_grants import StoredGrants
@@ -62,7 +60,7 @@ from registry.server.peers.forwarding import Forwarding
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peer_verifier import PeerVerifier
 from registry.server.peers.peers import Peers
-from registry.server.proposals import Executors, Preparations, Proposer, WritePreparation
+from registry.server.proposals import Proposer
 from registry.server.readiness import ReadinessProbe
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.query_cache import QueryCache
@@ -74,7 +72,6 @@ from registry.server.routing import (
     CallRouter,
     LocalCalls,
     LocalReads,
-    LocalWrites,
     ReadRouter,
     WriteRouter,
 )
@@ -86,12 +83,18 @@ from registry.server.rpc_handlers import (
 from registry.server.secrets.keeper import SecretKeeper
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
-from registry.server.validation import Validators
 from registry.server.views.subscriptions import Subscriptions
+from registry.server.writing.authorization import Authorization, admit_without_token, encrypt
+from registry.server.writing.missing import MissingSteps
+from registry.server.writing.retries import retry_step
+from registry.server.writing.steps import Write, WriteStep, WriteSteps, preparation
+from registry.server.writing.validation import Validation
 from registry.state.backup.restore import SwitchState
-from registry.state.base import AgentRequest
+from registry.state.base import AgentRequest, Command
 from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
+from registry.state.kv import KeyCommand
+from registry.state.level import CONFIG_LEVEL, state_level
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.recent import LEADERSHIP
@@ -125,7 +128,8 @@ def build_server(
     state, reads = access.state, access.reads
     reads.failures.subscribe(host.on_failure)
 
-    extensions = extend(_parts(core, access))
+    parts = _parts(core, access)
+    extensions = extend(parts)
     comparer = Comparer(
         consensus=core.driver,
         peers=core.peers,
@@ -142,9 +146,12 @@ def build_server(
         **{kind: partial(answer, state) for kind, answer in (calls or {}).items()},
     }
     sessions = SessionExpiry(core.driver, machine, core.proposer, host.recorder)
-    preparation = _write_preparation(core, extensions, {SessionRenew: sessions.renew})
-    guards = [guard for each in extensions for guard in each.write_guards]
-    write_router = WriteRouter(access.local_writes(preparation, guards), core.forwarding)
+    steps = _write_steps(core, access, parts, extensions, sessions)
+    write_router = WriteRouter(
+        WriteSteps(core.driver, steps, core.proposer.finish),
+        core.forwarding,
+        partial(_sends_as_client, core),
+    )
     read_router = ReadRouter(access.local_reads, core.forwarding, core.driver, core.count_query)
     call_router = CallRouter(access.local_calls(handlers, read_router), core.forwarding)
     rpc = core.network.rpc
@@ -231,6 +238,59 @@ def build_server(
     )
 
 
+def _write_steps(
+    core: _Core,
+    access: _Access,
+    parts: ServerParts,
+    extensions: Sequence[ServerExtension],
+    sessions: SessionExpiry,
+) -> list[WriteStep]:
+    """The steps of a client's write on the leader, in their order. `Proposer.finish` follows.
+
+    No plugin or feature sees a write before it is authorized. Validators hold no guard's lock while
+    they work. All that judges or makes a value comes before the encryption.
+    """
+    restore = partial(prepare_restore, core.machine, validate_level=core.levels.validate)
+    guards = [step for each in extensions for step in each.guards]
+    preparations = [
+        preparation("prepare restore", SwitchState, restore),
+        *(step for each in extensions for step in each.preparations),
+    ]
+    prepared = tuple(kind for step in preparations for kind in step.commands)
+    missing = MissingSteps(core.driver, access.state, core.network.hello.node)
+    validation = Validation(
+        machine=core.machine,
+        validators=lambda: core.plugins.validators,
+        secret_keys=parts.secret_keys,
+        has_secret_prefix=parts.has_secret_prefix,
+        authorize=access.authorize_again,
+    )
+    return [
+        retry_step(SCHEMA.commands),
+        access.first_step,
+        WriteStep("check level", prepared, core.proposer.check_level),
+        *missing.refusing(SCHEMA.needed_steps, [*guards, *preparations]),
+        WriteStep("validate", (KeyCommand,), validation.run),
+        *guards,
+        *preparations,
+        *access.encryption,
+        WriteStep("renew in memory", (SessionRenew,), sessions.renew),
+    ]
+
+
+def _sends_as_client(core: _Core, command: Command) -> bool:
+    """A leader of 1.0 without access control validates no write that a server forwards as such.
+
+    The level of the state passes `CONFIG_LEVEL`, that of 1.0, when no such server is left.
+    """
+    return (
+        bool(core.plugins.validators)
+        and not core.settings.acl
+        and isinstance(command, KeyCommand)
+        and state_level(core.machine.reader) <= CONFIG_LEVEL
+    )
+
+
 class _Core:
     """The parts that all later steps use. It never leaves this module."""
 
@@ -270,7 +330,6 @@ class _Core:
         )
         self.count_query = recorder.counter("rpc.query").add
         self.feed = ChangeFeed(machine, self.proposer.propose, host.plugins.sinks, host.show_record)
-        self.validators = Validators(host.plugins.validators)
         self.plugins = host.plugins
 
     def admit(self, request: object, consistency: str) -> None:
@@ -308,7 +367,6 @@ class _Core:
     def use_plugins(self, plugins: ServerPlugins) -> None:
         self.plugins = plugins
         self.feed.replace(plugins.sinks)
-        self.validators.active = plugins.validators
 
 
 def _consensus(
@@ -354,8 +412,10 @@ class _Access:
     authorizer: Authorizer | None
     reads: Reads
     state: ReplicatedState
-    #: Makes the check of writes, once the features have added their preparations and guards.
-    local_writes: Callable[[WritePreparation, Sequence[WriteGuard]], LocalWrites]
+    #: Decides whether the client may write.
+    first_step: WriteStep
+    authorize_again: Callable[[Write], Awaitable[Write]] | None
+    encryption: Sequence[WriteStep]
     local_reads: LocalReads
     #: Makes the check of calls, once their table is complete.
     local_calls: Callable[[CallHandlers, ReadRouter], LocalCalls]
@@ -365,16 +425,16 @@ class _Access:
 
 
 def _unchecked_access(core: _Core) -> _Access:
-    driver, others = core.driver, core.acl_mode_check
+    others = core.acl_mode_check
     core.members.changes.subscribe(others.member_changed)
     reads, state = _reads(core, None)
     return _Access(
         authorizer=None,
         reads=reads,
         state=state,
-        local_writes=lambda preparation, guards: UncheckedWrites(
-            driver, others, core.validators, preparation.propose, guards
-        ),
+        first_step=WriteStep("admit", (Command,), partial(admit_without_token, others)),
+        authorize_again=None,
+        encryption=(),
         local_reads=reads,
         local_calls=lambda handlers, _: UncheckedCalls(others, handlers),
         secondary=None,
@@ -406,19 +466,14 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
         key_list_policy=acl.key_list_policy,
     )
     reads, state = _reads(core, authorizer)
+    authorization = Authorization(driver, state, authorizer, secondary)
     return _Access(
         authorizer=authorizer,
         reads=reads,
         state=state,
-        local_writes=lambda preparation, guards: CheckedWrites(
-            consensus=driver,
-            state=state,
-            authorizer=authorizer,
-            validators=core.validators,
-            preparation=preparation,
-            guards=guards,
-            primary=secondary,
-        ),
+        first_step=WriteStep("authorize", (Command,), authorization.run),
+        authorize_again=authorization.again,
+        encryption=[WriteStep("encrypt", (KeyCommand,), partial(encrypt, authorizer.secrets))],
         local_reads=(
             SecondaryReads(reads, authorizer, secondary.grants, secondary.primary)
             if secondary
@@ -465,20 +520,9 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
         recorder=core.host.recorder,
         plugins=lambda: core.plugins,
         has_secret_prefix=authorizer.secrets.has_secret_prefix if authorizer else lambda _: False,
+        secret_keys=authorizer.secrets.secret_keys if authorizer else lambda _: (),
         observer=core.host.observer,
         secondary=access.secondary,
-    )
-
-
-def _write_preparation(
-    core: _Core, extensions: Sequence[ServerExtension], executors: Executors
-) -> WritePreparation:
-    more = {kind: prepare for each in extensions for kind, prepare in each.preparations.items()}
-    restore = partial(prepare_restore, core.machine, validate_level=core.levels.validate)
-    preparations: Preparations = {SwitchState: restore, **more}
-    node_name = core.network.hello.node
-    return WritePreparation(
-        core.driver, core.levels, core.proposer, preparations, executors, node_name
     )
 
 

@@ -27,7 +27,7 @@ from registry.hooks import Change, ChangeSink, CursorLost
 from registry.runtime.backoff import Backoff
 from registry.runtime.task_supervisor import TaskSupervisor
 from registry.server.restores import WriteCommand
-from registry.server.validation import public_origin
+from registry.server.writing.validation import public_origin
 from registry.state.catalog.records import CHECKS, NODES, SERVICES
 from registry.state.changes import FOLLOWED, LAST, ChangedRow, ChangeJournal, Cursor, RowPosition
 from registry.state.kv import ENTRIES, KvEntry, SecretValue

@@ -29,6 +29,7 @@ from registry.errors import RegistryError
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import Consensus
 from registry.server.proposals import Proposer
+from registry.server.writing.steps import Proceed, Write
 from registry.state.base import Command, Refused
 from registry.state.kv import RELEASED_MAX, held_keys
 from registry.state.machine import StateMachine
@@ -182,13 +183,15 @@ class SessionExpiry:
         self._time_renewal = recorder.timer(SessionRenew.timer).add
         proposer.subscribe((SessionCreate, SessionRenew, SessionDestroy), self.observe)
 
-    async def renew(self, command: SessionRenew) -> Any:
-        """Renew a session, in memory if that is safe. Returns and raises as its proposal would."""
+    async def renew(self, write: Write, proceed: Proceed) -> Any:
+        """The step that renews a session in memory, if that is safe, with its proposal's result."""
+        command = write.command
+        assert isinstance(command, SessionRenew)
         began_s = time.perf_counter()
         has_lease = self._consensus.try_lease_read()
         session = find_session(self._machine.reader, command.id)
         if not has_lease or (isinstance(session, Session) and session.id in self._expiring):
-            return await self._proposer.propose(command)
+            return await proceed(write)
         self._restart_timer(session)
         self._time_renewal((time.perf_counter() - began_s) * 1000)
         return session

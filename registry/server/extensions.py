@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from registry.plugins.features import FeatureHook
 
 if TYPE_CHECKING:  # features import this module before the agent opens its ports
-    from registry.server.access.guards import WriteGuard
     from registry.server.access.observer import PermissionsObserver
     from registry.server.acl.secondary import SecondaryAcl
     from registry.server.consensus import ClusterConsensus
@@ -18,8 +17,9 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.server.members import Members
     from registry.server.peers.calls import CallHandlers
     from registry.server.peers.peers import Peers
-    from registry.server.proposals import Preparations
     from registry.server.settings import ServerSettings
+    from registry.server.writing.steps import WriteStep
+    from registry.state.base import Command
     from registry.values.recorder import Recorder
 
 
@@ -37,6 +37,8 @@ class ServerParts:
     plugins: Callable[[], ServerPlugins]
     #: Returns whether `secrets.prefixes` makes each value of a key a secret.
     has_secret_prefix: Callable[[bytes], bool]
+    #: Returns the keys whose values a command would store as secrets now.
+    secret_keys: Callable[[Command], Collection[bytes]]
     #: None unless this server records the use of permissions.
     observer: PermissionsObserver | None
     #: None in the primary datacenter, and while access control is off.
@@ -49,10 +51,10 @@ class ServerExtension:
 
     #: A handler runs after the caller's token was checked.
     calls: CallHandlers = field(default_factory=dict)
-    #: For commands with `needs_preparation`. They run on the leader, after the token was checked.
-    preparations: Preparations = field(default_factory=dict)
-    #: They judge the writes of clients after the token was checked, and before the preparations.
-    write_guards: Sequence[WriteGuard] = ()
+    #: Steps that judge the writes of clients, after the token and the validators have passed them.
+    guards: Sequence[WriteStep] = ()
+    #: Steps that complete a command which all guards have passed. Secrets are encrypted after them.
+    preparations: Sequence[WriteStep] = ()
     leader_tasks: Sequence[Task] = ()
 
 

@@ -1,24 +1,23 @@
 """The leader's last steps of a write: stamp the command, encode it, and submit it to consensus.
 
-No token is checked here. Leader tasks use a `Proposer` directly. The writes of clients come through
-`WritePreparation`, once they are authorized.
+No token is checked here. Leader tasks use a `Proposer` directly. The writes of clients reach it
+after all steps (`registry.server.writing.steps`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable
 from functools import cache
 from typing import Any, TypeGuard
 
-from registry.errors import NotLeader, Rejected
 from registry.runtime.shares import CallBudget
 from registry.runtime.tasks import shielded
 from registry.server.consensus import Consensus
 from registry.server.large_nodes import propose_in_groups
 from registry.server.levels import FeatureLevels
+from registry.server.writing.steps import Proceed, Write
 from registry.state.access.rechecked import Rechecked
 from registry.state.acl.tables import acl_index
 from registry.state.base import (
@@ -28,24 +27,17 @@ from registry.state.base import (
     Transaction,
 )
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.kv import KvSet
 from registry.state.level import needed_level
 from registry.state.limits import (
     USUAL_ENTRY_BYTES,
     validate_size_without_values,
 )
 from registry.state.machine import StateMachine, encode_command
-from registry.state.txn import Txn, TxnOutcome
+from registry.state.txn import TxnOutcome
 from registry.values.recorder import Recorder
 
 #: Receives a stamped command at the moment it is submitted, and the future of its result.
 Observer = Callable[[Any, asyncio.Future[Any]], None]
-
-#: The function that returns what to propose in place of each type of command, or a refusal.
-Preparations = Mapping[type[Command], Callable[[Any], Awaitable[Command | Refused]]]
-
-#: The function that executes each type of command which the leader need not always propose.
-Executors = Mapping[type[Command], Callable[[Any], Awaitable[Any]]]
 
 
 class Proposer:
@@ -84,10 +76,20 @@ class Proposer:
             self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)
         return result
 
-    def dry_run(self, command: Command) -> Any:
+    def finish(self, write: Write) -> Awaitable[Any]:
+        """The end of a client's write: propose it, unless it is a dry run."""
+        if write.is_dry_run:
+            return self._dry_run(write.command)
+        return self.propose(write.command, write.checked)
+
+    def check_level(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
+        """The step that raises `ServerTooOld` before the leader prepares a command in vain."""
+        self._levels.validate(needed_level(write.command))
+        return proceed(write)
+
+    async def _dry_run(self, command: Command) -> Any:
         """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
-        if not isinstance(command, KvSet | Txn):
-            return Refused("only plain writes and transactions have a dry run", "bad-request")
+        self._levels.validate(needed_level(command))
         command = command.stamped(time.time_ns() // 1_000_000)
         self._encode(command, None)  # raises what a proposal would
         machine = self._machine
@@ -120,46 +122,3 @@ def _may_change_whole_node(command: Command) -> TypeGuard[Register | Deregister]
     return isinstance(command, Deregister) or (
         isinstance(command, Register) and not command.service
     )
-
-
-@dataclass(frozen=True, slots=True)
-class WritePreparation:
-    """Proposes the authorized writes of clients, some of which need work by the leader first."""
-
-    consensus: Consensus
-    levels: FeatureLevels
-    proposer: Proposer
-    preparations: Preparations
-    executors: Executors
-    node_name: str
-
-    def __post_init__(self) -> None:
-        assert all(kind.needs_preparation for kind in self.preparations), "it would never run"
-        assert not any(kind.is_contested for kind in self.executors), "it needs `Rechecked`"
-
-    def propose(self, command: Command, checked: set[str] | None = None) -> Awaitable[Any]:
-        """Like `Proposer.propose`. A dry run proposes nothing, and ends after any preparation."""
-        is_dry_run = command.origin is not None and command.origin.is_dry_run
-        if is_dry_run or command.needs_preparation:
-            return self._prepare(command, checked, is_dry_run=is_dry_run)
-        if (execute := self.executors.get(type(command))) is not None:
-            return execute(command)
-        return self.proposer.propose(command, checked)
-
-    async def _prepare(
-        self, command: Command, checked: set[str] | None, *, is_dry_run: bool
-    ) -> Any:
-        if not self.consensus.is_leader:
-            raise NotLeader(self.consensus.leader_id)
-        self.levels.validate(needed_level(command))
-        if is_dry_run and not command.needs_preparation:
-            return self.proposer.dry_run(command)
-        if type(command) not in self.preparations:
-            raise Rejected(
-                f"the feature that checks this write is off on the leader, {self.node_name}: "
-                "remove it from plugins.disable there"
-            )
-        prepared = await self.preparations[type(command)](command)
-        if isinstance(prepared, Refused):
-            return prepared
-        return WOULD_SUCCEED if is_dry_run else await self.proposer.propose(prepared, checked)

@@ -1,7 +1,7 @@
 """Decides which server handles a write, a read or a call: this one if it may, else the leader.
 
-`registry.server.access` has the checks on the server that handles the request, and
-`registry.server.peers.forwarding` the way to the leader.
+`registry.server.writing` and `registry.server.access` have the checks on the server that handles
+the request, and `registry.server.peers.forwarding` the way to the leader.
 """
 
 from __future__ import annotations
@@ -23,28 +23,18 @@ from registry.server.peers.calls import (
     QueryCall,
 )
 from registry.server.peers.forwarding import TEMPORARY_REFUSALS, Forwarding
+from registry.server.writing.steps import WriteSteps
 from registry.state.base import (
     Command,
     Query,
     ReadOptions,
     ReadResult,
-    Refused,
 )
 from registry.state.limits import (
     validate_command,
 )
 
 T = TypeVar("T")
-
-
-class LocalWrites(Protocol):
-    """The checks of writes on one server, with or without access control."""
-
-    async def early_refusal(self, command: Command) -> Refused | None:
-        """Check a command on the server that received it, before it goes to the leader."""
-
-    def write(self, command: Command, token: str) -> Awaitable[Any]:
-        """Check a command and propose it, as the leader; raises `NotLeader` on other servers."""
 
 
 class LocalReads(Protocol):
@@ -59,8 +49,10 @@ class LocalCalls(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class WriteRouter:
-    here: LocalWrites
+    here: WriteSteps
     forwarding: Forwarding
+    #: Whether the leader must take a command as if it had received it from a client itself.
+    sends_as_client: Callable[[Command], bool]
 
     async def write(self, command: Command, token: str = "") -> Any:
         """Propose a command on the leader; holds the request while there is no leader (R-67).
@@ -69,8 +61,6 @@ class WriteRouter:
         Otherwise `OutcomeUnknown` is raised. Raises `TooLarge` for a command above the limits.
         """
         validate_command(command)
-        if refused := await self.here.early_refusal(command):
-            return refused
         try:
             return await self.here.write(command, token)
         except (NotLeader, *TEMPORARY_REFUSALS):
@@ -79,7 +69,10 @@ class WriteRouter:
             if not command.repeatable:
                 raise
         return await self.forwarding.to_leader(
-            CommandCall(command=command), lambda: self.here.write(command, token), token=token
+            CommandCall(command=command),
+            lambda: self.here.write(command, token),
+            token=token,
+            hop=0 if self.sends_as_client(command) else 1,
         )
 
 

@@ -1,14 +1,14 @@
 """A server: the replicated state machine behind Raft, as the backend of the agent facade.
 
-A write takes these steps: `routing` brings it to the leader, `access` checks it, `proposals` stamps
-and encodes it, and consensus syncs, commits and applies it. `reading.reads` describes reads.
+A write takes these steps: `routing` brings it to the leader, `writing` checks, stamps and encodes
+it, and consensus syncs, commits and applies it. `reading.reads` describes reads.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.runtime.tasks import task_group
 from registry.server.access.authorizer import Authorizer
@@ -24,9 +24,6 @@ from registry.server.host import ServerPlugins
 from registry.server.members import (
     Members,
 )
-from registry.server.peers.calls import (
-    Call,
-)
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
 from registry.server.proposals import Proposer
@@ -36,16 +33,8 @@ from registry.server.reconcile import Reconciler
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
-from registry.state.base import (
-    Command,
-    Query,
-    ReadOptions,
-    ReadResult,
-)
 from registry.state.machine import StateMachine
 from registry.values.members import Member
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False, kw_only=True)
@@ -84,6 +73,12 @@ class Server:
     #: All that runs as long as the server does.
     tasks: Sequence[Callable[[], Coroutine[Any, Any, object]]]
 
+    def __post_init__(self) -> None:
+        # The routers' own methods, so that a request passes no code of this class.
+        self.write = self.write_router.write
+        self.read = self.read_router.read
+        self.ask = self.call_router.ask
+
     async def run(self) -> None:
         """Serve until cancelled. Raises `StorageError` if the store fails; the process must end."""
         async with task_group() as group:
@@ -96,17 +91,6 @@ class Server:
 
     def acting_as(self, token: str) -> BoundBackend:
         return BoundBackend(self, token)
-
-    def write(self, command: Command, token: str = "") -> Coroutine[Any, Any, Any]:
-        return self.write_router.write(command, token)
-
-    def read(
-        self, query: Query, options: ReadOptions, token: str = ""
-    ) -> Coroutine[Any, Any, ReadResult]:
-        return self.read_router.read(query, options, token)
-
-    def ask(self, call: Call[T], token: str = "") -> Coroutine[Any, Any, T]:
-        return self.call_router.ask(call, token)
 
     @property
     def has_others(self) -> bool:

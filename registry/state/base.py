@@ -212,9 +212,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     #: Whether `registry.state.limits` applies. False for a command that only names what is stored,
     #: which may have any size in a snapshot of 0.x.
     has_size_limits: ClassVar[bool] = True
-    #: Whether the leader must check or complete the command before it proposes it
-    #: (`registry.server.proposals.WritePreparation`). A leader that cannot do so refuses it.
-    needs_preparation: ClassVar[bool] = False
+    #: Whether a client may ask for a dry run (`WriteOrigin.is_dry_run`).
+    has_dry_run: ClassVar[bool] = False
 
     #: The leader's wall clock when it proposed the command, in ms since 1970; 0 = not stamped yet.
     now_ms: TimeMs = 0
@@ -250,6 +249,19 @@ class AgentRequest(Command, frozen=True, kw_only=True):
     """
 
     node: str
+
+
+class NeededStep(NamedTuple):
+    """A step of a feature that the leader must run (`registry.server.writing.steps`).
+
+    The feature's state declares it, so a leader on which the feature is off refuses these writes.
+    """
+
+    name: str  # of the step
+    feature: str
+    commands: tuple[type[Command], ...]
+    #: Whether one such command needs the step in this state. It runs on the event loop.
+    applies: Callable[[Command, Reader], bool] = lambda command, reader: True
 
 
 class Refused(msgspec.Struct, frozen=True, tag=True):

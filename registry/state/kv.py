@@ -23,9 +23,9 @@ client waits until its timeout. `kv-trees` prevents this.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Final
+from typing import ClassVar, Final
 
 import msgspec
 
@@ -487,7 +487,30 @@ def is_lock_delayed(reader: Reader, key: bytes, now_ms: int) -> bool:
 # Commands
 
 
-class KvSet(Command, tag="kv-set", frozen=True, kw_only=True):
+class KeyWrite(msgspec.Struct, frozen=True, gc=False):
+    """One write of a key, with the verb that it has in a transaction."""
+
+    verb: str
+    key: bytes  # for "delete-tree", the prefix
+    value: KvValue | None = None  # None deletes
+    flags: int = 0
+    session: str = ""  # of "lock" and "unlock"
+
+
+class KeyCommand(Command, frozen=True, kw_only=True):
+    """A command by which clients write keys. Validators and guards judge its `key_writes`."""
+
+    #: Whether `key_writes` reads the state. It may then take long, and must run in a thread.
+    keys_depend_on_state: ClassVar[bool] = False
+    #: False if validators have seen these keys with an earlier command.
+    is_validated: ClassVar[bool] = True
+
+    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+        """The writes in their order, as if all conditions held."""
+        raise NotImplementedError
+
+
+class KvSet(KeyCommand, tag="kv-set", frozen=True, kw_only=True):
     """Write a value. Returns True."""
 
     key: bytes
@@ -495,14 +518,18 @@ class KvSet(Command, tag="kv-set", frozen=True, kw_only=True):
     flags: Unsigned = 0
 
     rpc_name, timer = "KVS.Apply", "kvs.apply"
+    has_dry_run = True
     authorize = needs("key", "write", "key")
+
+    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+        return (KeyWrite("set", self.key, self.value, self.flags),)
 
     def apply(self, tx: Transaction) -> bool | Refused:
         entry = set_key(tx, self.key, self.value, self.flags)
         return entry if type(entry) is Refused else True
 
 
-class KvCas(Command, tag="kv-cas", frozen=True, kw_only=True):
+class KvCas(KeyCommand, tag="kv-cas", frozen=True, kw_only=True):
     """Write if the modify index is `index`; 0 requires that the key does not exist.
 
     Returns whether the value was written.
@@ -516,12 +543,15 @@ class KvCas(Command, tag="kv-cas", frozen=True, kw_only=True):
     rpc_name, timer = "KVS.Apply", "kvs.apply"
     authorize = needs("key", "write", "key")
 
+    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+        return (KeyWrite("cas", self.key, self.value, self.flags),)
+
     def apply(self, tx: Transaction) -> bool | Refused:
         entry = cas_key(tx, self.key, self.value, self.flags, self.index)
         return entry if isinstance(entry, Refused) else entry is not None
 
 
-class KvDelete(Command, tag="kv-delete", frozen=True, kw_only=True):
+class KvDelete(KeyCommand, tag="kv-delete", frozen=True, kw_only=True):
     """Delete one key. Returns True, also if it does not exist."""
 
     key: bytes
@@ -530,12 +560,15 @@ class KvDelete(Command, tag="kv-delete", frozen=True, kw_only=True):
     has_size_limits = False
     authorize = needs("key", "write", "key")
 
+    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+        return (KeyWrite("delete", self.key),)
+
     def apply(self, tx: Transaction) -> bool:
         delete_key(tx, self.key)
         return True
 
 
-class KvDeleteCas(Command, tag="kv-delete-cas", frozen=True, kw_only=True):
+class KvDeleteCas(KeyCommand, tag="kv-delete-cas", frozen=True, kw_only=True):
     """Delete one key if its modify index is `index`. Returns False if the index differs."""
 
     key: bytes
@@ -545,11 +578,14 @@ class KvDeleteCas(Command, tag="kv-delete-cas", frozen=True, kw_only=True):
     has_size_limits = False
     authorize = needs("key", "write", "key")
 
+    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+        return (KeyWrite("delete-cas", self.key),)
+
     def apply(self, tx: Transaction) -> bool:
         return delete_key_cas(tx, self.key, self.index)
 
 
-class KvDeleteTree(Command, tag="kv-delete-tree", frozen=True, kw_only=True):
+class KvDeleteTree(KeyCommand, tag="kv-delete-tree", frozen=True, kw_only=True):
     """Delete all keys that start with `prefix`. Returns True."""
 
     prefix: bytes = b""
@@ -557,6 +593,9 @@ class KvDeleteTree(Command, tag="kv-delete-tree", frozen=True, kw_only=True):
     rpc_name, timer = "KVS.Apply", "kvs.apply"
     has_size_limits = False
     authorize = needs("key", "write-tree", "prefix")
+
+    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+        return (KeyWrite("delete-tree", self.prefix),)
 
     def apply(self, tx: Transaction) -> bool:
         delete_tree(tx, self.prefix)

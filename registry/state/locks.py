@@ -7,7 +7,7 @@ causes no delay.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import groupby, islice
 from typing import Final
 
@@ -20,8 +20,8 @@ from registry.state.access import (
     needs,
     unfiltered,
 )
-from registry.state.base import Command, Query, Refused, Transaction
-from registry.state.kv import KvEntry, KvValue, SecretValue
+from registry.state.base import Query, Refused, Transaction
+from registry.state.kv import KeyCommand, KeyWrite, KvEntry, KvValue, SecretValue
 from registry.state.sessions import find_session
 from registry.state.topics import Topic
 from registry.storage.store import Reader
@@ -74,7 +74,7 @@ def _kept(existing: KvEntry | None, value: KvValue) -> KvValue:
     return value
 
 
-class KvLock(Command, tag="kv-lock", frozen=True, kw_only=True):
+class KvLock(KeyCommand, tag="kv-lock", frozen=True, kw_only=True):
     """Acquire a lock.
 
     Returns whether the session now holds it. `Refused` if there is no such session.
@@ -88,6 +88,9 @@ class KvLock(Command, tag="kv-lock", frozen=True, kw_only=True):
     rpc_name, timer = "KVS.Apply", "kvs.apply"
     authorize = needs("key", "write", "key")
 
+    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+        return (KeyWrite("lock", self.key, self.value, self.flags, self.session),)
+
     def apply(self, tx: Transaction) -> bool | Refused:
         kv.entry_to_change(tx, self.key)  # may start the lock delay
         if kv.is_lock_delayed(tx, self.key, tx.now_ms):
@@ -96,7 +99,7 @@ class KvLock(Command, tag="kv-lock", frozen=True, kw_only=True):
         return entry if isinstance(entry, Refused) else entry is not None
 
 
-class KvUnlock(Command, tag="kv-unlock", frozen=True, kw_only=True):
+class KvUnlock(KeyCommand, tag="kv-unlock", frozen=True, kw_only=True):
     """Release a lock. Returns whether the session held it."""
 
     key: bytes
@@ -107,6 +110,9 @@ class KvUnlock(Command, tag="kv-unlock", frozen=True, kw_only=True):
     rpc_name, timer = "KVS.Apply", "kvs.apply"
     has_size_limits = False
     authorize = needs("key", "write", "key")
+
+    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+        return (KeyWrite("unlock", self.key, self.value, self.flags, self.session),)
 
     def apply(self, tx: Transaction) -> bool | Refused:
         entry = unlock_key(tx, self.key, self.value, self.flags, self.session)

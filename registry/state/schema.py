@@ -5,7 +5,8 @@ features add theirs through their `state_hook`, before any state is opened. That
 disabled features, so all servers of one version have the same schema.
 
 The parts of a module are found by their types, so their names do not matter: subclasses of
-`Command` and `Query`, and values of `Table`, `PlainRows`, `Listener` and `ConsulRecords`.
+`Command` and `Query`, and values of `Table`, `PlainRows`, `Listener`, `NeededStep` and
+`ConsulRecords`.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Any, TypeVar, Union
 import msgspec
 
 from registry.state.access.rechecked import Rechecked
-from registry.state.base import Command, Listener, Query, Transaction
+from registry.state.base import Command, Listener, NeededStep, Query, Transaction
 
 T = TypeVar("T")
 
@@ -34,6 +35,7 @@ class Schema:
         self.listeners: tuple[Callable[[Transaction], None], ...] = ()
         #: What each encoded slow command, and no other, has after its first byte.
         self.slow_prefixes: tuple[bytes, ...] = ()
+        self.needed_steps: tuple[NeededStep, ...] = ()
         self.add(*modules)
 
     def add(self, *modules: ModuleType) -> None:
@@ -49,6 +51,7 @@ class Schema:
             msgspec.msgpack.encode({"type": _tag(kind)})[1:] for kind in commands if kind.is_slow
         )
         self.listeners = tuple(each.run for each in declared_in(self.modules, Listener))
+        self.needed_steps = tuple(declared_in(self.modules, NeededStep))
         for decoder in ("command_decoder", "query_decoder"):
             vars(self).pop(decoder, None)
 

@@ -33,7 +33,7 @@ from registry.state.catalog.records import (
     get_node_by_id,
     get_service,
 )
-from registry.state.kv import KvEntry, KvValue, SecretValue
+from registry.state.kv import KeyCommand, KeyWrite, KvEntry, KvValue, SecretValue
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
 from registry.values import limits
@@ -208,15 +208,24 @@ def _may_read(permissions: Permissions, row: Result, *, writes_catalog: bool) ->
     )
 
 
-class Txn(Command, tag="txn", frozen=True, kw_only=True):
+class Txn(KeyCommand, tag="txn", frozen=True, kw_only=True):
     """Run all operations or, if one fails, undo them. Returns a `TxnOutcome`."""
 
     operations: Annotated[tuple[TxnOperation, ...], Bound(max_length=OPERATIONS_MAX)]
 
-    is_contested = True
+    is_contested = has_dry_run = True
     rpc_name, timer = "Txn.Apply", "txn.apply"
     authorize = _authorize_each
     visible = _visible_results
+
+    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+        return [
+            KeyWrite(op.verb, op.key, op.value, op.flags, op.session)
+            if op.verb in VALUE_VERBS
+            else KeyWrite(op.verb, op.key)
+            for op in self.operations
+            if isinstance(op, KvOperation) and op.verb in _KV_WRITES
+        ]
 
     def apply(self, tx: Transaction) -> TxnOutcome:
         if kv.is_release_due(tx):  # an ended session must hold no lock on these keys

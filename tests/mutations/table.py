@@ -8,6 +8,7 @@ from mutations.release_rules import RELEASE_RULES
 from mutations.restore_rules import RESTORE_RULES
 from mutations.state_rules import STATE_RULES
 from mutations.view_rules import VIEW_RULES
+from mutations.write_rules import WRITE_RULES
 
 RULES = (
     RAFT_RULES
@@ -18,4 +19,5 @@ RULES = (
     | STATE_RULES
     | VIEW_RULES
     | RELEASE_RULES
+    | WRITE_RULES
 )

@@ -28,6 +28,7 @@ from registry.features.acl.bindings import (
 from registry.features.acl.calls import LoginCall, OidcAuthUrlCall, OidcCallbackCall
 from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import (
+    PREPARATION,
     CompleteLogin,
     DeleteAuthMethod,
     ListBindingRules,
@@ -40,7 +41,7 @@ from registry.hooks import LoginClaims, LoginRefused, LoginType
 from registry.plugins.browser_login import BrowserLoginType, LoginCallback, LoginStart
 from registry.runtime.background import in_background
 from registry.server.host import ReplicatedState, ServerPlugins
-from registry.server.proposals import Preparations
+from registry.server.writing.steps import WriteStep, preparation
 from registry.state.base import Command, ReadOptions, Refused
 from registry.values.acl import Token
 from registry.values.durations import SECOND
@@ -150,13 +151,13 @@ class Logins:
         finally:
             self._verifying -= Counter([method.name])  # also removes a count of zero
 
-    def preparations(self) -> Preparations:
+    def preparations(self) -> list[WriteStep]:
         """These raise `Rejected` for an invalid command."""
-        return {
-            SetAuthMethod: self._prepare_method,
-            SetBindingRule: self._prepare_rule,
-            DeleteAuthMethod: self._prepare_deletion,
-        }
+        return [
+            preparation(PREPARATION.name, SetAuthMethod, self._prepare_method),
+            preparation(PREPARATION.name, SetBindingRule, self._prepare_rule),
+            preparation(PREPARATION.name, DeleteAuthMethod, self._prepare_deletion),
+        ]
 
     async def _prepare_method(self, command: SetAuthMethod) -> Command:
         await self._state.admit(ReadOptions())  # a new leader may lack recent methods

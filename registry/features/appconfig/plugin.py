@@ -40,6 +40,7 @@ def registry_state() -> list[ModuleType]:
     from registry.features.appconfig.canaries import commands, evidence
     from registry.features.appconfig.canaries import queries as canary_queries
     from registry.features.appconfig.canaries import storage as canary_storage
+    from registry.features.appconfig.layers import needs
     from registry.features.appconfig.layers import state as layers
     from registry.features.appconfig.releases import applications, applying, plans, purging, running
     from registry.features.appconfig.releases import queries as release_queries
@@ -47,7 +48,7 @@ def registry_state() -> list[ModuleType]:
     from registry.features.appconfig.versions import queries, recording, restoring, storage
 
     return [
-        layers,
+        *(layers, needs),
         *(storage, recording, restoring, queries),
         *(release_storage, applying, purging, release_queries, plans, running),
         *(canary_storage, evidence, commands, canary_queries),
@@ -62,11 +63,11 @@ def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.appconfig.releases import checking as releases
     from registry.features.appconfig.versions.leader import tidy
 
-    guard = LayerGuard(server.state, server.consensus)
+    guard = LayerGuard(server.state, server.consensus, server.secret_keys).step()
     judge = CanaryJudge(server.state, guard, server.recorder)
     return ServerExtension(
-        write_guards=[guard],
-        preparations=releases.preparations(server),
+        guards=[guard],
+        preparations=[releases.step(server)],
         leader_tasks=[judge.run, partial(tidy, server.state)],
     )
 

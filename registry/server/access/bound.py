@@ -1,8 +1,8 @@
-"""A backend that sends one token with all of its requests."""
+"""A backend that sends one token with all of its requests, and may limit their rate."""
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, TypeVar
 
 from registry.server.peers.calls import Call
@@ -23,24 +23,33 @@ class TokenBackend(Protocol):
 class BoundBackend:
     """Implements `registry.agent.protocols.Backend` for one token.
 
-    The methods return the coroutine of the backend: a second coroutine would slow down each read.
+    `admit` receives each request with its consistency mode, and may raise. The methods return the
+    coroutine of the backend: a second coroutine would slow down each read.
     """
 
-    __slots__ = ("_backend", "_token")
+    __slots__ = ("_admit", "_backend", "_token")
 
-    def __init__(self, backend: TokenBackend, token: str) -> None:
-        self._backend, self._token = backend, token
+    def __init__(
+        self, backend: TokenBackend, token: str, admit: Callable[[object, str], None] | None = None
+    ) -> None:
+        self._backend, self._token, self._admit = backend, token, admit
 
     def acting_as(self, token: str) -> BoundBackend:
-        return BoundBackend(self._backend, token)
+        return BoundBackend(self._backend, token, self._admit)
 
     def write(self, command: Command) -> Coroutine[Any, Any, Any]:
+        if self._admit is not None:
+            self._admit(command, "")
         return self._backend.write(command, self._token)
 
     def read(self, query: Query, options: ReadOptions) -> Coroutine[Any, Any, ReadResult]:
+        if self._admit is not None:
+            self._admit(query, options.mode)
         return self._backend.read(query, options, self._token)
 
     def ask(self, call: Call[T]) -> Coroutine[Any, Any, T]:
+        if self._admit is not None:
+            self._admit(call, "")
         return self._backend.ask(call, self._token)
 
     def statistics(self) -> dict[str, dict[str, str]]:

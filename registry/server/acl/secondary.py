@@ -39,7 +39,7 @@ _RELAYED_MAX: Final = 1024
 class SecondaryAcl:
     """Connects one server with the primary datacenter.
 
-    Implements `GrantSource` and `Primary` of `registry.server.access`.
+    Implements `access.authorizer.GrantSource` and `writing.authorization.Primary`.
     """
 
     def __init__(

@@ -122,17 +122,19 @@ class Forwarding:
         *,
         token: str = "",
         hold_s: float | None = None,
+        hop: int = 1,
     ) -> T:
         """Run `answer` if this server leads, else send `call` with `token` to the leader.
 
-        `hold_s` is the time without a leader if it differs from the default.
+        `hold_s` is the time without a leader if it differs from the default. With `hop` 0, a server
+        that has lost its leadership passes the call on, to a leader of a later term.
 
         Raises `NoLeader` if there was no leader for the hold time, or the last `TEMPORARY_REFUSALS`
         error if there was one. Raises `OutcomeUnknown` if an answer was lost and the call is not
         `repeatable`. Raises `NotServing` at once if this server must not answer. Other errors of
         the leader pass through.
         """
-        forwarded = msgspec.structs.replace(call, hop=1)
+        forwarded = msgspec.structs.replace(call, hop=hop)
         limit_s = self.hold_timeout_s + call.takes_s
         hold: Hold | None = None  # created at the first wait
         refusal: Unavailable | None = None

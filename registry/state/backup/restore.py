@@ -187,7 +187,6 @@ class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
     highest_index: Unsigned = 0
 
     is_slow = True
-    needs_preparation = True
     is_rate_limited = False
     authorize = needs("acl", "write")
 

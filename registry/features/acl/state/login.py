@@ -44,7 +44,7 @@ from registry.state.acl.tables import (
     save_token,
     with_current_links,
 )
-from registry.state.base import Listing, Refused, Transaction, max_index
+from registry.state.base import Listing, NeededStep, Refused, Transaction, max_index
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
@@ -114,8 +114,6 @@ def _mark_rule_changed(tx: Transaction, rule: BindingRule) -> None:
 class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True):
     """Create or replace an auth method."""
 
-    needs_preparation = True
-
     method: AclAuthMethod
 
     def outcome(self, reader: Reader) -> AclAuthMethod | Refused:
@@ -158,8 +156,6 @@ def _method_error(method: AclAuthMethod) -> str | None:
 class DeleteAuthMethod(AclCommand, tag="acl-method-delete", frozen=True, kw_only=True):
     """Delete an auth method with its rules and tokens, if it exists."""
 
-    needs_preparation = True
-
     name: str
     #: Set by the leader of a secondary datacenter. Its global tokens belong to the primary one.
     only_local: bool = False
@@ -199,8 +195,6 @@ def _remove_group(tx: Transaction, name: str, only_local: bool) -> bool:
 
 class SetBindingRule(AclCommand, tag="acl-binding-set", frozen=True, kw_only=True):
     """Replace a binding rule, or create one if it has no id."""
-
-    needs_preparation = True
 
     rule: BindingRule
     new_id: str = ""
@@ -366,3 +360,9 @@ class ListBindingRules(AclQuery, Listing, tag="acl-bindings", frozen=True, kw_on
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (_topic("rules", self.auth_method),)
+
+
+#: The steps of `Logins.preparations`.
+PREPARATION: Final = NeededStep(
+    "prepare logins", "acl", (SetAuthMethod, SetBindingRule, DeleteAuthMethod)
+)

@@ -14,8 +14,6 @@ from registry.features.appconfig.canaries.storage import (
     put_canary,
     running_canary,
 )
-from registry.features.appconfig.layers.guard import KeysCommand
-from registry.features.appconfig.layers.keys import Changes
 from registry.features.appconfig.layers.layout import ROOT, folder_of
 from registry.features.appconfig.releases.applying import MESSAGE_CHARACTERS_MAX, publish
 from registry.features.appconfig.releases.drafts import Draft, draft_of
@@ -28,6 +26,7 @@ from registry.features.appconfig.releases.storage import (
 )
 from registry.state.access import servers_only, validate_stored
 from registry.state.base import Command, Refused, Transaction
+from registry.state.kv import KeyCommand, KeyWrite
 from registry.state.level import CONFIG_LEVEL
 from registry.storage.store import Reader
 from registry.values.bounds import Bound, TimeMs, Unsigned
@@ -56,7 +55,7 @@ def _to_end(reader: Reader, number: int, phase_index: int) -> Canary | Refused:
     return Refused(f"release {number} is no running canary: it was {release.state}", "conflict")
 
 
-class PromoteCanary(KeysCommand, tag="canary-promote", frozen=True, kw_only=True):
+class PromoteCanary(KeyCommand, tag="canary-promote", frozen=True, kw_only=True):
     """Write the keys of a running canary, so that all readers get it. Returns its release."""
 
     number: Unsigned
@@ -66,7 +65,8 @@ class PromoteCanary(KeysCommand, tag="canary-promote", frozen=True, kw_only=True
 
     level = CONFIG_LEVEL
     takes_s = 60.0
-    is_slow = True
+    is_slow = keys_depend_on_state = True
+    is_validated = False  # as a release, when the canary began
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         _validate_writer(permissions, reader, self.number)
@@ -78,9 +78,9 @@ class PromoteCanary(KeysCommand, tag="canary-promote", frozen=True, kw_only=True
         draft = draft_of(reader, trees, allows_deletes=True)  # its start has checked them
         return draft if isinstance(draft, Refused) else draft.refusal("") or draft
 
-    def changes(self, reader: Reader) -> Changes:
+    def key_writes(self, reader: Reader) -> list[KeyWrite]:
         draft = self._draft(reader)
-        return Changes() if isinstance(draft, Refused) else draft.changes
+        return [] if isinstance(draft, Refused) else draft.key_writes()
 
     def apply(self, tx: Transaction) -> Release | Refused:
         if isinstance(draft := self._draft(tx), Refused):

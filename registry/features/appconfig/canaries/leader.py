@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from functools import partial
 from typing import Final
 
 from registry.errors import NotLeader, RegistryError, StorageError
@@ -17,8 +16,8 @@ from registry.features.appconfig.canaries.judging import Canary, Verdict, verdic
 from registry.features.appconfig.canaries.storage import TOPIC, running_canary, running_scopes
 from registry.features.appconfig.releases.storage import get_release
 from registry.runtime.tasks import is_set_within
-from registry.server.access.guards import GuardedWrite, WriteGuard
 from registry.server.host import ReplicatedState
+from registry.server.writing.steps import Write, WriteStep
 from registry.state.backup.restore import last_indexes
 from registry.state.base import Refused
 from registry.values.recorder import Recorder
@@ -84,7 +83,7 @@ class Stopwatch:
 class CanaryJudge:
     """A server has one. `run` is its leader task."""
 
-    def __init__(self, state: ReplicatedState, guard: WriteGuard, recorder: Recorder) -> None:
+    def __init__(self, state: ReplicatedState, guard: WriteStep, recorder: Recorder) -> None:
         self._state, self._guard, self._recorder = state, guard, recorder
 
     async def run(self) -> None:
@@ -128,8 +127,8 @@ class CanaryJudge:
             promote = PromoteCanary(
                 number=number, reason=reason, phase_index=phase_index, origin=canary.origin
             )
-            propose = partial(self._state.propose, promote)
-            if not isinstance(await self._guard.propose(GuardedWrite(promote), propose), Refused):
+            result = await self._guard.run(Write(promote), lambda _: self._state.propose(promote))
+            if not isinstance(result, Refused):
                 return
             reason = _BROKEN  # if the canary has changed instead, the abort is refused too
         abort = AbortCanary(number=number, reason=reason, phase_index=phase_index)

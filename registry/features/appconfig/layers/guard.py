@@ -10,7 +10,7 @@ A conditional write is judged as if it succeeded: its condition may hold by the 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Container, Iterator
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from msgspec.structs import replace
@@ -28,128 +28,121 @@ from registry.features.appconfig.layers.layout import (
     layer_of,
     schema_key,
 )
+from registry.features.appconfig.layers.needs import GUARD
 from registry.features.appconfig.layers.prefix_schemas import (
     PrefixSchemas,
     affects_schemas,
     schema_refusal,
 )
 from registry.features.appconfig.releases.storage import current_release
-from registry.server.access.guards import GuardedWrite, Propose
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
 from registry.server.reading.long_reads import read_on_snapshot
+from registry.server.writing.steps import Proceed, Write, WriteStep
+from registry.state.access.rechecked import OVERTAKEN
 from registry.state.base import Command, ReadOptions, Refused
-from registry.state.kv import KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvSet, plain_value
-from registry.state.locks import KvLock, KvUnlock
+from registry.state.kv import (
+    KeyCommand,
+    KeyWrite,
+    plain_value,
+)
 from registry.state.sessions import find_session
-from registry.state.txn import VALUE_VERBS, KvOperation, Txn, is_write
 from registry.storage.store import Reader
 from registry.storage.throttled import ThrottledReader
 from registry.values.quote import quote
 from registry.values.session import DELETE, Session
 
 
-class KeysCommand(Command, frozen=True, kw_only=True):
-    """A command of this feature that writes keys. The guard judges it like any other write."""
-
-    def changes(self, reader: Reader) -> Changes:
-        """What `apply` would do to the keys of this state. It runs in a thread."""
-        raise NotImplementedError
-
-
 class LayerGuard:
-    """Implements `registry.server.access.guards.WriteGuard`. A server has one."""
+    """A server has one."""
 
-    def __init__(self, state: ReplicatedState, consensus: ClusterConsensus) -> None:
-        self._state, self._consensus = state, consensus
+    def __init__(
+        self,
+        state: ReplicatedState,
+        consensus: ClusterConsensus,
+        secret_keys: Callable[[Command], Iterable[bytes]],
+    ) -> None:
+        self._state, self._consensus, self._secret_keys = state, consensus, secret_keys
         self._schemas = PrefixSchemas(state.machine)
         self._turn = asyncio.Lock()
         #: Whether a write that has ended its turn may still be applied, as after a cancellation.
         self._is_unsettled = False
 
-    def covers(self, command: Command) -> bool:
-        if type(command) is KvSet:  # the most frequent command
-            return command.key.startswith(ROOT) or self._schemas.covers(command.key)
-        return isinstance(command, KeysCommand) or any(
-            each.key.startswith(ROOT) or ROOT.startswith(each.key) or self._schemas.covers(each.key)
-            for each in _operations(command)
-        )
+    def step(self) -> WriteStep:
+        return WriteStep(GUARD.name, GUARD.commands, self.run)
 
-    async def propose(self, write: GuardedWrite, propose: Propose) -> Any:
-        if not self._consensus.is_leader:
-            raise NotLeader(self._consensus.leader_id)
-        changes = _changes(write.command)
-        if not (
-            isinstance(write.command, KeysCommand)
-            or affects_layers(changes)
-            or affects_schemas(changes)
-        ):
-            if self._schemas.concern(changes) and (refused := await self._refusal(write)):
-                return refused
-            return await propose()
+    def run(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
+        command = write.command
+        assert isinstance(command, KeyCommand)
+        if command.keys_depend_on_state:
+            return self.judge(write, proceed)
+        for each in command.key_writes(self._state.machine.reader):
+            key = each.key
+            if key.startswith(ROOT) or ROOT.startswith(key) or self._schemas.covers(key):
+                return self.judge(write, proceed)
+        return proceed(write)
+
+    async def judge(self, write: Write, proceed: Proceed) -> Any:
+        """Return a `Refused`, or the result of `proceed`."""
+        command = write.command
+        assert isinstance(command, KeyCommand)
+        changes = None
+        if not command.keys_depend_on_state:
+            changes = _changes(command.key_writes(self._state.machine.reader))
+            if not (affects_layers(changes) or affects_schemas(changes)):
+                refused = self._schemas.concern(changes) and await self._refusal(write, changes)
+                return refused or await proceed(write)
         async with self._turn:
             if self._is_unsettled:
                 await self._consensus.barrier()
                 self._is_unsettled = False
-            if refused := await self._refusal(write):
+            if refused := await self._refusal(write, changes):
                 return refused
             self._is_unsettled = True
-            result = await propose()
+            result = await proceed(write)
             self._is_unsettled = False
             return result
 
-    async def _refusal(self, write: GuardedWrite) -> Refused | None:
+    async def _refusal(self, write: Write, known: Changes | None) -> Refused | None:
+        """`known` is None if the changes depend on the state."""
+        command, writer = write.command, write.permissions
+        assert isinstance(command, KeyCommand)
+
         def read(reader: ThrottledReader) -> Refused | None:
-            changes = (
-                command.changes(reader)
-                if isinstance(command, KeysCommand)
-                else _changes(command, secret_keys)
-            )
-            if refused := (
-                _lock_refusal(command, reader) or schema_refusal(reader, changes, write.permissions)
-            ):
+            writes = command.key_writes(reader)
+            # Validators run before the turn. Another write may have changed what a release does.
+            if write.validated and writes not in write.validated:
+                return OVERTAKEN
+            changes = known or _changes(writes)
+            for key in secret_keys:
+                if (new := changes.keys.get(key)) is not None and new.value:
+                    changes.keys[key] = new._replace(is_secret=True)
+            if refused := _lock_refusal(writes, reader) or schema_refusal(reader, changes, writer):
                 return refused
-            refused = judge(StateKeys(reader), changes, write.permissions, reader.throttle.step)
-            if refused is None or isinstance(command, KeysCommand):
+            refused = judge(StateKeys(reader), changes, writer, reader.throttle.step)
+            if refused is None or known is None:
                 return refused
-            return _with_advice(refused, reader, changes, write.permissions)
+            return _with_advice(refused, reader, changes, writer)
 
         term = self._consensus.term
         await self._state.admit(ReadOptions())  # a new leader first applies what others wrote
         # Not before its turn: an earlier write may delete the secret that this one replaces.
-        command, secret_keys = write.command, write.secret_keys()
+        secret_keys = self._secret_keys(command)
         refused = await read_on_snapshot(self._state.machine.snapshot(), read)
         if self._consensus.term != term:
             raise NotLeader(self._consensus.leader_id)  # the router tries again
         return refused
 
 
-def _operations(command: Command) -> Iterator[KvOperation]:
-    """The writes of keys in a command, as a transaction has them."""
-    if isinstance(command, Txn):
-        yield from (op for op in command.operations if type(op) is KvOperation and is_write(op))
-    elif isinstance(command, KvLock):
-        key, value, flags = command.key, command.value, command.flags
-        yield KvOperation(verb="lock", key=key, value=value, flags=flags, session=command.session)
-    elif isinstance(command, KvSet | KvCas | KvUnlock):
-        yield KvOperation(verb="set", key=command.key, value=command.value, flags=command.flags)
-    elif isinstance(command, KvDelete | KvDeleteCas):
-        yield KvOperation(verb="delete", key=command.key)
-    elif isinstance(command, KvDeleteTree):
-        yield KvOperation(verb="delete-tree", key=command.prefix)
-
-
-def _changes(command: Command, secret_keys: Container[bytes] = ()) -> Changes:
+def _changes(writes: Iterable[KeyWrite]) -> Changes:
     changes = Changes()
-    for each in _operations(command):
+    for each in writes:
         if each.verb == "delete-tree":
             changes.delete_tree(each.key)
-        elif each.verb in VALUE_VERBS:
-            value = plain_value(each.value)
-            is_secret = bool(value) and each.key in secret_keys
-            changes.keys[each.key] = Stored(value, each.flags, is_secret)
-        else:
+        elif each.value is None:
             changes.keys[each.key] = None
+        else:
+            changes.keys[each.key] = Stored(plain_value(each.value), each.flags)
     return changes
 
 
@@ -171,9 +164,9 @@ def _with_advice(
     return replace(refused, reason=f"{refused.reason}. {advice}")
 
 
-def _lock_refusal(command: Command, reader: Reader) -> Refused | None:
+def _lock_refusal(writes: Iterable[KeyWrite], reader: Reader) -> Refused | None:
     """The end of a session is not judged, so it must not delete a key of a layer or a schema."""
-    for each in _operations(command):
+    for each in writes:
         is_schema = each.key.startswith(PREFIX_SCHEMAS)
         if each.verb == "lock" and (is_schema or layer_of(each.key)):
             session = find_session(reader, each.session)

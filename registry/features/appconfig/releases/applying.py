@@ -7,8 +7,6 @@ from typing import Annotated, Final
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.canaries.starting import CanaryRequest, obstacle, start_canary
 from registry.features.appconfig.canaries.storage import abort_canary, forget_canary, running_scopes
-from registry.features.appconfig.layers.guard import KeysCommand
-from registry.features.appconfig.layers.keys import Changes
 from registry.features.appconfig.layers.layout import SHARED, folder_of
 from registry.features.appconfig.releases.drafts import Draft, draft_of
 from registry.features.appconfig.releases.storage import (
@@ -22,7 +20,7 @@ from registry.features.appconfig.releases.storage import (
 )
 from registry.state.authors import author_of
 from registry.state.base import Refused, Transaction
-from registry.state.kv import delete_key, set_key
+from registry.state.kv import KeyCommand, KeyWrite, delete_key, set_key
 from registry.state.level import CONFIG_LEVEL, has_level
 from registry.storage.store import Reader
 from registry.values.bounds import Bound, Unsigned
@@ -36,7 +34,7 @@ _NOT_YET: Final = Refused(
 )
 
 
-class ApplyRelease(KeysCommand, tag="release-apply", frozen=True, kw_only=True):
+class ApplyRelease(KeyCommand, tag="release-apply", frozen=True, kw_only=True):
     """Replace the layers of some applications, and store them as the next release.
 
     Returns the release, or None if it would change nothing. With the `base` of a plan, it is
@@ -52,8 +50,7 @@ class ApplyRelease(KeysCommand, tag="release-apply", frozen=True, kw_only=True):
 
     level = CONFIG_LEVEL
     takes_s = 60.0
-    is_slow = True
-    needs_preparation = True
+    is_slow = keys_depend_on_state = has_dry_run = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         for app in self.trees:
@@ -70,9 +67,9 @@ class ApplyRelease(KeysCommand, tag="release-apply", frozen=True, kw_only=True):
             return Refused(text, "conflict")
         return draft.refusal(self.base) or draft
 
-    def changes(self, reader: Reader) -> Changes:
+    def key_writes(self, reader: Reader) -> list[KeyWrite]:
         draft = self.draft(reader)
-        return Changes() if isinstance(draft, Refused) else draft.changes
+        return [] if isinstance(draft, Refused) else draft.key_writes()
 
     def apply(self, tx: Transaction) -> Release | Refused | None:
         if not has_level(tx, CONFIG_LEVEL):

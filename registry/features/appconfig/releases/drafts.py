@@ -25,7 +25,7 @@ from registry.features.appconfig.layers.merging import Step
 from registry.features.appconfig.releases.storage import current_release, digest_of
 from registry.features.appconfig.releases.trees import KEYS_MAX, InvalidRelease, Tree, unpack
 from registry.state.base import Refused
-from registry.state.kv import KvEntry, SecretValue, get_entry, list_entries
+from registry.state.kv import KeyWrite, KvEntry, SecretValue, get_entry, list_entries
 from registry.storage.store import Reader
 from registry.storage.throttled import step_of
 
@@ -58,6 +58,12 @@ class Draft:
     @property
     def written(self) -> int:
         return len(self.changes.keys) - self.deleted
+
+    def key_writes(self) -> list[KeyWrite]:
+        return [
+            KeyWrite("delete", key) if new is None else KeyWrite("set", key, new.value, new.flags)
+            for key, new in self.changes.keys.items()
+        ]
 
     def refusal(self, base: str) -> Refused | None:
         """`base` is that of an earlier plan, or "" for any."""

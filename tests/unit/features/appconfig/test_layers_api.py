@@ -7,7 +7,6 @@ import base64
 import json
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,8 +21,8 @@ from registry.features.appconfig.layers.guard import LayerGuard
 from registry.features.appconfig.layers.state import ReadLayers
 from registry.http import pipeline
 from registry.runtime.single_flight import SingleFlight
-from registry.server.access.guards import GuardedWrite
 from registry.server.reading.cache_validator import CacheValidator
+from registry.server.writing.steps import Write
 from registry.state.base import Refused
 from registry.state.kv import KvDelete, KvSet
 from registry.state.machine import encode_command
@@ -392,21 +391,21 @@ async def test_the_keys_of_spring_are_never_refused(agent: Guarded) -> None:
 def guards(monkeypatch: pytest.MonkeyPatch) -> list[LayerGuard]:
     """The guard, once for each write that has reached it."""
     reached: list[LayerGuard] = []
-    propose = LayerGuard.propose
+    judge = LayerGuard.judge
 
     def noted(guard: LayerGuard, *arguments: Any) -> Any:
         reached.append(guard)
-        return propose(guard, *arguments)
+        return judge(guard, *arguments)
 
-    monkeypatch.setattr(LayerGuard, "propose", noted)
+    monkeypatch.setattr(LayerGuard, "judge", noted)
     return reached
 
 
-DELETE_A = GuardedWrite(KvDelete(key=b"config/web/default/a"))
-REFER_TO_A = GuardedWrite(KvSet(key=b"config/web/default/b", value=b"${a}"))
+DELETE_A = Write(KvDelete(key=b"config/web/default/a"))
+REFER_TO_A = Write(KvSet(key=b"config/web/default/b", value=b"${a}"))
 
 
-async def accept() -> bool:
+async def accept(write: Write) -> bool:
     return True
 
 
@@ -416,9 +415,8 @@ async def test_writes_that_are_only_wrong_together(
     await write(agent, {"config/web/default/a": "1"})
     guard = guards[0]
     async with asyncio.TaskGroup() as group:
-        delete = partial(guard._state.propose, DELETE_A.command)
-        first = group.create_task(guard.propose(DELETE_A, delete))
-        second = group.create_task(guard.propose(REFER_TO_A, accept))
+        first = group.create_task(guard.judge(DELETE_A, lambda w: guard._state.propose(w.command)))
+        second = group.create_task(guard.judge(REFER_TO_A, accept))
     assert (first.result(), type(second.result())) == (True, Refused)
 
 
@@ -441,13 +439,13 @@ async def test_a_write_counts_although_its_caller_has_left(
     await write(agent, {"config/web/default/a": "1"})
     guard = guards[0]
 
-    async def leave() -> None:
+    async def leave(write: Write) -> None:
         guard._consensus.submit(encode_command(DELETE_A.command))
         raise TimeoutError
 
     with pytest.raises(TimeoutError):
-        await guard.propose(DELETE_A, leave)
-    assert type(await guard.propose(REFER_TO_A, accept)) is Refused
+        await guard.judge(DELETE_A, leave)
+    assert type(await guard.judge(REFER_TO_A, accept)) is Refused
 
 
 async def test_schemas_of_prefixes(agent: Guarded) -> None:

@@ -125,7 +125,7 @@ async def test_refusals_are_returned_as_values(cluster: LocalCluster) -> None:
 
 async def test_errors_of_the_leader_keep_their_type(cluster: LocalCluster) -> None:
     leader, follower = await cluster.leader(), await cluster.follower()
-    big = KvSet(key=b"a", value=bytes(2 << 20))
+    big = KvSet(key=b"a", value=bytes(3 << 19))
     here, there = await outcome(leader.server.write(big)), await outcome(follower.server.write(big))
     assert type(there) is type(here)
     assert str(there) == str(here)

@@ -7,15 +7,23 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
+import sys
 from base64 import b64encode
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from itertools import takewhile
+from pathlib import Path
 from threading import Event
+from traceback import walk_stack
+from types import FrameType
 from typing import Any
 
 import pytest
 
+import registry
 from registry.errors import PermissionDenied
 from registry.hooks import KeyService, KvValidator, KvWrite, WriteRefused, hookimpl
+from registry.http.endpoints.kv import put
 from registry.plugin_api import Rule
 from registry.raft.shell.driver import RaftDriver
 from registry.state.access.rechecked import OVERTAKEN, Rechecked
@@ -248,3 +256,47 @@ async def test_a_slow_validator_holds_up_no_other_write(agent: Guarded, witness:
         await agent.ok("PUT session/create")
         assert not waiting.done()
         witness.may_answer.set()
+
+
+async def test_validators_see_a_release_again_if_its_keys_change_while_they_work(
+    agent: Guarded, witness: Witness
+) -> None:
+    await agent.ok("PUT release/apply", body=release(a="first", b="kept"))
+    witness.seen.clear()
+    async with asyncio.TaskGroup() as group:
+        group.create_task(agent.ok("PUT release/apply", body=release(a="slow", b="kept")))
+        await until(lambda: bool(witness.seen))
+        await agent.ok("PUT kv/config/web/default/b", body="by hand")  # it need not wait
+        witness.may_answer.set()
+    assert [[each.key[-1] for each in writes] for writes in witness.seen] == [
+        ["a"],
+        ["b"],
+        ["a", "b"],
+    ]
+
+
+async def test_the_life_of_a_write_names_each_object_on_the_way(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    submit, passed = RaftDriver.submit, list[str]()
+
+    def noted(driver: RaftDriver, data: bytes, *kind: Any) -> Any:
+        if b"followed" in data:
+            frames = takewhile(lambda each: each.f_code is not put.__code__, callers())
+            passed.extend(
+                f"{each.f_code.co_filename}::{each.f_code.co_qualname}" for each in frames
+            )
+        return submit(driver, data, *kind)
+
+    def callers() -> Iterator[FrameType]:
+        return (frame for frame, _ in walk_stack(sys._getframe(2)))
+
+    monkeypatch.setattr(RaftDriver, "submit", noted)
+    await agent.ok("PUT kv/followed", body="value")
+    root = Path(registry.__file__).parent
+    page = (root / "docs" / "architecture.md").read_text()
+    section = page[page.index("## The life of a write") :].partition("\n## ")[0]
+    names = {each.removeprefix(f"{root.parent}/") for each in passed}
+    objects = {re.sub(r"(::\w+).*", r"\1", each) for each in names}
+    assert "registry/server/writing/validation.py::Validation" in objects
+    assert not [each for each in objects if each not in section]

@@ -10,12 +10,13 @@ import pytest
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused, hookimpl
 from registry.plugins import Plugins
 from registry.plugins.record import FAILURES_MAX
-from registry.server.validation import kv_writes, plugin_refusal
+from registry.server.writing.validation import plugin_refusal, public_writes
 from registry.state import base
 from registry.state.base import Command, Refused
-from registry.state.kv import KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvReap, KvSet
+from registry.state.kv import KeyCommand, KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvReap, KvSet
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.txn import KvOperation, NodeOperation, Txn
+from registry.storage.memory import MemoryStore
 from registry.values.catalog import Node
 
 OPERATIONS = (
@@ -24,6 +25,11 @@ OPERATIONS = (
     NodeOperation(verb="set", node=Node(node="n1")),
     KvOperation(verb="delete-tree", key=b"b"),
 )
+
+
+def kv_writes(command: Command, secret_keys: Sequence[bytes] = ()) -> Sequence[KvWrite]:
+    writes = command.key_writes(MemoryStore()) if isinstance(command, KeyCommand) else ()
+    return public_writes(writes, command.origin, lambda each: each.key in secret_keys)
 
 
 @pytest.mark.parametrize(
@@ -84,7 +90,7 @@ def plugins() -> Iterator[Plugins]:
 
 
 async def refusal_of(plugins: Plugins, command: Command) -> Refused | None:
-    return await plugin_refusal(plugins.kv_validators(), command)
+    return await plugin_refusal(plugins.kv_validators(), kv_writes(command))
 
 
 async def test_registry_kv_validators(plugins: Plugins) -> None:
@@ -130,7 +136,7 @@ async def test_a_validator_sees_a_whole_transaction_at_once(plugins: Plugins) ->
 async def test_any_secret_of_a_transaction_hides_the_text(plugins: Plugins, broken: bool) -> None:
     plugins.add("mine", Guardian(on_failure="refuse", broken=broken))
     command = Txn(operations=(KvOperation(verb="set", key=b"app/a"), *OPERATIONS))
-    refused = await plugin_refusal(plugins.kv_validators(), command, secret_keys={b"a"})
+    refused = await plugin_refusal(plugins.kv_validators(), kv_writes(command, [b"a"]))
     assert refused is not None
     assert refused.reason == "the validator mine refuses this transaction, which has a secret"
     assert "no schema" not in str(plugins.report())

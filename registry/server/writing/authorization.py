@@ -1,0 +1,98 @@
+"""The steps that depend on access control: the check of the token, and the encryption of secrets.
+
+Only the leader decides, because only its state is certainly current.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from msgspec.structs import replace
+
+from registry.errors import SecretUnavailable
+from registry.server.access.authorizer import Authorizer, ResolvedToken
+from registry.server.access.mixed import AclModeCheck
+from registry.server.consensus import Consensus
+from registry.server.host import ReplicatedState
+from registry.server.secrets.keeper import SecretKeeper
+from registry.server.writing.steps import Proceed, Write
+from registry.state.access.rechecked import CheckedPermissions
+from registry.state.base import Command, ReadOptions
+from registry.state.txn import Txn, TxnOutcome, carries_secret
+
+
+class Primary(Protocol):
+    """The primary datacenter, as a server of another one sees it."""
+
+    def is_for_primary(self, command: Command) -> bool: ...
+    async def write_in_primary(self, command: Command, token: str) -> Any: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Authorization:
+    """The first step of a server with access control."""
+
+    consensus: Consensus
+    state: ReplicatedState
+    authorizer: Authorizer
+    #: None in the primary datacenter.
+    primary: Primary | None
+
+    async def run(self, write: Write, proceed: Proceed) -> Any:
+        """Pass on what the token allows, and return what it may see. Raises `PermissionDenied`."""
+        if not self.consensus.try_lease_read():
+            await self.state.admit(ReadOptions())  # a new leader may not have applied a revocation
+        command, authorizer = write.command, self.authorizer
+        if self.primary is not None and self.primary.is_for_primary(command):
+            return await self.primary.write_in_primary(command, write.token)
+        await authorizer.prepare(write.token, command.ignores_token)
+        write = self._authorized(write)
+        result = command.visible(write.permissions, await proceed(write))
+        if authorizer.secrets.is_needed and isinstance(result, TxnOutcome):
+            return await authorizer.secrets.revealed_outcome(result, write.permissions)
+        return result
+
+    async def again(self, write: Write) -> Write:
+        """Authorize a write once more after it has waited: its token may have lost permissions."""
+        if not self.consensus.try_lease_read():
+            await self.state.admit(ReadOptions())
+        return self._authorized(write)
+
+    def _authorized(self, write: Write) -> Write:
+        resolved = self.authorizer.resolved(write.token, write.command.ignores_token)
+        permissions, command = resolved.permissions, _with_origin(write.command, resolved)
+        checked = CheckedPermissions(permissions) if command.is_contested else None
+        command.authorize(checked or permissions, self.state.machine.reader)
+        # A command that needs no permission now may need one in `apply`, unless it only writes
+        # keys.
+        writes = checked.writes if checked else None
+        if not writes and type(command) is Txn:
+            writes = None
+        return Write(command, write.token, permissions, writes, write.validated)
+
+
+def _with_origin(command: Command, resolved: ResolvedToken) -> Command:
+    """The command with the accessor of its token, whatever accessor the caller has sent."""
+    sent, accessor = command.origin, resolved.permissions.accessor
+    return replace(command, origin=replace(sent, accessor=accessor) if sent else resolved.origin)
+
+
+def encrypt(secrets: SecretKeeper, write: Write, proceed: Proceed) -> Awaitable[Any]:
+    """Pass on the command with its secrets encrypted. Raises `SecretUnavailable`."""
+    command = write.command
+    if (secrets.is_needed or carries_secret(command)) and secrets.secret_keys(command):
+        return secrets.propose(
+            command, write.permissions, lambda sealed: proceed(replace(write, command=sealed))
+        )
+    return proceed(write)
+
+
+def admit_without_token(others: AclModeCheck, write: Write, proceed: Proceed) -> Awaitable[Any]:
+    """The first step of a server without access control. It refuses what would need that."""
+    if others.enforcing:
+        others.validate_open()
+    if carries_secret(write.command):
+        raise SecretUnavailable("secret values need access control: set acl.enabled")
+    return proceed(write)

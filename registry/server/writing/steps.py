@@ -1,0 +1,111 @@
+"""A step of the leader's work on the write of a client, and the list that runs the steps in order.
+
+A step surrounds all later ones. It can refuse the write, pass on a changed one, wait, hold a lock
+until the write is applied, or change the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.errors import NotLeader
+from registry.server.consensus import Consensus
+from registry.state.base import Command, Refused
+from registry.state.kv import KeyWrite
+
+C = TypeVar("C", bound=Command)
+
+_NO_DRY_RUN: Final = Refused("only plain writes and transactions have a dry run", "bad-request")
+
+
+class Write(msgspec.Struct, frozen=True):
+    """A client's command on its way through the steps. A step passes on a copy to change it."""
+
+    #: Its secrets are plain text until the step "encrypt". A step must not change its type.
+    command: Command
+    token: str = ""
+    permissions: Permissions = ALL_PERMISSIONS
+    #: The permissions that `apply` checks again (`registry.state.access.rechecked`), or None.
+    checked: set[str] | None = None
+    #: Each list of key writes that validators have accepted. All attempts share this list.
+    validated: list[Sequence[KeyWrite]] = msgspec.field(default_factory=list)
+
+    @property
+    def is_dry_run(self) -> bool:
+        origin = self.command.origin
+        return origin is not None and origin.is_dry_run
+
+
+#: Runs the later steps, and returns the result of the command or a `Refused`.
+Proceed = Callable[[Write], Awaitable[Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class WriteStep:
+    """One step. A write passes it only if its command is an instance of one of `commands`.
+
+    `run(write, proceed)` returns a `Refused`, raises a `RegistryError`, or returns the result of
+    `proceed(write)`. It runs on the event loop, and again if the write is retried. While it waits,
+    other writes pass and the leadership may end; `proceed` then raises `NotLeader`, and the next
+    leader runs all steps again. A step for frequent commands should return the awaitable of
+    `proceed` without being a coroutine itself.
+    """
+
+    name: str
+    commands: tuple[type[Command], ...]
+    run: Callable[[Write, Proceed], Awaitable[Any]]
+
+
+class WriteSteps:
+    """Runs each write through the steps that cover its command, and then through `last`."""
+
+    def __init__(self, consensus: Consensus, steps: Sequence[WriteStep], last: Proceed) -> None:
+        self._consensus, self.steps, self._last = consensus, steps, last
+        self._chains: dict[type[Command], Proceed] = {}
+
+    def write(self, command: Command, token: str) -> Awaitable[Any]:
+        """Return the result of the command. Raises `NotLeader` unless this server leads."""
+        if not self._consensus.is_leader:
+            raise NotLeader(self._consensus.leader_id)
+        write = Write(command, token)
+        if not command.has_dry_run and write.is_dry_run:
+            return _ready(_NO_DRY_RUN)
+        kind = type(command)
+        return (self._chains.get(kind) or self._chain(kind))(write)
+
+    def _chain(self, kind: type[Command]) -> Proceed:
+        proceed = self._last
+        for step in reversed(self.steps):
+            if issubclass(kind, step.commands):
+                proceed = _before(step, proceed)
+        self._chains[kind] = proceed
+        return proceed
+
+
+def preparation(
+    name: str, kind: type[C], prepare: Callable[[C], Awaitable[Command | Refused]]
+) -> WriteStep:
+    """A step that passes on what `prepare` makes of a command, unless that is a refusal."""
+
+    async def run(write: Write, proceed: Proceed) -> Any:
+        assert isinstance(write.command, kind)
+        if isinstance(prepared := await prepare(write.command), Refused):
+            return prepared
+        return await proceed(replace(write, command=prepared))
+
+    return WriteStep(name, (kind,), run)
+
+
+def _before(step: WriteStep, proceed: Proceed) -> Proceed:
+    run = step.run
+    return lambda write: run(write, proceed)
+
+
+async def _ready(result: Refused) -> Refused:
+    return result

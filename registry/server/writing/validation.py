@@ -1,0 +1,134 @@
+"""The step in which the validators of plugins check writes of keys, after the token was checked.
+
+A validator refuses a write by raising `WriteRefused`; the client gets its text and status. Any
+other exception is a failure of the plugin, and the validator's `on_failure` decides. Nothing of
+this is replicated: the log contains only the accepted writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
+from registry.server.reading.long_reads import read_on_snapshot
+from registry.server.writing.steps import Proceed, Write
+from registry.state import base
+from registry.state.base import Command, Refused
+from registry.state.kv import (
+    KeyCommand,
+    KeyWrite,
+    plain_value,
+)
+from registry.state.machine import StateMachine
+from registry.storage.store import Reader
+from registry.storage.throttled import step_of
+from registry.values.quote import quote
+
+#: The error kind that carries the status of a refusal to the HTTP layer.
+_KINDS = {400: "bad-request", 403: "forbidden"}
+
+DELETE_TREE = "delete-tree"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Validation:
+    """Shows the `key_writes` of each command to the validators. It holds no lock meanwhile."""
+
+    machine: StateMachine
+    #: A reload of plugins may change them.
+    validators: Callable[[], Sequence[KvValidator]]
+    #: As in `registry.server.extensions.ServerParts`.
+    secret_keys: Callable[[Command], Collection[bytes]]
+    has_secret_prefix: Callable[[bytes], bool]
+    #: Checks the token again after the wait. None without access control.
+    authorize: Callable[[Write], Awaitable[Write]] | None
+
+    def run(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
+        return self._validate(write, proceed) if self.validators() else proceed(write)
+
+    async def _validate(self, write: Write, proceed: Proceed) -> Any:
+        command = write.command
+        assert isinstance(command, KeyCommand)
+        if not command.is_validated:
+            return await proceed(write)
+        secret_keys = self.secret_keys(command)
+
+        def is_secret(each: KeyWrite) -> bool:
+            return each.key in secret_keys or bool(each.value and self.has_secret_prefix(each.key))
+
+        def read(reader: Reader) -> tuple[Sequence[KeyWrite], tuple[KvWrite, ...]]:
+            writes = command.key_writes(reader)
+            return writes, public_writes(writes, command.origin, is_secret, step_of(reader))
+
+        if command.keys_depend_on_state:
+            writes, shown = await read_on_snapshot(self.machine.snapshot(), read)
+        else:
+            writes, shown = read(self.machine.reader)
+        if writes not in write.validated:
+            if refused := await plugin_refusal(self.validators(), shown):
+                return refused
+            write.validated.append(writes)
+        return await proceed(await self.authorize(write) if self.authorize else write)
+
+
+async def plugin_refusal(
+    validators: Sequence[KvValidator], writes: Sequence[KvWrite]
+) -> Refused | None:
+    """Return the refusal of the writes of one command, or None if all validators accept them."""
+    for validator in validators:
+        if any(_concerns(write, validator.prefix) for write in writes):
+            try:
+                await validator.validate(writes)  # async, because plugin isolation wraps it
+            except WriteRefused as refusal:
+                kind = _KINDS.get(refusal.status, "bad-request")
+                return Refused(_refusal_text(validator, writes, refusal), kind)
+    return None
+
+
+def _refusal_text(validator: KvValidator, writes: Sequence[KvWrite], refusal: WriteRefused) -> str:
+    """The validator's own text, unless it could quote a secret."""
+    secret = next((write for write in writes if write.secret), None)
+    if secret is not None and len(writes) == 1:
+        return f"the validator {validator.name} refuses the secret for key {quote(secret.key)}"
+    if secret is not None:
+        return f"the validator {validator.name} refuses this transaction, which has a secret"
+    return refusal.text
+
+
+def public_writes(
+    writes: Iterable[KeyWrite],
+    origin: base.WriteOrigin | None,
+    is_secret: Callable[[KeyWrite], bool] = lambda each: False,
+    step: Callable[[], None] = lambda: None,
+) -> tuple[KvWrite, ...]:
+    """The writes in the form that plugins receive. `step` is called for each."""
+    sender, shown = public_origin(origin), []
+    for each in writes:
+        step()
+        shown.append(
+            KvWrite(
+                verb=each.verb,
+                key=each.key.decode("utf-8", "surrogateescape"),
+                value=None if each.value is None else plain_value(each.value),
+                flags=each.flags,
+                origin=sender,
+                secret=is_secret(each),
+            )
+        )
+    return tuple(shown)
+
+
+def public_origin(origin: base.WriteOrigin | None) -> Origin | None:
+    """The origin of a write in the form that plugins receive."""
+    if origin is None or (origin.agent and not origin.accessor):
+        return None
+    return Origin(origin.client, origin.reason, origin.identity, origin.accessor)
+
+
+def _concerns(write: KvWrite, prefix: str) -> bool:
+    """Return whether a write is under the prefix, or deletes a tree that contains it."""
+    if write.verb == DELETE_TREE and prefix.startswith(write.key):
+        return True
+    return write.key.startswith(prefix)

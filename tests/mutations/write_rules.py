@@ -1,0 +1,68 @@
+"""Rules of the steps of a write, and of their order."""
+
+from typing import Any
+
+from mutations.rule import Rule
+from registry.features.appconfig.layers.guard import LayerGuard
+from registry.server.build import _sends_as_client, _write_steps
+from registry.server.writing.missing import MissingSteps
+from registry.server.writing.retries import _retry
+from registry.server.writing.validation import Validation
+
+_ORDER = "server/writing/test_order.py::"
+_VALIDATE = 'WriteStep("validate", (KeyCommand,), validation.run),'
+_RENEW = 'WriteStep("renew in memory"'
+
+
+def _moved(step: str, *, before: str) -> list[tuple[Any, str, str]]:
+    indent = "        "  # other lines name the guards too
+    return [(_write_steps, indent + step, ""), (_write_steps, before, f"{step} {before}")]
+
+
+WRITE_RULES = {
+    "authorize-first": Rule(
+        "a plugin sees a write that the token does not allow",
+        _moved(_VALIDATE, before="access.first_step,"),
+        _ORDER + "test_no_plugin_sees_a_denied_write",
+    ),
+    "authorize-again": Rule(
+        "a token that was deleted while a validator worked still writes",
+        [(Validation._validate, "if self.authorize else", "if False else")],
+        _ORDER + "test_a_token_that_ends_while_a_validator_works_writes_nothing",
+    ),
+    "validate-before-guards": Rule(
+        "a slow validator holds up the writes of all configurations",
+        _moved(_VALIDATE, before="*access.encryption,"),
+        _ORDER + "test_the_first_check_that_fails_answers",
+    ),
+    "guard-before-encrypt": Rule(
+        "a schema judges the encrypted form of a secret",
+        _moved("*guards,", before=_RENEW),
+        _ORDER + "test_the_first_check_that_fails_answers",
+    ),
+    "encrypt": Rule(
+        "a secret reaches the log as plain text",
+        [(_write_steps, "*access.encryption,", "")],
+        _ORDER + "test_the_writes_of_a_plugin_take_the_same_steps",
+    ),
+    "retry-overtaken": Rule(
+        "a write that another has overtaken is not checked again",
+        [(_retry, "is not OVERTAKEN", "is not None")],
+        _ORDER + "test_an_overtaken_write_is_encrypted_in_each_attempt_and_validated_once",
+    ),
+    "validated-release": Rule(
+        "a release writes keys that no validator has seen",
+        [(LayerGuard._refusal, "writes not in write.validated", "False")],
+        _ORDER + "test_validators_see_a_release_again_if_its_keys_change_while_they_work",
+    ),
+    "missing-step": Rule(
+        "a leader without the config server accepts a layer that breaks its schema",
+        [(MissingSteps.refusing, "need.name not in names", "False")],
+        "features/appconfig/test_disabled_leader.py",
+    ),
+    "former-leader": Rule(
+        "a leader of 1.0 does not validate what a newer server forwards",
+        [(_sends_as_client, "bool(core.plugins.validators)", "False")],
+        "server/writing/test_on_the_leader.py::test_a_leader_of_1_0_gets_a_write_as_if_from_a_client",
+    ),
+}
