@@ -194,13 +194,17 @@ class LeaderRateLimited(RateLimited):
 
 
 class ServerTooOld(Unavailable):
-    """A server of the cluster runs a version that does not support this request."""
+    """A server runs a version that does not support this request. Nothing was executed.
 
-    def __init__(self, server: str, level: int) -> None:
-        self.server, self.level = server, level
+    `name` is that of the command, query, call or field that needs the level.
+    """
+
+    def __init__(self, server: str, level: int, name: str = "") -> None:
+        self.server, self.level, self.name = server, level, name
         super().__init__(
-            f"server {server} is too old for this change, or not known to the gossip pool: upgrade "
-            f"it first (it needs feature level {level}), or remove its feature_level_max"
+            f"server {server} is too old for {name or 'this change'}, or not known to the gossip "
+            f"pool: upgrade it first (it needs feature level {level}), or remove its "
+            "feature_level_max"
         )
 
 

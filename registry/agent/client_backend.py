@@ -47,6 +47,7 @@ from registry.server.peers.calls import (
     DatacenterServers,
     KeysCall,
     QueryCall,
+    validate_receiver,
     with_token,
 )
 from registry.server.peers.connection_rules import KEYS_NEED_KEY
@@ -201,6 +202,7 @@ class ClientBackend:
                 assert connection is not None, "without a limit of its own, it returns or raises"
                 if isinstance(call, KeysCall) and call.key and not connection.has_gossip_key:
                     raise Rejected(KEYS_NEED_KEY)
+                validate_receiver(connection.peer, call.need)
                 sent = call.send(with_token(FairTarget(connection, self._calls), token))
                 return await self._timeouts.wait(server, sent, limit_s)
             except RateLimited as error:

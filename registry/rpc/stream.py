@@ -73,6 +73,9 @@ class Hello(Frame, frozen=True, array_like=True, tag=1):
     cluster: str = ""
     #: The largest frame that an acceptor takes on this connection, if that is more than usual.
     request_bytes_max: int = 0
+    #: The feature level of a server's version, whatever its `feature_level_max`: it can decode the
+    #: requests of this level. Version 1.0 does not send the field, and has level 3.
+    feature_level: int = 3
 
 
 class Goodbye(Frame, frozen=True, array_like=True, tag=2):

@@ -306,7 +306,11 @@ class _Core:
         self.settings, self.machine, self.host, self.caches = settings, machine, host, caches
         facts, hold_s, recorder = settings.facts, settings.hold_timeout_s, host.recorder
         self.network = network = ServerNetwork(
-            settings.network, recorder, self._find_protocol, self._stored_name
+            settings.network,
+            recorder,
+            self._find_protocol,
+            self._stored_name,
+            lambda: state_level(machine.reader),
         )
         self.driver = driver = _consensus(settings, store, machine, host, network, rng)
         network.enter_cluster(cluster_identity(machine.reader).id)

@@ -41,6 +41,7 @@ from registry.server.peers.calls import (
     DatacenterServers,
     QueryCall,
     RelayCall,
+    validate_receiver,
     with_token,
 )
 from registry.server.peers.fair_calls import FairTarget
@@ -48,6 +49,7 @@ from registry.server.peers.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.values.coordinates import Coordinate
+from registry.values.levels import Need
 from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.server")
@@ -141,8 +143,9 @@ class DatacenterClients:
             assert address is not None, "the list has one entry per server"
             try:
                 async with asyncio.timeout(limit_s):
-                    target = FairTarget(await path.connections.connect(address), path.calls)
-                    return await target.call(call.relayed, call.content)
+                    connection = await path.connections.connect(address)
+                    validate_receiver(connection.peer, call.need)
+                    return await FairTarget(connection, path.calls).call(call.relayed, call.content)
             except (Unreachable, NotServing) as error:
                 reasons.append(str(error))
             except (ConnectionLost, TimeoutError) as error:
@@ -202,10 +205,11 @@ class _RelayTarget(msgspec.Struct, frozen=True):
     relay: Callable[[RelayCall], Awaitable[bytes]]
     repeatable: bool
     waits_ms: int
+    need: Need
 
     async def call(self, method: str, body: bytes) -> bytes:
         return await self.relay(
-            RelayCall(self.datacenter, method, body, self.repeatable, self.waits_ms)
+            RelayCall(self.datacenter, method, body, self.repeatable, self.waits_ms, self.need)
         )
 
 
@@ -217,7 +221,7 @@ class RemoteBackend:
 
     async def ask(self, call: Call[T], token: str = "") -> T:
         waits_ms = int(call.takes_s * 1000)
-        target = _RelayTarget(self._datacenter, self._relay, call.repeatable, waits_ms)
+        target = _RelayTarget(self._datacenter, self._relay, call.repeatable, waits_ms, call.need)
         return await call.send(with_token(target, token))
 
     def acting_as(self, token: str) -> BoundBackend:

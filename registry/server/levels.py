@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 from registry.raft.messages import Configuration
 from registry.server.consensus import ClusterConsensus
 from registry.server.members import (
     Members,
     validate_level,
 )
-from registry.state.level import state_level
+from registry.state.base import Command
+from registry.state.level import RaiseLevel, needed_level, state_level
 from registry.storage.store import Reader
+from registry.values.levels import Need
 from registry.values.members import Member
 
 
@@ -26,8 +30,25 @@ class FeatureLevels:
     def _forget(self, member: Member) -> None:
         self._level_found = None
 
-    def validate(self, level: int) -> None:
+    async def admit(
+        self, command: Command, propose: Callable[[Command], Awaitable[object]]
+    ) -> None:
+        """Validate a command, and raise the level of the state if the command needs a higher one.
+
+        The level of the state is what keeps older servers from joining, from opening the data
+        directory, and from restoring a snapshot. So it must rise before the state has anything new.
+        """
+        need = needed_level(command)
+        if need.level <= 1:
+            return
+        self.validate(need)
+        if type(command) is not RaiseLevel and state_level(self._reader) < need.level:
+            await propose(RaiseLevel(to=need.level))
+            self.validate(need)  # an older server may have joined meanwhile
+
+    def validate(self, need: Need) -> None:
         """On the leader, raise `ServerTooOld` unless all servers have this level."""
+        level = need.level
         # Gossip must not decide about the first level: a forged member could prevent each write.
         if level <= 1 or not self._consensus.is_leader:
             return
@@ -38,5 +59,5 @@ class FeatureLevels:
                 # A restart forgets a dead server's tags. It had the level when the state got it.
                 known = {member.id for member in members}
                 servers = tuple(server for server in servers if server.id in known)
-            validate_level(level, servers, members)
+            validate_level(need, servers, members)
             self._level_found = needs

@@ -17,6 +17,7 @@ from registry.membership.addresses import format_address
 from registry.membership.agent_tags import AgentTags, ServerTags, read_server
 from registry.raft.messages import Peer
 from registry.state.level import FEATURE_LEVEL
+from registry.values.levels import Need
 from registry.values.members import Member, MemberStatus
 from registry.values.publisher import Publisher
 
@@ -93,7 +94,7 @@ def servers_of(members: Iterable[Member], datacenter: str) -> list[ServerMember]
     return [s for s in found if s is not None and s.datacenter == datacenter and not s.segment]
 
 
-def validate_level(level: int, servers: Iterable[Peer], members: Iterable[ServerMember]) -> None:
+def validate_level(need: Need, servers: Iterable[Peer], members: Iterable[ServerMember]) -> None:
     """Raise `ServerTooOld` for the first server that is not known to have this feature level.
 
     A cluster is upgraded server by server. A new command must not reach the log while one server
@@ -103,8 +104,9 @@ def validate_level(level: int, servers: Iterable[Peer], members: Iterable[Server
     known = {member.id: member for member in members}
     for server in servers:
         member = known.get(server.id)
-        if member is None or member.feature_level < level:
-            raise ServerTooOld(f"at {server.address}" if member is None else member.name, level)
+        if member is None or member.feature_level < need.level:
+            name = f"at {server.address}" if member is None else member.name
+            raise ServerTooOld(name, need.level, need.name)
 
 
 def lone_server(

@@ -66,7 +66,7 @@ class Proposer:
         not all servers know. In both cases nothing was proposed.
         """
         began_s = time.perf_counter()
-        self._levels.validate(needed_level(command))
+        await self._levels.admit(command, self.propose)
         if _may_change_whole_node(command) and self._consensus.is_leader:
             await propose_in_groups(command, self._machine, self.propose)
         stamped = command.stamped(time.time_ns() // 1_000_000)

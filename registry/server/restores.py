@@ -32,6 +32,7 @@ from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Command, Refused
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.topics import ALL
+from registry.values.levels import Need
 
 logger = logging.getLogger("registry.server.restores")
 
@@ -61,7 +62,7 @@ ABANDONED_S: Final = 600.0
 async def prepare_restore(
     machine: StateMachine,
     command: SwitchState,
-    validate_level: Callable[[int], None],
+    validate_level: Callable[[Need], None],
 ) -> SwitchState | Refused:
     """Return the command to propose, or the refusal. Takes seconds for a large state.
 
@@ -76,7 +77,7 @@ async def prepare_restore(
         await in_background(read_all, is_urgent=True)
     except (BadRow, BadDump) as error:
         return Refused(f"the snapshot cannot be restored: {error}", "bad-request")
-    validate_level(rows.needed_level)
+    validate_level(Need(rows.needed_level, "this snapshot"))
     logger.info("prepared a restore: seconds=%.1f", time.monotonic() - began)
     return msgspec.structs.replace(command, highest_index=rows.highest_index)
 

@@ -304,6 +304,9 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     answer touches one of them. They should be as narrow as possible without running the query.
     """
 
+    #: The feature level that introduced this query (`registry.state.level`).
+    level: ClassVar[int] = 1
+
     #: Whether the response has the header `X-Consul-Effective-Consistency`.
     tells_consistency: ClassVar[bool] = False
     #: The topics, if they are the same for all arguments. Empty for a query that never blocks.

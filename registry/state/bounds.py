@@ -19,6 +19,8 @@ from typing import Annotated, Any, Final, Union
 
 import msgspec
 
+from registry.values.bounds import Bound
+
 #: The decoder needs stack for each level, and servers differ in how much stack is left.
 NESTING_MAX: Final = 100
 
@@ -52,8 +54,11 @@ def _bounded(kind: Any) -> Any:
         return _bounded_struct(kind)
     origin, arguments = typing.get_origin(kind), typing.get_args(kind)
     if origin is Annotated:
+        bounds = [mark.meta for mark in arguments[1:] if isinstance(mark, Bound)]
+        if not bounds:
+            return _bounded(arguments[0])
         plain = arguments[0] if arguments[0] in _PLAIN else _bounded(arguments[0])
-        return Annotated[plain, *(bound.meta for bound in arguments[1:])]
+        return Annotated[plain, *bounds]
     if origin in (Union, UnionType):
         return Union[tuple(map(_bounded, arguments))]  # noqa: UP007 - built from a tuple
     if origin is not None:

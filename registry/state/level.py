@@ -1,12 +1,15 @@
 """Feature levels let a cluster be upgraded one server at a time.
 
 A command in the log must keep its meaning; otherwise servers of different versions reach different
-states. So each server announces the level of its version, and the leader proposes a command only if
-all servers have the level that introduced it (`Command.level`).
+states. So each new command, query, call and field declares the level that introduced it
+(`registry.values.levels`), and each server announces the level of its version. The leader proposes
+a command only if all servers have the level that it needs (`registry.server.levels`). An agent
+sends a request only to a server that has its level (`registry.server.peers.calls.Call.need`).
 
-The state has a level too, which the leader raises when all servers have a higher one. A function
-that many commands use can change its behaviour by `state_level`: all servers then change at the
-same entry of the log. A server refuses a state whose level is above its own.
+The state has a level too, which the leader raises when all servers have a higher one, at the latest
+before the first command that needs it. So it covers all that the state contains. A function that
+many commands use can change its behaviour by `has_level`: all servers then change at the same entry
+of the log. A server refuses a state whose level is above its own, and gets none from the others.
 """
 
 from __future__ import annotations
@@ -21,8 +24,9 @@ from registry.state.topics import table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
+from registry.values.levels import Need, need_of
 
-#: The level of this version. A release with new commands or new behaviour raises it by one.
+#: The level of this version. A release with new requests, fields or behaviour raises it by one.
 FEATURE_LEVEL: Final = 3
 
 #: From this level on, the state records when things changed and who changed them.
@@ -94,6 +98,6 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
         return True
 
 
-def needed_level(command: Command) -> int:
+def needed_level(command: Command) -> Need:
     """The level that all servers must have before the leader proposes this command."""
-    return command.to if type(command) is RaiseLevel else command.level
+    return Need(command.to) if type(command) is RaiseLevel else need_of(command)

@@ -4,13 +4,16 @@ from mutations.rule import Rule, Seed
 from registry.agent.gossip.joining import retry_pauses, stay_joined
 from registry.raft.membership import next_configuration
 from registry.server.autopilot import min_quorum, next_removal
+from registry.server.levels import FeatureLevels
 from registry.server.members import validate_level
 from registry.server.peers.addresses import AddressBook
+from registry.server.peers.calls import validate_receiver
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peer_verifier import PeerVerifier
 from registry.server.peers.raft_transport import RpcTransport
 from registry.server.readiness import judge
 from registry.server.reconcile import Reconciler
+from registry.values.levels import need_of
 
 MEMBER_RULES = {
     "old-joiner": Rule(
@@ -81,8 +84,24 @@ MEMBER_RULES = {
     ),
     "feature-level": Rule(
         "the leader proposes commands that an older server does not know",
-        [(validate_level, "member.feature_level < level", "False")],
+        [(validate_level, "member.feature_level < need.level", "False")],
         Seed(0, "--seconds 1 --engine raft --faults old_start"),
+    ),
+    "field-level": Rule(
+        "a command with a new field reaches servers that drop the field",
+        [(need_of, "field.need, ", "NO_NEED, ")],
+        "values/test_needs.py::test_the_need_of_a_value",
+    ),
+    "receiver-level": Rule(
+        "an agent sends a new field to a server that drops it",
+        [(validate_receiver, "server.feature_level < need.level", "False")],
+        "server/test_levels.py::test_no_agent_sends_a_request_to_a_server_without_its_level",
+    ),
+    "state-level-first": Rule(
+        "the state has new data before its level keeps older servers out",
+        [(FeatureLevels.admit, "await propose(RaiseLevel(to=need.level))", "pass")],
+        "server/test_leader.py::"
+        "test_the_level_of_the_state_rises_before_the_first_command_that_needs_it",
     ),
     "forged-leave": Rule(
         "gossip alone removes a server that still answers",

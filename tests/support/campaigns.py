@@ -213,7 +213,7 @@ CAMPAIGNS = {
         _tests("tests/browser/test_scale.py -s"),
     ),
     "upgrade": Campaign(
-        "to a pretended next version and back, three times, under load",
+        "from the last release, and to a pretended next one, and back, under load",
         _tests("tests/upgrades/test_rolling.py -s --timeout=1800"),
     ),
 }

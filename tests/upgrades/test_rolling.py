@@ -1,31 +1,38 @@
-"""Three servers and a client go from this version to a pretended next one and back, under load.
+"""Three servers and a client go to another version and back, under load.
 
-The next version is a copy of the sources with a higher feature level. The campaign also kills
-agents, and ends the upgrade.
+They go from the real last release to this version, and from this version to a pretended next one.
+The campaign also kills agents, and ends the upgrade.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
-import shutil
 from contextlib import closing, nullcontext, suppress
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
 from registry.client import ApiError
 from registry.server.leader import REAP_INTERVAL_SECONDS
-from registry.state.level import FEATURE_LEVEL
-from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
+from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.campaign import IS_LONG, size
 from support.history_load import HistoryLoad, wait_for_equal_state
 from support.kv_load import RetryingClient
-from support.packages import REPOSITORY
 from support.seeds import seed_from
 from support.upgrades.stored import answers_now, config_for, fill, level_of_state
+from support.upgrades.versions import (
+    NEW_WRITES,
+    NEXT_LEVEL,
+    Version,
+    assert_equal_stores,
+    cluster_of,
+    next_version,
+    present_version,
+    released_version,
+    send,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -40,28 +47,6 @@ CONFIG = {
     "raft_snapshot_interval": "200ms",
     "raft_trailing_logs": 4,
 }
-
-
-class Version(NamedTuple):
-    site: Path
-    config: dict[str, object]
-
-    def install(self, agent: AgentProcess) -> None:
-        (agent.root / "site").unlink(missing_ok=True)
-        (agent.root / "site").symlink_to(self.site)
-        agent.write_config("20-version.json", self.config)
-
-
-def next_version(site: Path) -> Path:
-    """Copy the package to `site`, and raise its feature level."""
-    shutil.copytree(
-        REPOSITORY / "registry", site / "registry", ignore=shutil.ignore_patterns("node_modules")
-    )
-    module, line = site / "registry/state/level.py", "FEATURE_LEVEL: Final = {}\n"
-    module.write_text(
-        module.read_text().replace(line.format(FEATURE_LEVEL), line.format(FEATURE_LEVEL + 1))
-    )
-    return site
 
 
 async def watch(agent: AgentProcess, mode: str, index: int, value: bytes) -> None:
@@ -112,7 +97,11 @@ class Upgrade:
                 version.install(agent)
                 await asyncio.to_thread(self._start, agent)
                 await asyncio.to_thread(agent.client.kv_put, "watched", value)
+            assert version.is_run_by(agent)
             await asyncio.to_thread(self._check, agent)
+            await asyncio.to_thread(assert_equal_stores, self.cluster.servers)
+            if version.is_pretended and version.level < NEXT_LEVEL:
+                await asyncio.to_thread(self._check_refusals, agent)
 
     def _change_services(self, agent: AgentProcess) -> None:
         names = self.services[agent.name]
@@ -145,19 +134,29 @@ class Upgrade:
         client.put(f"/v1/session/renew/{self.session}")
         assert answers_now(self.client, self.answers) == self.answers
 
+    def _check_refusals(self, agent: AgentProcess) -> None:
+        for name, request in NEW_WRITES:
+            with pytest.raises(ApiError, match=f"is too old for {name}"):
+                send(agent, request)
 
-async def test_a_rolling_upgrade_and_the_way_back(tmp_path: Path) -> None:
-    old, new = Version(REPOSITORY, {}), Version(next_version(tmp_path / "next"), {})
-    held = Version(new.site, {"feature_level_max": FEATURE_LEVEL})
-    route = [held, old] * ROUNDS
-    if IS_LONG:
-        route += [held, new]
+
+async def test_from_the_last_release_and_back(tmp_path: Path) -> None:
+    old, new = released_version(tmp_path / "old"), present_version(tmp_path / "new")
+    held = new if new.level == old.level else new.held_at(old.level)
+    await follow_route(tmp_path, old, [held, old] * ROUNDS)
+
+
+async def test_to_the_next_version_and_back(tmp_path: Path) -> None:
+    old, new = present_version(tmp_path / "old"), next_version(tmp_path / "new")
+    held = new.held_at(old.level)
+    await follow_route(tmp_path, old, [held, old] * ROUNDS + [held, new] * IS_LONG)
+
+
+async def follow_route(tmp_path: Path, first: Version, route: list[Version]) -> None:
     config = CONFIG | config_for(tmp_path)
     secrets = {"secrets": config.pop("secrets")}
-    hosts = [Host(loopback_address(), prefix=("env", "PYTHONPATH=site")) for _ in range(4)]
-    cluster = AgentCluster(tmp_path, clients=1, hosts=hosts, config=config)
+    cluster = cluster_of(tmp_path, [first] * 4, config)
     for agent in cluster.agents:
-        old.install(agent)
         agent.write_config("30-secrets.json", secrets if agent in cluster.servers else {})
     with cluster:
         upgrade = Upgrade(cluster)
@@ -165,7 +164,7 @@ async def test_a_rolling_upgrade_and_the_way_back(tmp_path: Path) -> None:
         async with load.running():
             for version in route:
                 await upgrade.roll(version)
-                level = FEATURE_LEVEL + 1 if version is new else FEATURE_LEVEL
+                level = version.level
                 async with asyncio.timeout(2 * REAP_INTERVAL_SECONDS):  # the leader tries so often
                     while level_of_state(upgrade.client) != level:  # noqa: ASYNC110 - a process
                         await asyncio.sleep(1)
@@ -175,6 +174,7 @@ async def test_a_rolling_upgrade_and_the_way_back(tmp_path: Path) -> None:
             await load.progress()
         assert not load.violations(upgrade.client)
         wait_for_equal_state(cluster.servers)
+        assert_equal_stores(cluster.servers)
     logs = "".join(agent.log_path.read_text() for agent in cluster.agents)
     print(
         f"\n{upgrade.restarts} restarts, {logs.count('installed a snapshot')} "

@@ -26,7 +26,12 @@ from registry.rpc.stream import Hello
 from registry.runtime.backoff import Backoff
 from registry.runtime.certificates import new_key, public_key
 from registry.runtime.private_files import make_private_directory, replace_private_file
-from registry.server.peers.calls import CertificateCall, IssuedCertificate, with_token
+from registry.server.peers.calls import (
+    CertificateCall,
+    IssuedCertificate,
+    validate_receiver,
+    with_token,
+)
 
 logger = logging.getLogger("registry.agent")
 
@@ -96,6 +101,7 @@ class AutoEncryptClient:
         security = replace(self.security, rules=rules)
         hello = Hello(config.datacenter, config.node_name)
         with closing(await dial(server, hello, security=security)) as connection:
+            validate_receiver(connection.peer, call.need)
             return await call.send(with_token(connection, self.agent.tokens.agent))
 
 

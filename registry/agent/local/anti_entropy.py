@@ -18,7 +18,8 @@ service stays healthy until the check has run here.
 
 With access control on, each record is written with its own token, and the node with the agent
 token. A denial is no failure of the sync: the record loses its mark, so that it holds up no other
-record, and a later full sync finds it again.
+record, and a later full sync finds it again. The same holds for a record with a field that the
+servers are too old for: it is written after their upgrade.
 """
 
 from __future__ import annotations
@@ -31,13 +32,14 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Protocol
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.agent.records import LocalCheck, LocalService
+from registry.config.definitions import ServiceDefinition
 from registry.config.values import AgentConfig
-from registry.errors import PermissionDenied, RegistryError, Rejected, Unavailable
+from registry.errors import PermissionDenied, RegistryError, Rejected, ServerTooOld, Unavailable
 from registry.runtime.backoff import Backoff, retry_pause_s
 from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
@@ -296,11 +298,15 @@ class AntiEntropy:
         try:
             yield
         except PermissionDenied as denied:
-            if (kind, name) not in self._denied:
-                text = "sync blocked by ACLs: %s=%s accessor=%s error=%s"
-                logger.warning(text, kind, name, denied.accessor, denied)
-            self._denied.add((kind, name))
-            self._sync_fully_by(self._clock.monotonic() + AFTER_DENIAL.pause_s(self._denied_syncs))
+            self._retry_later(kind, name, "ACLs", f"accessor={denied.accessor} error={denied}")
+        except ServerTooOld as error:
+            self._retry_later(kind, name, "an older server", f"error={error}")
+
+    def _retry_later(self, kind: str, name: str, cause: str, details: str) -> None:
+        if (kind, name) not in self._denied:
+            logger.warning("sync blocked by %s: %s=%s %s", cause, kind, name, details)
+        self._denied.add((kind, name))
+        self._sync_fully_by(self._clock.monotonic() + AFTER_DENIAL.pause_s(self._denied_syncs))
 
     async def _compare(self) -> None:
         options = ReadOptions(datacenter=self._node.datacenter)
@@ -435,7 +441,7 @@ class AntiEntropy:
             service_id = service.definition.id
             command = replace(command, origin=service.origin)
             with self._unless_denied("service", service_id):
-                await self._write_checks(command, self._local.token_of(service))
+                await self._write_service(command, service, checks)
                 self._denied.discard(("service", service_id))
                 level = logging.DEBUG if service.is_repeated else logging.INFO
                 logger.log(level, "Synced service: service=%s", service_id)
@@ -450,6 +456,18 @@ class AntiEntropy:
             is_current = self._local.unsynced_checks.get(check.check_id) is check
             if is_current and _same_check(check, written):
                 del self._local.unsynced_checks[check.check_id]
+
+    async def _write_service(
+        self, command: Register, service: LocalService, checks: list[LocalCheck]
+    ) -> None:
+        try:
+            await self._write_checks(command, self._local.token_of(service))
+        except ServerTooOld:
+            # The catalog may have an earlier definition, whose health must stay current.
+            if checks:
+                with suppress(Rejected):
+                    await self._register_checks(replace(command, service=None), checks)
+            raise
 
     async def _register_checks(self, command: Register, checks: list[LocalCheck]) -> None:
         """Write checks of one service or of the node, with one write for each token and author."""
@@ -546,25 +564,22 @@ def _same_node(ours: Register, theirs: Node) -> bool:
     return known == (ours.id, ours.address, ours.tagged_addresses, ours.node_meta, ours.locality)
 
 
+#: The fields that a definition shares with the catalog's record, and their defaults in it.
+_SHARED_DEFAULTS = {
+    name: default
+    for name, default in asdict(ServiceDefinition(name="")).items()
+    if name in Service.__struct_fields__
+}
+_OPTIONAL_FIELDS = tuple(name for name, default in asdict(Service()).items() if default is None)
+
+
 def catalog_service(service: LocalService) -> Service:
-    given = service.definition
-    return Service(
-        id=given.id,
-        name=given.name,
-        kind=given.kind,
-        tags=given.tags or None,
-        address=given.address,
-        tagged_addresses=given.tagged_addresses or None,
-        meta=given.meta or None,
-        port=given.port,
-        ports=given.ports or None,
-        socket_path=given.socket_path,
-        locality=given.locality,
-        weights=given.weights or Weights(),
-        enable_tag_override=given.enable_tag_override,
-        proxy=given.proxy,
-        connect=given.connect,
-    )
+    """Return the record with the fields that the definition sets."""
+    given: dict[str, Any] = {"weights": Weights()}
+    for name, default in _SHARED_DEFAULTS.items():
+        if (value := getattr(service.definition, name)) != default:
+            given[name] = value
+    return Service(**given)
 
 
 def _catalog_check(check: LocalCheck, node: str) -> Check:
@@ -584,18 +599,8 @@ def _catalog_check(check: LocalCheck, node: str) -> Check:
 
 def _plain(service: Service) -> Service:
     """Return it for a comparison: without what the catalog adds, and empty values as missing."""
-    return replace(
-        service,
-        node="",
-        tags=service.tags or None,
-        ports=service.ports or None,
-        tagged_addresses=service.tagged_addresses or None,
-        meta=service.meta or None,
-        proxy=service.proxy or None,
-        connect=service.connect or None,
-        create_index=0,
-        modify_index=0,
-    )
+    empty = {name: None for name in _OPTIONAL_FIELDS if getattr(service, name) in ((), {})}
+    return replace(service, node="", create_index=0, modify_index=0, **empty)
 
 
 def _same_check(ours: LocalCheck, theirs: Check) -> bool:

@@ -205,7 +205,8 @@ class RemoteViews(ViewCache[RemoteView]):
         position = await self._position_of(result, token)
         # A view that is cached, but may not be served now, can be newer than this result.
         version = None if self.table.get(key) else await self._version_of(key, result)
-        if version is None or self.table.get(key) or not self.covers(query):
+        is_known = self._subscription is None or self._subscription.can_follow(query)
+        if version is None or self.table.get(key) or not self.covers(query) or not is_known:
             return View(self, query, token, result)
         terms = self._terms.get(token, None if token else TokenTerms())
         if self.position != began_at:
@@ -252,6 +253,8 @@ class RemoteViews(ViewCache[RemoteView]):
     async def _subscribe(self, server: str) -> None:
         """Follow all views at one server. Returns if they are gone, or the agent uses another."""
         subscription = Subscription(await self._servers.connect(server), self._random)
+        for view in [each for each in self.table if not subscription.can_follow(each.query)]:
+            self.table.drop(view.key)  # the next read gets `ServerTooOld`
         for view in self.table:
             view.position = max(view.position, self.position)
             subscription.follow(view.as_follow())

@@ -22,6 +22,8 @@ from registry.server.views.messages import (
     FollowCall,
     Updates,
 )
+from registry.state.base import Query
+from registry.values.levels import need_of
 
 #: A server that has no leader, or is behind, is left after a random time in this range. Most
 #: elections are over by then, and not all agents move at once.
@@ -48,6 +50,10 @@ class Subscription:
         self._follow: OrderedDict[int, Follow] = OrderedDict()
         self._unfollow: list[int] = []
         self._has_changes = asyncio.Event()
+
+    def can_follow(self, query: Query) -> bool:
+        """Whether the server has the level of the query. An older one would drop its new fields."""
+        return need_of(query).level <= self._connection.peer.feature_level
 
     def follow(self, view: Follow) -> None:
         self._follow[view.view] = view

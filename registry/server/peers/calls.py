@@ -26,10 +26,11 @@ import msgspec
 
 from registry.acl.filtering import Filtered
 from registry.acl.permissions import Permissions
-from registry.errors import RegistryError, RemoteProtocolError
+from registry.errors import RegistryError, RemoteProtocolError, ServerTooOld
 from registry.raft.membership import Seal
 from registry.raft.messages import Segment
 from registry.raft.shell.reports import LogStatus
+from registry.rpc.stream import Hello
 from registry.runtime.background import in_background
 from registry.server.autopilot import AutopilotReport, Readiness, ReplicationSample
 from registry.server.bootstrap import PeersAnswer
@@ -45,6 +46,7 @@ from registry.state.results import decode_result
 from registry.state.txn import value_writes
 from registry.storage.store import Reader
 from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.levels import NO_NEED, Need, need_of
 
 WRITE, READ, READ_ON = "write", "read", "read-on"
 WITH_TOKEN = "with-token"
@@ -107,10 +109,22 @@ def with_token(target: CallTarget, token: str) -> CallTarget:
     return _TokenTarget(target, token) if token else target
 
 
+def validate_receiver(server: Hello, need: Need) -> None:
+    """Raise `ServerTooOld` unless the server that said this Hello has the level.
+
+    Call it before a request is sent: an older server drops unknown fields without noticing.
+    """
+    if server.feature_level < need.level:
+        raise ServerTooOld(server.node, need.level, need.name)
+
+
 class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
     """A request to a server. Its fields are the body of the message; `T` is the answer's type."""
 
     method: ClassVar[str]
+
+    #: The feature level that introduced this call (`registry.state.level`).
+    level: ClassVar[int] = 1
 
     #: Consul's name for the request, in metrics and logs. Only a call with a name counts against
     #: the server's rate limits: the others run the cluster, or let an operator repair it.
@@ -133,6 +147,11 @@ class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
     def visible(self, permissions: Permissions, value: T) -> T:
         """The part of the answer that the token may see."""
         return value
+
+    @property
+    def need(self) -> Need:
+        """The feature level that the receiver must have, for the call and all that it contains."""
+        return need_of(self)
 
     @property
     def repeatable(self) -> bool:
@@ -497,10 +516,15 @@ class RelayCall(Call[bytes], frozen=True, array_like=True):
     content: bytes
     repeatable: bool
     waits_ms: int = 0
+    #: That of the call itself. The relay must have this level too, or it might not check it.
+    need: Need = NO_NEED
 
     @property
     def takes_s(self) -> float:
         return self.waits_ms / 1000
+
+    def body(self) -> bytes:
+        return encode(self if self.need != NO_NEED else msgspec.structs.astuple(self)[:-1])
 
 
 class FireCall(Call[None], frozen=True, array_like=True):

@@ -36,7 +36,7 @@ from registry.rpc.pool import Pool
 from registry.runtime.shares import CallBudget
 from registry.server.consensus import Consensus
 from registry.server.peers.call_timeouts import CallTimeouts
-from registry.server.peers.calls import LeaderCall, with_token
+from registry.server.peers.calls import LeaderCall, validate_receiver, with_token
 from registry.server.peers.fair_calls import FairTarget
 
 T = TypeVar("T")
@@ -152,6 +152,7 @@ class Forwarding:
                         hold = hold or self._hold(hold_s)
                         connection = await hold.spend(self.pool.connect(address))
                     assert connection is not None, "no time limit was set for this wait"
+                    validate_receiver(connection.peer, call.need)
                     sent = forwarded.send(with_token(FairTarget(connection, self._calls), token))
                     return await self._timeouts.wait(leader, sent, limit_s)
             except (NotLeader, Unreachable):

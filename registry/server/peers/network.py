@@ -20,6 +20,7 @@ from registry.server.peers.addresses import AddressBook
 from registry.server.peers.fair_calls import is_blocking
 from registry.server.peers.peer_authenticator import PeerAuthenticator
 from registry.server.peers.raft_transport import RpcTransport, wrong_server
+from registry.state.level import announced_level
 from registry.values.members import Member, MemberStatus
 from registry.values.recorder import Recorder
 
@@ -56,6 +57,7 @@ class ServerNetwork:
         recorder: Recorder,
         find_protocol: FindProtocol = lambda first_byte: None,
         stored_name: Callable[[str], str] = str,
+        state_level: Callable[[], int] = lambda: 1,
     ) -> None:
         self.settings = settings
         self.hello = Hello(
@@ -63,13 +65,14 @@ class ServerNetwork:
             node=settings.node_name,
             server_id=settings.server_id,
             address=format_address((settings.advertise_host, settings.port)),
+            feature_level=announced_level(0),
         )
         self.addresses = AddressBook(settings.datacenter, stored_name)
         self.addresses.changes.subscribe(self._address_changed)
         #: For requests to other servers. Raft has its own connections.
         self.pool = Pool(self.hello, settings.pool)
         raft_settings = replace(settings.pool, backoff_max_s=RAFT_BACKOFF_MAX_S)
-        self.transport = RpcTransport(self.hello, self.addresses, raft_settings)
+        self.transport = RpcTransport(self.hello, self.addresses, raft_settings, state_level)
         self._authenticator = PeerAuthenticator(settings.server_id, self.addresses, self.pool)
         self.rpc = RpcServer(
             self.hello,

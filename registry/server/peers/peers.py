@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from registry.rpc.pool import Pool
 from registry.server.peers.addresses import AddressBook
-from registry.server.peers.calls import Call, with_token
+from registry.server.peers.calls import Call, validate_receiver, with_token
 
 T = TypeVar("T")
 
@@ -22,7 +22,9 @@ class Peers:
 
     async def ask_at(self, address: str, call: Call[T], token: str = "") -> T:
         """Return the answer of the server at an address."""
-        return await call.send(with_token(await self._pool.connect(address), token))
+        connection = await self._pool.connect(address)
+        validate_receiver(connection.peer, call.need)
+        return await call.send(with_token(connection, token))
 
     async def probe(self, address: str, call: Call[T], token: str = "") -> T:
         """Like `ask_at`, but dials at once: an earlier failure says nothing about the present."""

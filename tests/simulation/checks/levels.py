@@ -15,7 +15,7 @@ class Levels(Check):
     def submitted(self, leader: Agent, data: bytes) -> None:
         if old := self._old_peers(leader):
             command = decode_command(data)
-            self._validate(old, needed_level(command), command)
+            self._validate(old, needed_level(command).level, command)
 
     def _old_peers(self, leader: Agent) -> list[Agent]:
         old = (each for each in self.cluster.servers if each.feature_level < PRETENDED_LEVEL)

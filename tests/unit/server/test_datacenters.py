@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from registry.errors import NoPath, OutcomeUnknown, Unavailable
+from registry.errors import NoPath, OutcomeUnknown, ServerTooOld, Unavailable
 from registry.rpc.server import Caller
 from registry.server.datacenters import DatacenterClients, nearest_first
 from registry.server.peers import calls
@@ -156,3 +156,14 @@ def test_datacenters_are_sorted_by_their_median_distance() -> None:
         "near",
         "far",
     ]
+
+
+async def test_a_relay_checks_the_level_of_the_other_server(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(KvGet, "level", 99)
+    async with cluster_of(1) as cluster, ways(*all_of(cluster)) as datacenters:
+        there = datacenters.path(DATACENTER)
+        assert there is not None
+        with pytest.raises(ServerTooOld, match="server s1 is too old for KvGet"):
+            await there.read(KvGet(key=b"a"), ReadOptions())

@@ -23,7 +23,7 @@ from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
 from registry.state.key_listings import KvKeys
 from registry.state.kv import KvDelete, KvGet, KvSet, is_release_due, next_reap_ms
-from registry.state.level import RaiseLevel
+from registry.state.level import RaiseLevel, state_level
 from registry.state.locks import KvLock
 from registry.state.machine import encode_command
 from registry.state.operator import SetAutopilot
@@ -325,6 +325,19 @@ async def test_a_leader_notices_that_a_server_was_downgraded(
         server.member_changed(pool.put(server_member("a", ft_level="1")))
         with pytest.raises(ServerTooOld):
             await server.write(KvSet(key=b"k"))
+
+
+async def test_the_level_of_the_state_rises_before_the_first_command_that_needs_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise an older server could join, or restore a snapshot with the new data."""
+    async with one_server() as server:
+        assert await server.write(KvSet(key=b"k"))
+        level = state_level(server.machine.reader) + 1
+        attach(server, FakePool(server_member("a", ft_level=str(level))))
+        monkeypatch.setattr(KvSet, "level", level)
+        assert await server.write(KvSet(key=b"k"))
+        assert state_level(server.machine.reader) == level
 
 
 async def test_the_level_of_the_state_stays_below_that_of_an_old_server() -> None:

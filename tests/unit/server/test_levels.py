@@ -9,8 +9,14 @@ from registry.errors import ServerTooOld
 from registry.membership.agent_tags import AgentTags
 from registry.raft.messages import Peer as RaftServer
 from registry.server.members import servers_of, validate_level
+from registry.server.peers import calls
+from registry.state.base import ReadOptions
+from registry.state.kv import KvGet
+from registry.state.level import FEATURE_LEVEL
+from registry.values.levels import Need
 from registry.values.members import Member, MemberStatus
 from support.pool import server_id
+from support.servers import client_of, cluster_of
 
 SERVERS = tuple(RaftServer(server_id(name), f"{name}:8300") for name in "ab")
 
@@ -36,7 +42,7 @@ def member(name: str, level: int, status: MemberStatus = MemberStatus.ALIVE) -> 
     ],
 )
 def test_a_level_that_all_servers_have_is_accepted(members: list[Member]) -> None:
-    validate_level(2, SERVERS, servers_of(members, "dc1"))
+    validate_level(Need(2), SERVERS, servers_of(members, "dc1"))
 
 
 @pytest.mark.parametrize(
@@ -48,10 +54,25 @@ def test_a_level_that_all_servers_have_is_accepted(members: list[Member]) -> Non
 )
 def test_the_error_names_the_server_that_is_too_old(members: list[Member], name: str) -> None:
     with pytest.raises(ServerTooOld, match=f"server {name} is too old .* upgrade it first"):
-        validate_level(2, SERVERS, servers_of(members, "dc1"))
+        validate_level(Need(2), SERVERS, servers_of(members, "dc1"))
 
 
 def test_a_level_of_0_x_is_not_mistaken_for_a_new_one() -> None:
     old = member("a", 0)
     (server,) = servers_of([replace(old, tags={**old.tags, "ft_commands": "7"})], "dc1")
     assert server.feature_level == 0
+
+
+async def test_no_agent_sends_a_request_to_a_server_without_its_level(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The servers could execute these, so only the sender can have refused."""
+    async with cluster_of(3) as cluster, client_of(cluster.addresses) as client:
+        follower = (await cluster.follower()).server
+        for kind in (KvGet, calls.AutopilotCall):
+            monkeypatch.setattr(kind, "level", FEATURE_LEVEL + 1)
+        for sender in (client, follower, client.path("dc2")):
+            with pytest.raises(ServerTooOld, match=r"server s. is too old for KvGet"):
+                await sender.read(KvGet(key=b"a"), ReadOptions())
+            with pytest.raises(ServerTooOld, match=r"server s. is too old for AutopilotCall"):
+                await sender.ask(calls.AutopilotCall())

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from registry.agent.local.anti_entropy import AFTER_EDIT_S, AntiEntropy, scale_factor
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
-from registry.errors import NoLeader, RegistryError, Rejected
+from registry.errors import NoLeader, RegistryError, Rejected, ServerTooOld
 from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
@@ -40,11 +40,14 @@ class Catalog(InstantBackend):
         self.tries = 0
         self.down = False
         self.refuse: str = ""
+        self.too_new: str = ""
 
     async def write(self, command: Command) -> Any:
         self.tries += 1
         if self.down:
             raise NoLeader
+        if self.too_new and self.too_new in repr(command):
+            raise ServerTooOld("s2", 4, "Service.owner")
         if self.refuse and self.refuse in repr(command):
             return Refused("no such luck")
         self.writes.append(command)
@@ -614,3 +617,30 @@ async def test_no_write_is_in_flight_after_a_stop(
         await sync.sync_changes()  # returns when the flush has ended
         answer.set()
     assert catalog.taken() == []
+
+
+async def test_a_service_that_the_servers_are_too_old_for_waits_for_their_upgrade(
+    local: LocalState,
+    sync: AntiEntropy,
+    catalog: Catalog,
+    clock: ManualClock,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    catalog.too_new = "new.sock"
+    async with running(local, sync):
+        await local.add_service(service("web", ttl("c", 10_000, status="passing")))
+        await clock.settle()
+        failing = ttl("c", 10_000, status="critical")
+        await local.add_service(service("web", failing, socket_path="new.sock"))
+        await local.add_service(service("other"))
+        local.update_ttl("c", "critical", "")
+        for _ in range(300):
+            await clock.advance(1)
+        services = await catalog.services()
+        assert (sorted(services), services["web"].socket_path) == (["other", "web"], "")
+        assert (await catalog.checks())["c"].status == "critical"
+        assert catalog.tries < 40
+        assert "an older server: service=web error=server s2 is too old for Service." in caplog.text
+        catalog.too_new = ""
+        await clock.advance(120)
+        assert (await catalog.services())["web"].socket_path == "new.sock"

@@ -22,7 +22,7 @@ from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.subscription import Subscription
 from registry.agent.views.view import Views
 from registry.config.values import Acl, AgentConfig, Performance
-from registry.errors import NotFound, RateLimited, TokenNotFound, Unavailable
+from registry.errors import NotFound, RateLimited, ServerTooOld, TokenNotFound, Unavailable
 from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
@@ -555,3 +555,15 @@ async def test_the_down_policy_limits_views_in_an_outage(
         await cluster.kill(member)
         await until(lambda: not view.is_confirmed)
         assert view.use(view.result) == is_served
+
+
+async def test_a_view_does_not_move_to_a_server_that_is_too_old_for_its_query(
+    member: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with views_at([member.address]) as views:
+        new, known = await followed(views, KEYS), await followed(views, KEY)
+        monkeypatch.setattr(KvList, "level", 99)
+        (await views._servers.connect(member.address)).close()
+        await until(lambda: new.is_dropped and known.is_confirmed)
+        with pytest.raises(ServerTooOld, match="too old for KvList"):
+            await views.open(KEYS, "")

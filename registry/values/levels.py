@@ -1,0 +1,95 @@
+"""The feature level that a command, query or call needs, by its type and the fields that it sets.
+
+A decoder drops the fields that it does not know. So whatever a release adds declares its level:
+
+    owner: Annotated[str, Since(4)] = ""     # a field, at any depth
+    level = 4                                # a command, a query, a call or a member of a union
+
+`registry.state.level` says who compares it with the levels of the servers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from functools import cache
+from typing import Any, Final, NamedTuple, get_args
+
+import msgspec
+
+
+@dataclass(frozen=True, slots=True)
+class Since:
+    """Marks a field: any value but its default needs this feature level."""
+
+    level: int
+
+
+class Need(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """A feature level, and the name of the type or field that needs it."""
+
+    level: int
+    name: str = ""
+
+
+NO_NEED: Final = Need(1)
+
+
+class _Field(NamedTuple):
+    name: str
+    default: Any
+    need: Need
+
+
+def need_of(value: Any) -> Need:
+    """The highest need of a struct and of all that it contains.
+
+    It reads only the fields whose types can have a need: for most types, none.
+    """
+    kind: Any = type(value)
+    level = getattr(kind, "level", 1)
+    need = Need(level, kind.__name__) if type(level) is int and level > 1 else NO_NEED
+    for field in _fields_to_read(kind):
+        if (part := getattr(value, field.name)) != field.default:
+            need = max(need, field.need, *map(need_of, _structs_in(part)))
+    return need
+
+
+def level_of_field(field: msgspec.structs.FieldInfo) -> int:
+    """The level that a field declares, or 1."""
+    marks = getattr(field.type, "__metadata__", ())
+    return next((mark.level for mark in marks if isinstance(mark, Since)), 1)
+
+
+@cache
+def _fields_to_read(kind: type[msgspec.Struct]) -> tuple[_Field, ...]:
+    found = []
+    for field in msgspec.structs.fields(kind):
+        level = level_of_field(field)
+        if level > 1 or _may_have_need(field.type, {kind}):
+            factory = field.default_factory
+            default = field.default if factory is msgspec.NODEFAULT else factory()
+            need = Need(level, f"{kind.__name__}.{field.name}") if level > 1 else NO_NEED
+            found.append(_Field(field.name, default, need))
+    return tuple(found)
+
+
+def _may_have_need(hint: Any, outer: set[type]) -> bool:
+    if not (isinstance(hint, type) and issubclass(hint, msgspec.Struct)):
+        return any(_may_have_need(each, outer) for each in get_args(hint))
+    # The value decides if it may be of a subclass, such as any `Command`, or if the type recurs.
+    if hint in outer or hint.__subclasses__() or type(getattr(hint, "level", None)) is int:
+        return True
+    return any(
+        level_of_field(field) > 1 or _may_have_need(field.type, outer | {hint})
+        for field in msgspec.structs.fields(hint)
+    )
+
+
+def _structs_in(value: Any) -> Iterator[msgspec.Struct]:
+    if isinstance(value, msgspec.Struct):
+        yield value
+    elif isinstance(value, dict | list | tuple | set | frozenset):
+        parts: Iterable[Any] = value.values() if isinstance(value, dict) else value
+        for part in parts:
+            yield from _structs_in(part)

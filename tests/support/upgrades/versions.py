@@ -1,0 +1,208 @@
+"""Other versions of the registry for real agents: the last release, and a pretended next one."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+import pytest
+
+from registry.state.backup.dump import STATE_STOP
+from registry.state.backup.restore import APPLIED
+from registry.state.level import FEATURE_LEVEL
+from registry.storage.keys import STATE
+from registry.storage.rocks import RocksStore
+from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
+from registry.testing.process import AgentProcess, wait_until
+from support.packages import REPOSITORY
+
+#: The commit and the feature level of the last release, 1.0.0.
+RELEASE_COMMIT, RELEASE_LEVEL = "cbd31d57", 3
+
+NEXT_LEVEL = FEATURE_LEVEL + 1
+
+#: Python runs this first. The package that it imports is the one that the agent runs.
+_SITECUSTOMIZE = """
+import os, sys, registry
+print("sources:", os.path.realpath(registry.__path__[0]), file=sys.stderr)
+"""
+
+#: The files that `contributing.md` names for a new field of a service.
+_SERVICE_FILES = (
+    "values/catalog.py",
+    "config/definitions.py",
+    "http/schemas/catalog_views.py",
+    "http/endpoints/agent_services.py",
+)
+
+_NEXT_STATE = f"""
+class NextCommand(KvSet, tag="next-command", frozen=True, kw_only=True):
+    level = {NEXT_LEVEL}
+
+class NextQuery(KvGet, tag="next-query", frozen=True, kw_only=True):
+    level = {NEXT_LEVEL}
+"""
+
+_NEXT_ENDPOINTS = '''
+from registry.http.api import json_response
+from registry.state.base import ReadOptions
+from registry.state.kv import NextCommand, NextQuery
+
+@routes.put("/v1/next")
+async def next_command(request: ApiRequest) -> ApiResponse:
+    """Set a key."""
+    await request.agent.write(NextCommand(key=b"next"))
+    return json_response(True)
+
+@routes.get("/v1/next")
+async def next_query(request: ApiRequest) -> ApiResponse:
+    """Return whether the key is set."""
+    found = await request.agent.read(NextQuery(key=b"next"), ReadOptions())
+    return json_response(found.value is not None)
+'''
+
+
+Request = tuple[str, str, object]
+
+_SERVICE = {"ID": "kept", "Service": "kept", "Keeper": "ann"}
+_REGISTRATION = {"Node": "keeper", "Address": "192.0.2.1", "Service": _SERVICE}
+_OPERATION = {"Service": {"Verb": "set", "Node": "keeper", "Service": _SERVICE}}
+
+#: The requests that only the next version has, and the names by which they are refused.
+NEW_WRITES: list[tuple[str, Request]] = [
+    ("Service.keeper", ("PUT", "/v1/catalog/register", _REGISTRATION)),
+    ("Service.keeper", ("PUT", "/v1/txn", [_OPERATION])),
+    ("NextCommand", ("PUT", "/v1/next", None)),
+]
+NEW_QUERY: Request = ("GET", "/v1/next", None)
+
+
+def send(agent: AgentProcess, request: Request) -> object:
+    method, path, body = request
+    return agent.client.request(method, path, json_body=body).json()
+
+
+class Version(NamedTuple):
+    """A folder with the package `registry`, and settings for the agents that run it."""
+
+    site: Path
+    level: int
+    config: Mapping[str, object] = {}
+    is_pretended: bool = False
+
+    def held_at(self, level: int) -> Version:
+        """The same version with the way back open."""
+        return self._replace(level=level, config={"feature_level_max": level})
+
+    def install(self, agent: AgentProcess) -> None:
+        """Use this version from the next start."""
+        (agent.root / "site").unlink(missing_ok=True)
+        (agent.root / "site").symlink_to(self.site)
+        agent.write_config("20-version.json", dict(self.config))
+
+    def is_run_by(self, agent: AgentProcess) -> bool:
+        last_start = agent.log_path.read_text().rpartition("sources: ")[2]
+        return last_start.startswith(f"{(self.site / 'registry').resolve()}\n")
+
+
+def released_version(site: Path) -> Version:
+    """Take the last release from the history of the repository. Skips the test without it."""
+    command = ["git", "-C", str(REPOSITORY), "archive", RELEASE_COMMIT, "registry"]
+    try:
+        archive = subprocess.run(command, capture_output=True, check=True).stdout
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip(f"git does not find the commit {RELEASE_COMMIT}: use a clone with its history")
+    site.mkdir()
+    subprocess.run(["tar", "-x", "-C", str(site)], input=archive, check=True)
+    (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
+    return Version(site, RELEASE_LEVEL)
+
+
+def present_version(site: Path) -> Version:
+    site.mkdir()
+    (site / "registry").symlink_to(REPOSITORY / "registry")
+    (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
+    return Version(site, FEATURE_LEVEL)
+
+
+def next_version(site: Path) -> Version:
+    """A copy of the sources with a higher level, the field `Service.keeper`, a new command
+    (`PUT /v1/next`) and a new query (`GET /v1/next`)."""
+    package = site / "registry"
+    shutil.copytree(REPOSITORY / "registry", package, ignore=shutil.ignore_patterns("node_modules"))
+    (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
+
+    def edit(name: str, old: str, new: str) -> None:
+        text = (package / name).read_text()
+        assert text.count(old) == 1, (name, old)
+        (package / name).write_text(text.replace(old, new))
+
+    line = "FEATURE_LEVEL: Final = {}\n"
+    edit("state/level.py", line.format(FEATURE_LEVEL), line.format(NEXT_LEVEL))
+    for path in (package / name for name in _SERVICE_FILES):  # `keeper` is like `socket_path`
+        lines = path.read_text().splitlines(keepends=True)
+        path.write_text(
+            "".join(
+                each + each.replace("socket_path", "keeper") * ("socket_path" in each)
+                for each in lines
+            )
+        )
+    imports = "from typing import Annotated\nfrom registry.values.levels import Since\n"
+    edit("values/catalog.py", "import msgspec\n", f"import msgspec\n{imports}")
+    edit("values/catalog.py", "keeper: str", f"keeper: Annotated[str, Since({NEXT_LEVEL})]")
+    for name, added in (("state/kv.py", _NEXT_STATE), ("http/endpoints/kv.py", _NEXT_ENDPOINTS)):
+        (package / name).write_text((package / name).read_text() + added)
+    return Version(site, NEXT_LEVEL, is_pretended=True)
+
+
+def cluster_of(
+    root: Path, versions: Sequence[Version], config: Mapping[str, object]
+) -> AgentCluster:
+    """Three servers and a client, each with its version."""
+    hosts = [Host(loopback_address(), prefix=("env", "PYTHONPATH=site")) for _ in versions]
+    cluster = AgentCluster(root, clients=1, hosts=hosts, config=config)
+    for agent, version in zip(cluster.agents, versions, strict=True):
+        version.install(agent)
+    return cluster
+
+
+def assert_equal_stores(servers: Sequence[AgentProcess]) -> None:
+    """Compare the replicated rows on the servers' disks, when all have applied the same index."""
+    stores: list[dict[bytes, bytes]] = []
+
+    def have_one_index() -> bool:
+        stores[:] = _stored_rows(servers)
+        return len({rows.get(APPLIED) for rows in stores}) == 1
+
+    wait_until(have_one_index, "a moment at which the servers have applied the same index")
+    assert APPLIED in stores[0]
+    for server, rows in zip(servers, stores, strict=True):
+        assert rows == stores[0], f"{server.name} differs from {servers[0].name}"
+
+
+def _stored_rows(servers: Sequence[AgentProcess]) -> list[dict[bytes, bytes]]:
+    """Stop the processes while their stores are copied, and read the copies."""
+    pids = [server.process.pid for server in servers if server.process]
+    with TemporaryDirectory() as root:
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            for pid in pids:
+                os.waitid(os.P_PID, pid, os.WSTOPPED)
+            for server in servers:
+                shutil.copytree(server.data_dir / "store", Path(root, server.name))
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
+        found = []
+        for server in servers:
+            with closing(RocksStore.open(Path(root, server.name))) as store:
+                found.append(dict(store.scan(STATE, STATE_STOP)))
+        return found

@@ -1,0 +1,118 @@
+"""What this version stores and sends has the shape of the last release, or a feature level."""
+
+from __future__ import annotations
+
+import enum
+from typing import Annotated, Any
+
+import msgspec
+import pytest
+from msgspec import UNSET, UnsetType, defstruct
+
+from registry.values.levels import Since
+from support.upgrades.shapes import RECORD, Shapes, differences, present
+
+#: Additions without a level, each with the reason why an older agent may ignore or refuse it.
+#: Empty it when a release is recorded.
+HARMLESS = {
+    "bytes of a frame, 1, feature_level": "its default is the level of those that omit it",
+    "call relay, need": "only a relay that has the level gets a call with a need",
+    **dict.fromkeys(
+        ("call compare", "call comparison", "call raft.digest", "call raft.findings"),
+        "it changes no state, and a server of 1.0 refuses the unknown method by name",
+    ),
+}
+
+GUIDE = 'See "How to extend it" in registry/state/DESIGN.md. Do not record again before a release.'
+
+
+def test_what_differs_from_the_last_release_has_a_level() -> None:
+    found = differences(Shapes.parse(RECORD.read_text()), present())
+    errors = [f"{place}: {error}" for place, error in found.items() if place not in HARMLESS]
+    if errors:
+        pytest.fail("\n".join([*errors, GUIDE]), pytrace=False)
+    assert found.keys() == HARMLESS.keys()
+
+
+NAME, PORT = ("name", str), ("port", int, 0)
+NEW = ("owner", Annotated[str, Since(4)], "")
+
+
+def struct(*fields: Any, name: str = "Item", **options: Any) -> Any:
+    return defstruct(name, fields, **{"omit_defaults": True, **options})
+
+
+def nested(inner: Any) -> Any:
+    return struct(("items", dict[str, list[inner | None]]), name="Outer")
+
+
+def tagged(tag: str, **namespace: int) -> Any:
+    return struct(name=tag.title(), tag=tag, namespace=namespace)
+
+
+OLD = struct(NAME, PORT)
+ARRAY, FULL = {"array_like": True}, {"omit_defaults": False}
+
+CASES: dict[str, tuple[str, Any, Any, str]] = {
+    "renamed and moved": ("table", OLD, struct(NAME, PORT, name="Other", module="there"), ""),
+    "no default": ("table", OLD, struct(NAME, NEW[:2], PORT), "one of these defaults"),
+    "a level and a default": ("table", OLD, struct(NAME, NEW, PORT), ""),
+    "no level": ("table", OLD, struct(NAME, PORT, ("owner", str, "")), "Since(4)"),
+    "nested": ("command", nested(OLD), nested(struct(NAME, PORT, ("a", str, ""))), "Since(4)"),
+    "a released level": (
+        "query", OLD, struct(NAME, PORT, ("a", Annotated[str, Since(3)], "")), "Since(4)"
+    ),
+    "a level that no server has": (
+        "call", OLD, struct(NAME, PORT, ("a", Annotated[str, Since(5)], "")), "FEATURE_LEVEL"
+    ),
+    "a default that may be stored": (
+        "table", OLD, struct(NAME, PORT, ("a", Annotated[int, Since(4)], 1000)), "these defaults"
+    ),
+    "defaults are stored": ("table", struct(NAME, **FULL), struct(NAME, NEW, **FULL), "UNSET"),
+    "but not UNSET": (
+        "table",
+        struct(NAME, **FULL),
+        struct(NAME, ("a", Annotated[str | UnsetType, Since(4)], UNSET), **FULL),
+        "",
+    ),
+    "a stored array": (
+        "row", struct(NAME, **ARRAY, **FULL), struct(NAME, NEW, **ARRAY, **FULL), "a new table"
+    ),
+    "inside an array": (
+        "call", struct(NAME, PORT, **ARRAY), struct(NAME, NEW, PORT, **ARRAY), "another order"
+    ),
+    "inside bytes": ("bytes", OLD, struct(NAME, PORT, NEW), "no level is checked"),
+    "removed": ("table", OLD, struct(NAME), "is gone"),
+    "another type": ("table", OLD, struct(NAME, ("port", float, 0)), "was `int = 0`"),
+    "another default": ("table", OLD, struct(NAME, ("port", int, 1)), "was `int = 0`"),
+    "another form": ("table", OLD, struct(NAME, PORT, **FULL), "keep the form"),
+    "a member of an enum": (
+        "command",
+        struct(("verb", enum.Enum("Verb", "A"))),
+        struct(("verb", enum.Enum("Verb", "A B"))),
+        "was `one of(1)`",
+    ),
+    "a member of a union": ("command", tagged("a") | None, tagged("a") | tagged("b") | None, "= 4"),
+    "with a level": ("command", tagged("a") | None, tagged("b", level=4) | tagged("a") | None, ""),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("kind", "old", "new", "remedy"), CASES.values(), ids=CASES)
+def test_a_difference_names_its_remedy(kind: str, old: Any, new: Any, remedy: str) -> None:
+    recorded = Shapes.parse(str(Shapes.of({f"{kind} x": old}, 3)))
+    found = differences(recorded, Shapes.of({f"{kind} x": new}, 4))
+    assert [remedy in error for error in found.values()] == [True] * bool(remedy), found
+
+
+@pytest.mark.parametrize("kind", ["command", "query", "call"])
+def test_a_new_request_needs_a_level(kind: str) -> None:
+    roots = {f"{kind} a": tagged("a"), f"{kind} b": tagged("b", level=4)}
+    assert list(differences(Shapes(3), Shapes.of(roots, 4))) == [f"{kind} a"]
+
+
+def test_the_accepted_defaults_are_not_stored() -> None:
+    """Also after the record was decoded, which makes new objects."""
+    defaults: list[Any] = [None, False, True, 0, "", b"", (), [], {}]
+    fields = [(f"f{at}", type(each), each) for at, each in enumerate(defaults)]
+    sent = msgspec.msgpack.encode(struct(*fields, **FULL)())
+    assert msgspec.msgpack.encode(msgspec.msgpack.decode(sent, type=struct(*fields))) == b"\x80"
