@@ -1,7 +1,11 @@
-"""Writes points in time in RFC 3339. Elsewhere in the program they are milliseconds since 1970."""
+"""Points in time in RFC 3339, and in Go's binary form.
+
+Elsewhere in the program they are milliseconds since 1970.
+"""
 
 from __future__ import annotations
 
+import struct
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Final
 
@@ -10,6 +14,10 @@ NO_TIME: Final = "0001-01-01T00:00:00Z"
 
 #: The last millisecond of the year 9999.
 _LAST_MS: Final = 253_402_300_799_999
+
+#: Go's binary form: version, seconds since the year 1, nanoseconds, zone in minutes.
+_BINARY: Final = struct.Struct(">BqIh")
+_UTC_ZONE: Final = -1
 
 
 def time_of(time_ms: int) -> datetime:
@@ -29,3 +37,21 @@ def time_text(time_ms: int, zone_s: int = 0, rest_ns: int = 0, *, digits_min: in
     text = (local + timedelta(seconds=seconds + zone_s)).isoformat()
     digits = f"{ms:03}{rest_ns:06}".rstrip("0").ljust(digits_min, "0")
     return f"{text[:19]}{digits and '.'}{digits}{text[19:] if zone_s else 'Z'}"
+
+
+def pack_go_time(seconds: int, nanoseconds: int) -> bytes:
+    """Return Go's binary form of a time in UTC. `seconds` count from the year 1."""
+    return _BINARY.pack(1, seconds, nanoseconds, _UTC_ZONE)
+
+
+def unpack_go_time(raw: bytes) -> tuple[int, int, int]:
+    """Return the seconds since the year 1, the nanoseconds, and the zone's offset in seconds.
+
+    Raises `ValueError` with "not a time" or "out of range". The caller checks the last year.
+    """
+    if len(raw) not in (_BINARY.size, _BINARY.size + 1):  # version 2 adds the seconds of the zone
+        raise ValueError("not a time")
+    _, seconds, nanoseconds, zone = _BINARY.unpack_from(raw)
+    if seconds < 0 or nanoseconds >= 10**9 or abs(zone) >= 24 * 60:
+        raise ValueError("out of range")
+    return seconds, nanoseconds, 0 if zone == _UTC_ZONE else zone * 60

@@ -13,7 +13,6 @@ from __future__ import annotations
 import base64
 import json
 import re
-import struct
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple, NoReturn
@@ -22,9 +21,8 @@ import msgpack  # type: ignore[import-untyped]
 
 from registry.values.durations import parse_duration
 from registry.values.limits import CALL_VALUES, NESTING
+from registry.values.times import pack_go_time, unpack_go_time
 
-#: Go's binary time: version, seconds since the year 1, nanoseconds, offset in minutes (-1: UTC).
-_TIME: Final = struct.Struct(">bqih")
 _YEAR_ONE: Final = datetime(1, 1, 1, tzinfo=UTC)
 _SECOND: Final = timedelta(seconds=1)
 _FRACTION: Final = re.compile(r"\.(\d+)")
@@ -93,15 +91,15 @@ def encode_time(text: str) -> bytes:
     fraction = _FRACTION.search(text)
     nanoseconds = int(fraction[1][:9].ljust(9, "0")) if fraction else 0
     seconds = (datetime.fromisoformat(_FRACTION.sub("", text)) - _YEAR_ONE) // _SECOND
-    return _TIME.pack(1, seconds, nanoseconds, -1)
+    return pack_go_time(seconds, nanoseconds)
 
 
 def decode_time(raw: str | bytes) -> str:
     """Return Go's binary time as text of RFC 3339, or "" for the zero time. Raises `ValueError`."""
     try:
-        _, seconds, nanoseconds, _ = _TIME.unpack_from(as_bytes(raw))
+        seconds, nanoseconds, _ = unpack_go_time(as_bytes(raw))
         moment = (_YEAR_ONE + seconds * _SECOND).replace(tzinfo=None)
-    except (struct.error, OverflowError) as error:
+    except (ValueError, OverflowError) as error:
         raise ValueError("invalid time") from error
     return f"{moment.isoformat()}.{nanoseconds:09}Z" if seconds or nanoseconds else ""
 

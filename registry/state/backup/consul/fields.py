@@ -6,7 +6,6 @@ records say how to read them. An empty value may be nil or missing.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Callable
 from functools import cache
 from math import isfinite
@@ -20,12 +19,11 @@ from registry.state.bounds import NESTING_MAX
 from registry.values.absent_features import DEFAULT_SCOPE
 from registry.values.bounds import Unsigned
 from registry.values.proxy_settings import Setting
+from registry.values.times import unpack_go_time
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
-#: Go's binary form of a time: version, seconds since the year 1, nanoseconds, zone in minutes.
-_TIME: Final = struct.Struct(">BqIh")
-_UTC: Final = -1
+#: In seconds since the year 1.
 _YEAR_1970_S: Final = 62_135_596_800
 _YEAR_9999_S: Final = 315_506_361_600
 
@@ -84,15 +82,16 @@ class Fields:
     def time(self, name: str) -> GoTime:
         if not (raw := self.take(name, bytes)):
             return GoTime()
-        if len(raw) not in (_TIME.size, _TIME.size + 1):  # version 2 adds the seconds of the zone
-            raise BadRecord(f"{name} is not a time")
-        _, seconds, nanoseconds, zone = _TIME.unpack_from(raw)
-        if not (0 <= seconds < _YEAR_9999_S and nanoseconds < 10**9 and abs(zone) < 24 * 60):
+        try:
+            seconds, nanoseconds, zone_s = unpack_go_time(raw)
+        except ValueError as error:
+            raise BadRecord(f"{name} is {error}") from None
+        if seconds >= _YEAR_9999_S:
             raise BadRecord(f"{name} is out of range")
         if not seconds and not nanoseconds:
             return GoTime()
         time_ms = (seconds - _YEAR_1970_S) * 1000 + nanoseconds // 10**6
-        return GoTime(max(1, time_ms), nanoseconds % 10**6, 0 if zone == _UTC else zone * 60)
+        return GoTime(max(1, time_ms), nanoseconds % 10**6, zone_s)
 
     def build(self, kind: type[_Struct], /, **stated: Any) -> _Struct:
         """Read all remaining fields into a record. `stated` are values that it gets as they are."""
