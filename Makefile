@@ -142,8 +142,12 @@ $(UI_READY): registry/ui/package.json registry/ui/package-lock.json
 ui: $(UI_READY)  ## build the web UI, after a change in registry/ui; its files in built/ are committed
 	cd registry/ui && npm run --silent build
 
-ui-types:
-	@if $(HAS_NODE); then $(MAKE) --silent $(UI_READY) && cd registry/ui && npm run --silent check; \
+OPENAPI := import json, registry.app.reference.http_api as api; print(json.dumps(api.document()))
+
+ui-types: $(VENV)/.test  ## check the web UI: its types against the OpenAPI document, and its imports
+	@if $(HAS_NODE); then $(MAKE) --silent $(UI_READY) \
+		&& $(BIN)/python -c '$(OPENAPI)' >registry/ui/node_modules/.openapi.json \
+		&& cd registry/ui && npm run --silent schema >/dev/null && npm run --silent check; \
 	else echo "skipped: the types of the web UI, since $(NO_NODE)"; fi
 
 # After ui-types, since both would install the packages at once with `make --jobs`.

@@ -53,10 +53,15 @@ class _Operation(NamedTuple):
     fields: dict[str, Any]
 
 
-def page() -> str:
+def document() -> dict[str, Any]:
+    """Return the OpenAPI document of an agent without plugins."""
     agent = make_facade()
     router = build_routes(agent.plugins.from_features(http_hook, agent))
-    return blocks(_Page(openapi.document(router.endpoints())).parts())
+    return openapi.document(router.endpoints())
+
+
+def page() -> str:
+    return blocks(_Page(document()).parts())
 
 
 class _Page:

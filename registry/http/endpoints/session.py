@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from math import isfinite
-from typing import Any, Final, TypedDict
+from typing import Any, Final, Literal, TypedDict
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -66,6 +66,7 @@ class ServiceCheckObject(View, frozen=True):
 
 @derived_from(Session, "ttl_ns")
 class SessionObject(View, frozen=True):
+    behavior: Literal["release", "delete"]
     service_checks: list[ServiceCheckObject] | None
     checks: tuple[str, ...] | UnsetType
 

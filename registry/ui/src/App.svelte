@@ -6,6 +6,7 @@
   import { checkLeader, get } from "./lib/api";
   import { arrive } from "./lib/arrival";
   import { router } from "./lib/router.svelte";
+  import type { Api } from "./lib/schema";
   import { languageTag, words } from "./lib/words";
   import { pages, type Page } from "./pages";
   import PageAccess from "./parts/access/PageAccess.svelte";
@@ -43,13 +44,7 @@
     DebugConfig: { DNSDomain: string; DNSPort: number };
   }
 
-  interface Start {
-    Datacenter: string;
-    AccessControl: typeof agent.accessControl;
-    KeyPlugins: string[];
-    Version: string;
-    Timeline: typeof agent.timeline;
-  }
+  type Start = Api["StartObject"];
 
   /** Loads the settings that need `agent:read`. The pages also work without them. */
   async function loadSettings(): Promise<void> {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 from msgspec import Meta, field
 
@@ -83,7 +83,7 @@ class CanaryObject(View, frozen=True):
     state: str
     reason: str
     applications: list[str]
-    phase: str
+    phase: Literal["waiting", "baking", "failing", ""]
     until: str
     bake: str
     grace: str

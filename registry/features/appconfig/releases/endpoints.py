@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final, Literal, TypeVar
 
 import msgspec
 from msgspec import UNSET, Meta
@@ -115,7 +115,7 @@ class ReleaseObject(View, frozen=True, omit_defaults=True):
     changed: tuple[str, ...]
     written: int
     deleted: int
-    state: str
+    state: Literal["applied", "canary", "promoted", "aborted"]
     reason: str = ""
     author: AuthorObject | None = None
     rollback_of: int = 0
@@ -136,7 +136,7 @@ class ReleaseChangeObject(View, frozen=True):
     application: str
     profile: str
     name: str
-    action: str
+    action: Literal["added", "changed", "removed"]
     old: Any = UNSET
     new: Any = UNSET
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Literal, cast
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.errors import NoLeader, NotLeader, TokenNotFound
@@ -21,13 +22,16 @@ routes = Routes(is_namespaced=True)
 
 _ANY_AGE = ReadOptions(mode="stale", max_stale_ms=NEVER_MS)
 
+_PeerStatus = Literal["alive", "leaving", "left", "failed", "missing", "unknown"]
+_Cause = Literal["quorum", "engine", "takeover", "refusal", "no-server"]
+
 
 class PeerObject(View, frozen=True):
     """`Status` is that of gossip, "missing" if gossip does not list the server, or "unknown"."""
 
     name: str
     address: str
-    status: str
+    status: _PeerStatus
 
 
 class OutageObject(View, frozen=True):
@@ -37,7 +41,7 @@ class OutageObject(View, frozen=True):
     `AgeMs` is the age of stale reads, null if they fail. `Engine` is "" on Raft.
     """
 
-    cause: str
+    cause: _Cause
     engine: str
     age_ms: int | None
     servers: list[PeerObject]
@@ -67,7 +71,7 @@ async def leader(request: ApiRequest) -> LeaderObject:
     return LeaderObject(OutageObject(_cause(facts.log), engine, await _age_ms(request), servers))
 
 
-def _cause(log: LogStatus) -> str:
+def _cause(log: LogStatus) -> _Cause:
     if log.waiting:
         return "takeover"
     if not log.serving:
@@ -89,14 +93,14 @@ async def _servers(request: ApiRequest, addresses: Sequence[str] | None) -> list
     members = _by_address(request.agent.membership.members())
     permissions = await _permissions_for_members(request)
     shown = {
-        address: PeerObject(each.name, address, each.status.name.lower())
+        address: PeerObject(each.name, address, cast("_PeerStatus", each.status.name.lower()))
         for address, each in members.items()
         if permissions.allows("node", each.name, "read")
     }
     if addresses is None:
         return [each for each in shown.values() if each.status != "left"]
     # A server is missing only if the token would see it.
-    other = "missing" if shown and len(shown) == len(members) else "unknown"
+    other: _PeerStatus = "missing" if shown and len(shown) == len(members) else "unknown"
     return [shown.get(address) or PeerObject("", address, other) for address in addresses]
 
 

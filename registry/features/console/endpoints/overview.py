@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import Literal, TypedDict, cast
 
 import msgspec
 from msgspec import UnsetType
@@ -93,6 +93,10 @@ class TotalsObject(View, frozen=True):
     has_more_keys: bool
 
 
+_AccessControl = Literal["off", "enforce", "observe"]
+_Timeline = Literal["on", "off", "waiting"]
+
+
 class StartObject(View, frozen=True):
     """`AccessControl` is "off", "enforce" or "observe".
 
@@ -102,10 +106,10 @@ class StartObject(View, frozen=True):
     """
 
     datacenter: str
-    access_control: str
+    access_control: _AccessControl
     key_plugins: list[str]
     version: str
-    timeline: str
+    timeline: _Timeline
 
 
 @routes.get("/v1/internal/ui/start", OPEN)
@@ -114,10 +118,12 @@ async def start(request: ApiRequest) -> StartObject:
     agent = request.agent
     acl = agent.config.acl
     installed = {plugin["Name"] for plugin in agent.plugins.report()}
-    mode = acl.mode if acl.enabled else "off"
+    mode = cast("_AccessControl", acl.mode) if acl.enabled else "off"
     servers = filter(None, map(server_of, agent.membership.members()))
     is_waiting = any(each.feature_level < HISTORY_LEVEL for each in servers)
-    timeline = "off" if "timeline" not in installed else "waiting" if is_waiting else "on"
+    timeline: _Timeline = (
+        "off" if "timeline" not in installed else "waiting" if is_waiting else "on"
+    )
     key_plugins = sorted(installed & _KEY_PLUGINS)
     return StartObject(agent.datacenter, mode, key_plugins, __version__, timeline)
 

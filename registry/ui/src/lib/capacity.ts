@@ -3,57 +3,16 @@
 import { agent } from "./agent.svelte";
 import { get } from "./api";
 import { isMaintenance, worstFirst, type Check } from "./catalog";
-import type { Health } from "./health";
 import { Reloaded } from "./reloaded.svelte";
+import type { Api } from "./schema";
 
-export interface Past {
-  /** The last change of the status. */
-  Since?: string | null;
-  /** The share of the last day that was not critical. */
-  Availability?: number | null;
-  Flapping: boolean;
-}
+export type Past = Pick<CheckState, "Since" | "Availability" | "Flapping">;
 
 /** `Output` is the reason if the check stands for maintenance. */
-export interface CheckState extends Past {
-  Node: string;
-  CheckID: string;
-  Name: string;
-  IsOfNode: boolean;
-  Status: Health;
-  Output: string;
-  DowntimeS: number;
-}
-
-export interface ServiceState extends Past {
-  Name: string;
-  Status: Health;
-  Instances: number;
-  Healthy: number;
-  Warning: number;
-  Critical: number;
-  Maintenance: number;
-  Cause: CheckState | null;
-  Recovery: CheckState | null;
-}
-
-export interface Triage {
-  FailingServices: ServiceState[];
-  FailingNodes: CheckState[];
-  RecoveredServices: ServiceState[];
-  RecoveredNodes: CheckState[];
-  ServicesInMaintenance: ServiceState[];
-  NodesInMaintenance: CheckState[];
-}
-
-interface History extends Past {
-  Node: string;
-  CheckID: string;
-  Status: string;
-  /** In the last hour. */
-  Changes: number;
-  DowntimeS?: number;
-}
+export type CheckState = Api["CheckState"];
+export type ServiceState = Api["ServiceState"];
+export type Triage = Api["Triage"];
+type History = Omit<Api["CheckHistoryObject"], "Since"> & Past;
 
 const keyOf = (check: { Node: string; CheckID: string }) => JSON.stringify([check.Node, check.CheckID]).toLowerCase();
 

@@ -1,49 +1,14 @@
 /** The API's types of nodes, services and checks, and helpers for them. */
 
 import { worst, type Health } from "./health";
+import type { Api } from "./schema";
 
-export interface Check {
-  Node: string;
-  CheckID: string;
-  Name: string;
-  Status: string;
-  Notes: string;
-  Output: string;
-  ServiceID: string;
-  ServiceName: string;
-  Type: string;
-  Definition: { Interval?: string; Timeout?: string } | null;
-  ModifyIndex: number;
-}
-
-export interface Service {
-  ID: string;
-  Service: string;
-  Kind?: string;
-  Tags: string[] | null;
-  Address: string;
-  Port: number;
-  Meta: Record<string, string> | null;
-  Weights: { Passing: number; Warning: number };
-  Proxy?: { DestinationServiceName?: string };
-  ModifyIndex: number;
-}
+export type Check = Api["CheckView"];
+export type Service = Api["NodeServiceView"];
 
 /** An instance of a service, with its own checks and those of its node. */
-export interface Instance {
-  Node: { Node: string; Address: string; Meta: Record<string, string> | null };
-  Service: Service;
-  Checks: Check[];
-}
-
-export interface Node {
-  Node: string;
-  ID: string;
-  Address: string;
-  Meta: Record<string, string> | null;
-  Services: Service[];
-  Checks: Check[];
-}
+export type Instance = Api["InstanceView"];
+export type Node = Api["UiNodeView"];
 
 export const GOSSIP_CHECK = "serfHealth";
 const NODE_MAINTENANCE = "_node_maintenance";

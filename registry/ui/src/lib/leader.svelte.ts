@@ -8,23 +8,11 @@
 
 import { untrack } from "svelte";
 import { router } from "./router.svelte";
+import type { Api } from "./schema";
 import { words } from "./words";
 
-export interface Peer {
-  /** "" if the token may not read it, or gossip does not list the server. */
-  Name: string;
-  Address: string;
-  Status: "alive" | "leaving" | "left" | "failed" | "missing" | "unknown";
-}
-
-export interface Outage {
-  Cause: "quorum" | "engine" | "takeover" | "refusal" | "no-server";
-  /** "" on Raft. */
-  Engine: string;
-  /** The age of stale data; null if there is none. */
-  AgeMs: number | null;
-  Servers: Peer[];
-}
+export type Peer = Api["PeerObject"];
+export type Outage = Api["OutageObject"];
 
 class Leader {
   #known = $state.raw<{ datacenter: string; outage: Outage | null }>({ datacenter: "", outage: null });

@@ -1,27 +1,13 @@
 /** The engine that keeps the replicated log, and the texts about it. */
 
 import { get } from "./api";
+import type { Api } from "./schema";
 import { words } from "./words";
 
-export interface LogStatus {
-  Engine: string;
-  Available: boolean;
-  Name: string;
-  Epoch: number;
-  Problem: string;
-  /** False while the server answers nothing, not even stale reads. */
-  Serving: boolean;
-  /** A new server waits to create the log, or to take it over. */
-  Waiting: boolean;
-  Host: string;
-  Warnings: string[];
-}
+export type LogStatus = Api["LogStatusObject"];
 
 /** One server's report about the engine. */
-export interface Condition {
-  Problem: string;
-  Warnings: string[];
-}
+export type Condition = Api["EngineConditionObject"];
 
 /** Returns each warning once: all servers usually have the same ones. */
 export function warningsOf(log: LogStatus | null | undefined, servers: readonly { LogEngine?: Condition }[]): string[] {

@@ -6,6 +6,7 @@
   import { favourites, recent } from "../lib/favourites.svelte";
   import { addressOf, findPlaces, type Place, type Places } from "../lib/places";
   import { router } from "../lib/router.svelte";
+  import type { Api } from "../lib/schema";
   import { words } from "../lib/words";
   import { pages } from "../pages";
   import Icon, { type IconName } from "./Icon.svelte";
@@ -77,10 +78,7 @@
     entries: Entry[];
   }
 
-  interface Found {
-    Key: string;
-    Excerpt: string | null;
-  }
+  type Found = Api["HitObject"];
 
   const SHOWN_MAX = 8;
   const SEARCH_PAUSE_MS = 80;
@@ -105,7 +103,7 @@
     hasChosen = false;
     // If these requests fail, the palette still offers pages and recent items.
     get<Record<string, string[]>>("/v1/catalog/services").then(({ value }) => (services = Object.keys(value)), () => {});
-    get<{ Node: string }[]>("/v1/catalog/nodes").then(({ value }) => (nodes = value.map((each) => each.Node)), () => {});
+    get<Api["NodeView"][]>("/v1/catalog/nodes").then(({ value }) => (nodes = value.map((each) => each.Node)), () => {});
     get<string[]>("/v1/catalog/datacenters").then(({ value }) => (datacenters = value), () => {});
   });
 
@@ -118,7 +116,7 @@
     const abort = new AbortController();
     const timer = setTimeout(async () => {
       const query = { text: wanted, in: "all", limit: SHOWN_MAX };
-      const found = get<{ Found: Found[] }>("/v1/internal/ui/search", query, { signal: abort.signal });
+      const found = get<Api["FoundObject"]>("/v1/internal/ui/search", query, { signal: abort.signal });
       const shown = await found.then(({ value }) => value.Found, () => []);
       if (!abort.signal.aborted) keys = shown;
     }, SEARCH_PAUSE_MS);

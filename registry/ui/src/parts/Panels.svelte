@@ -1,5 +1,6 @@
 <script lang="ts">
   import { address, get } from "../lib/api";
+  import type { Api } from "../lib/schema";
   import { theme } from "../lib/theme";
   import { words } from "../lib/words";
   import PanelFrame from "./PanelFrame.svelte";
@@ -13,14 +14,7 @@
     plugin?: string;
   } = $props();
 
-  interface Panel {
-    Plugin: string;
-    Slug: string;
-    Title: string;
-    Page: string;
-    Path: string;
-    HeightPx: number;
-  }
+  type Panel = Api["PanelObject"];
 
   const t = words({ by: "by {plugin}" }, { by: "来自 {plugin}" });
 

@@ -1,12 +1,9 @@
 /** Describes decisions of access control in the user's language. */
 
+import type { Api } from "../schema";
 import { words } from "../words";
 
-export interface Need {
-  Resource: string;
-  Name: string;
-  Access: string;
-}
+export type Need = Pick<Api["DecisionObject"], "Resource" | "Name" | "Access">;
 
 /** `Rule` is empty if the default policy decided. */
 export interface Decision extends Need {

@@ -8,17 +8,9 @@
 
 import { SvelteMap } from "svelte/reactivity";
 import { agent } from "../agent.svelte";
+import type { Api } from "../schema";
 import { toasts } from "../toasts.svelte";
-import type { Explanation } from "./rights";
-import { clear, load, watch } from "./saved";
-
-export interface SignedIn {
-  secret: string;
-  accessor: string;
-  description: string;
-  /** Whether an auth method has made the token. */
-  isLogin: boolean;
-}
+import { clear, load, watch, type SignedIn } from "./saved";
 
 /** Texts by name, such as drafts and recent items. */
 export interface TextStore {
@@ -31,7 +23,7 @@ export interface TextStore {
 export class Identity {
   readonly requests = new AbortController();
   /** The effective rules by datacenter; null if the request for them failed. */
-  readonly rights = new SvelteMap<string, Explanation | null>();
+  readonly rights = new SvelteMap<string, Api["ExplanationObject"] | null>();
   readonly #memory = new Map<string, string>();
 
   /** `isRevoked`: the previous token expired or was deleted while it was in use. */

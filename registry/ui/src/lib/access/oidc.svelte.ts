@@ -3,6 +3,7 @@
 import { get, request } from "../api";
 import { base } from "../base";
 import { router } from "../router.svelte";
+import type { Api } from "../schema";
 import { words } from "../words";
 import { adopt, type Token } from "./session";
 
@@ -17,10 +18,7 @@ const t = words(
   },
 );
 
-export interface Method {
-  Name: string;
-  DisplayName: string;
-}
+export type Method = Api["OidcMethodObject"];
 
 /** A started sign-in. Only its tab has the nonce, so a link cannot sign a victim in as somebody else. */
 interface Pending {

@@ -3,21 +3,11 @@
 import { agent } from "../agent.svelte";
 import { send } from "../api";
 import { router } from "../router.svelte";
-import type { Decision, Need } from "./denials";
+import type { Api } from "../schema";
+import type { Need } from "./denials";
 import { identity } from "./identity.svelte";
 
-export interface Rule extends Need {
-  Prefix: boolean;
-  Policy: string;
-}
-
-export interface Explanation {
-  DefaultPolicy: string;
-  /** The mode of the servers, which may differ from this agent's. */
-  Mode: "enforce" | "observe";
-  Rules: Rule[];
-  Decisions: (Decision & { Allowed: boolean })[];
-}
+export type Explanation = Api["ExplanationObject"];
 
 /** A token, or a text of rules. Without both it is the caller's token. */
 export interface Explained {

@@ -6,7 +6,14 @@
  */
 
 import { base } from "../base";
-import type { SignedIn } from "./identity.svelte";
+
+export interface SignedIn {
+  secret: string;
+  accessor: string;
+  description: string;
+  /** Whether an auth method has made the token. */
+  isLogin: boolean;
+}
 
 /** Cookies ignore the port, and `localStorage` the path. The name separates agents by both. */
 const NAME = `registry.sign-in.${location.port}.${encodeURIComponent(base)}`;

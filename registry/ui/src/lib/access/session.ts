@@ -2,6 +2,7 @@
 
 import { get, isAclMissing, OWN_TOKEN, request, withToken } from "../api";
 import { router } from "../router.svelte";
+import type { Api } from "../schema";
 import { say } from "../toasts.svelte";
 import { words } from "../words";
 import { Identity, identity, switchTo } from "./identity.svelte";
@@ -12,12 +13,8 @@ const t = words(
   { kept: "您已退出登录，但此次登录的令牌在过期前仍然有效。{reason}" },
 );
 
-export interface Token {
-  SecretID: string;
-  AccessorID: string;
-  Description: string;
-  AuthMethod?: string;
-}
+/** A list of tokens may lack the secrets. The answer to a login has one. */
+export type Token = Api["TokenObject"] & { SecretID: string };
 
 /** Uses this token from now on, in all tabs. */
 export function adopt({ SecretID, AccessorID, Description, AuthMethod }: Token): void {

@@ -2,6 +2,7 @@
 
 import { identity } from "../../lib/access/identity.svelte";
 import { get, path, send } from "../../lib/api";
+import type { Api } from "../../lib/schema";
 import { t } from "./words";
 
 const SINGULAR = { tokens: "token", policies: "policy", roles: "role" };
@@ -9,36 +10,10 @@ const SINGULAR = { tokens: "token", policies: "policy", roles: "role" };
 export type Kind = keyof typeof SINGULAR;
 export const KINDS = Object.keys(SINGULAR) as Kind[];
 
-export interface Link {
-  ID: string;
-  Name: string;
-}
+export type Link = Api["AclLinkObject"];
+export type Templated = Api["TemplatedPolicyObject"];
 
-export interface Templated {
-  TemplateName: string;
-  TemplateVariables?: { Name: string };
-  Datacenters?: string[];
-}
-
-export interface AclObject {
-  ID?: string;
-  AccessorID?: string;
-  Name?: string;
-  Description?: string;
-  Rules?: string;
-  Datacenters?: string[] | null;
-  Policies?: Link[] | null;
-  Roles?: Link[] | null;
-  ServiceIdentities?: { ServiceName: string; Datacenters?: string[] | null }[] | null;
-  NodeIdentities?: { NodeName: string; Datacenter: string }[] | null;
-  TemplatedPolicies?: Templated[] | null;
-  Local?: boolean;
-  AuthMethod?: string;
-  CreateTime?: string;
-  ExpirationTime?: string;
-  ExpirationTTL?: string;
-  ModifyIndex?: number;
-}
+export type AclObject = Partial<Omit<Api["TokenObject"], "SecretID"> & Api["RoleObject"] & Api["PolicyObject"]> & { ExpirationTTL?: string };
 
 export const idOf = (item: AclObject): string => item.AccessorID ?? item.ID ?? "";
 export const titleOf = (item: AclObject): string => item.Name || item.Description || idOf(item);
@@ -56,7 +31,7 @@ export async function read(kind: Kind, id: string): Promise<AclObject> {
 }
 
 export async function readSecret(accessor: string): Promise<string> {
-  const { SecretID } = (await get<{ SecretID: string }>(urlOf("tokens", accessor))).value;
+  const { SecretID } = (await get<Required<Api["TokenObject"]>>(urlOf("tokens", accessor))).value;
   if (SecretID === "<hidden>") throw new Error(t("secretDenied"));
   return SecretID;
 }

@@ -21,6 +21,8 @@
     return () => clearInterval(timer);
   });
 
+  // Only a canary that has ended has no phase.
+  const phase = $derived(canary.Phase as Exclude<Canary["Phase"], "">);
   const number = $derived(String(canary.Release));
   const bakeS = $derived([...canary.Bake.matchAll(/([\d.]+)(ms|h|m|s)/g)].reduce((sum, [, count, unit]) => sum + Number(count) * UNITS_S[unit!]!, 0));
   const leftS = $derived((ticks(), Math.max(0, (Date.parse(canary.Until) - Date.now()) / 1000 || 0)));
@@ -47,7 +49,7 @@
 <section class="card" aria-label={t("canary")}>
   <header>
     <h2>{t("canaryOf", { number })}</h2>
-    <span class={["pill", TONES[canary.Phase]]}>{t(canary.Phase)}</span>
+    <span class={["pill", TONES[phase]]}>{t(phase)}</span>
     <span class="cut">{message}</span>
     <span class="row push">
       <a class="button bare" href={releaseAddress(app, canary.Release)}>{t("showChanges")}</a>
@@ -57,8 +59,8 @@
   </header>
   <div class="inside stack">
     <div>
-      <p>{t(`${canary.Phase}About`, { time: duration(leftS) })}</p>
-      <progress aria-label={t("baking")} max={bakeS} value={canary.Phase === "baking" ? Math.max(0, bakeS - leftS) : 0}></progress>
+      <p>{t(`${phase}About`, { time: duration(leftS) })}</p>
+      <progress aria-label={t("baking")} max={bakeS} value={phase === "baking" ? Math.max(0, bakeS - leftS) : 0}></progress>
     </div>
     <div class="columns">
       {#each sides as { title, of, note }}

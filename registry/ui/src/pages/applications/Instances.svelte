@@ -1,7 +1,7 @@
 <script lang="ts">
   import { searchable, textFilter } from "../../lib/filter";
   import { grouped } from "../../lib/groups";
-  import { HEALTHS } from "../../lib/health";
+  import { worst } from "../../lib/health";
   import { router } from "../../lib/router.svelte";
   import Ago from "../../parts/Ago.svelte";
   import HealthBadge from "../../parts/HealthBadge.svelte";
@@ -48,7 +48,7 @@
         {#snippet row(row)}
           <div class="line">
             <a class="what" href={router.to("services", row.Service, { instance: row.id, open: row.id })}><strong class="cut">{row.Instance}</strong><span class="cut faint small">{row.Node}</span></a>
-            <span class="wide">{#if row.Health && HEALTHS.includes(row.Health)}<HealthBadge health={row.Health} />{/if}</span>
+            <span class="wide">{#if worst([row.Health]) !== "none"}<HealthBadge health={worst([row.Health])} />{/if}</span>
             <span>{#if row.Release}<a href={releaseAddress(app, row.Release)}>#{row.Release}</a>{/if}</span>
             <span><span class={["pill", TONES[row.state]]}>{t(row.state)}</span></span>
             <span class="wide faint">{#if row.Time}<Ago at={new Date(row.Time)} />{/if}</span>

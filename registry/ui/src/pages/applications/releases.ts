@@ -2,95 +2,26 @@
 
 import { writeDenial } from "../../lib/access/guard";
 import { get, path, request, send, type Query } from "../../lib/api";
-import type { Health } from "../../lib/health";
 import { router } from "../../lib/router.svelte";
-import type { Author } from "../timeline/entries";
+import type { Api } from "../../lib/schema";
 
 /** The layers that all applications have. It is released like one of them. */
 export const SHARED = "_shared";
 
-export interface Application {
-  Name: string;
-  Profiles: string[];
-  HasDefault: boolean;
-  Release?: number;
-  Time?: string;
-  Message?: string;
-  /** The number of its running canary. */
-  Canary?: number;
-}
-
-export interface Release {
-  Number: number;
-  Time: string;
-  Message: string;
-  Applications: string[];
-  Changed: string[];
-  Written: number;
-  Deleted: number;
-  Author?: Author;
-  RollbackOf?: number;
-  State: "applied" | "canary" | "promoted" | "aborted";
-  /** Why a canary has ended. */
-  Reason?: string;
-  /** Its files are erased. */
-  Purged?: boolean;
-}
+export type Application = Api["ApplicationObject"];
+export type Release = Api["ReleaseObject"];
 
 /** A value is missing if the name does not exist on that side, or if it contains a secret. */
-export interface Change {
-  Application: string;
-  Profile: string;
-  Name: string;
-  Action: "added" | "changed" | "removed";
-  Old?: unknown;
-  New?: unknown;
-}
-
-export interface Difference {
-  Changes: Change[];
-  More: boolean;
-}
-
-export interface Plan extends Difference {
-  Base: string;
-  Changed: string[];
-  Written: number;
-  Deleted: number;
-  Errors: string[];
-}
+export type Change = Api["ReleaseChangeObject"];
+export type Difference = Api["ReleaseDifferenceObject"];
+export type Plan = Api["ReleasePlanObject"];
 
 /** `Time` is missing if the instance has not reported. */
-export interface Report {
-  Node: string;
-  Instance: string;
-  Service: string;
-  Release?: number;
-  Error?: string;
-  Time?: string;
-  Health?: Health;
-  Canary?: boolean;
-}
+export type Report = Api["ReleaseReportObject"];
 
 /** A running one. The verdict is due at `Until` if nothing changes. */
-export interface Canary {
-  Release: number;
-  Applications: string[];
-  Phase: "waiting" | "baking" | "failing";
-  Until: string;
-  Bake: string;
-  Chosen: number;
-  Ready: number;
-  Others: number;
-  OtherFailures: number;
-  Instances: { Node: string; Instance: string; Service: string; Running: boolean; Health: string; Failures: number; Problem: string; Error: string }[];
-}
-
-export interface Status {
-  Release: number;
-  Canary?: Canary;
-  Instances: Report[];
-}
+export type Canary = Api["CanaryObject"];
+export type Status = Api["ReleaseStatusObject"];
 
 /** A return to a release: of one application, or with "" of all that it has. */
 export interface Target {

@@ -1,11 +1,7 @@
+import type { Api } from "../../lib/schema";
+
 /** A member of the gossip pool. */
-export interface Member {
-  Name: string;
-  Addr: string;
-  Port: number;
-  Tags: Record<string, string>;
-  Status: number;
-}
+export type Member = Api["MemberObject"];
 
 const STATUSES = ["failed", "alive", "leaving", "left", "failed"] as const;
 

@@ -1,37 +1,13 @@
 /** The servers as `/v1/internal/ui/cluster` reports them. */
 
 import { get } from "../../lib/api";
-import type { Condition } from "../../lib/log";
+import type { Api } from "../../lib/schema";
 
-export interface Server {
-  ID: string;
-  Name: string;
-  Address: string;
-  Voter: boolean;
-  Healthy: boolean;
-  Leader: boolean;
-  AppliedIndex: number;
-  CommitIndex: number;
-  /** The number of the leader's entries that this server lacks. */
-  LagEntries: number;
-  /** Negative if there was no contact yet. */
-  LastContactMs: number;
-  Version: string;
-  LogEngine?: Condition;
-}
-
-export interface Cluster {
-  Leader: string;
-  Term: number;
-  Servers: Server[];
-}
+export type Server = Api["ServerObject"];
+export type Cluster = Api["ClusterObject"];
 
 /** The progress of the log at one time. `LagEntries` has the followers by ID. */
-export interface Sample {
-  atS: number;
-  CommitIndex: number;
-  LagEntries: Record<string, number>;
-}
+export type Sample = Omit<Api["SampleObject"], "AgeMs"> & { atS: number };
 
 export function sampleOf({ Servers }: Cluster): Sample {
   return {

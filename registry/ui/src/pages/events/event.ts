@@ -1,9 +1,3 @@
-export interface UserEvent {
-  ID: string;
-  Name: string;
-  Payload: string | null;
-  NodeFilter: string;
-  ServiceFilter: string;
-  TagFilter: string;
-  LTime: number;
-}
+import type { Api } from "../../lib/schema";
+
+export type UserEvent = Api["EventObject"];

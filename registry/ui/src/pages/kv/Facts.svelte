@@ -1,6 +1,7 @@
 <script lang="ts">
   import { get, path } from "../../lib/api";
   import { router } from "../../lib/router.svelte";
+  import type { Api } from "../../lib/schema";
   import { bytes } from "../../lib/shown";
   import { changedAt } from "../../lib/times";
   import { words } from "../../lib/words";
@@ -35,11 +36,7 @@
     },
   );
 
-  interface Session {
-    ID: string;
-    Name: string;
-    Node: string;
-  }
+  type Session = Api["SessionObject"];
 
   let session = $state.raw<Session>();
   let latest = $state.raw<Version>();

@@ -12,6 +12,7 @@
 
 <script lang="ts">
   import { untrack } from "svelte";
+  import type { Api } from "../../lib/schema";
   import { words } from "../../lib/words";
   import Icon from "../../parts/Icon.svelte";
   import Marked from "./Marked.svelte";
@@ -35,10 +36,7 @@
     },
   );
 
-  interface Found {
-    Key: string;
-    Excerpt: string | null;
-  }
+  type Found = Api["HitObject"];
 
   const SHOWN_MAX = 200;
 

@@ -1,28 +1,10 @@
 /** The client of the versions of keys. */
 
 import { get, path, send } from "../../lib/api";
+import type { Api } from "../../lib/schema";
 
-export interface Version {
-  Index: number;
-  /** Null if it is not known. */
-  Time: string | null;
-  Deleted: boolean;
-  /** The value of a secret is not listed, and an erased one is gone. */
-  Secret: boolean;
-  Erased: boolean;
-  Value: string | null;
-  /** Null if it is not known, or the token may not see it. */
-  Author: { Description?: string; Address?: string } | null;
-  Reason: string;
-}
-
-export interface History {
-  /** False if changes of the key leave no versions. */
-  Kept: boolean;
-  /** Newest first. */
-  Versions: Version[];
-  Next: number | null;
-}
+export type Version = Api["KeyVersionObject"];
+export type History = Api["KeyHistoryObject"];
 
 const VERSIONS_MAX = 100;
 

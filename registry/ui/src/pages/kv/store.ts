@@ -2,20 +2,11 @@
 
 import { neededText } from "../../lib/access/denials";
 import { ApiError, path, request, type Query } from "../../lib/api";
+import type { Api } from "../../lib/schema";
 
-export interface Entry {
-  Key: string;
-  /** In base64; null if it is empty. */
-  Value: string | null;
+export interface Entry extends Omit<Api["KvEntryObject"], "Flags"> {
   /** 64 bits. A string if it is too large for a JavaScript number. */
   Flags: number | string;
-  /** The session that holds the lock. */
-  Session?: string;
-  /** A secret is never empty, so its `Value` is null only if the token may not read it. */
-  Secret?: boolean;
-  LockIndex: number;
-  CreateIndex: number;
-  ModifyIndex: number;
 }
 
 export interface Operation {

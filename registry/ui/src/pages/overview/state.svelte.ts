@@ -5,46 +5,20 @@ import { ApiError, get, isDenied } from "../../lib/api";
 import type { Triage } from "../../lib/capacity";
 import { connection } from "../../lib/connection.svelte";
 import { leader } from "../../lib/leader.svelte";
-import { askEngine, type Condition, type LogStatus } from "../../lib/log";
+import { askEngine, type LogStatus } from "../../lib/log";
 import { Reloaded } from "../../lib/reloaded.svelte";
+import type { Api } from "../../lib/schema";
 import { followWithTimeline } from "../timeline/feed.svelte";
 
-export interface Summary {
-  Nodes: number;
-  Services: number;
-  Instances: number;
-  Keys: number;
-  HasMoreKeys: boolean;
-}
-
-export interface Server {
-  ID: string;
-  Name: string;
-  Address: string;
-  LastContact: string;
-  Healthy: boolean;
-  Status: "leader" | "voter" | "non-voter";
-  LogEngine?: Condition;
-}
-
-export interface Servers {
-  FailureTolerance: number;
-  Servers: Record<string, Server>;
-  Leader: string;
-  Log?: LogStatus;
-}
+export type Summary = Api["TotalsObject"];
+export type Server = Api["AutopilotServerObject"];
+export type Servers = Api["AutopilotStateObject"];
 
 /** Settings that need a restart. */
-export interface Noticed {
-  WaitsForRestart: string[];
-}
+export type Noticed = Api["OverviewObject"];
 
 /** A certificate that has expired or expires soon. `AtS` is in seconds since 1970. */
-export interface Expiry {
-  Node: string;
-  IsAuthority: boolean;
-  AtS: number;
-}
+export type Expiry = Api["ExpiryObject"];
 
 /** The minimum interval between requests for the totals. */
 const PAUSE_MS = 2000;

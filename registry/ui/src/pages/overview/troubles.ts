@@ -52,7 +52,7 @@ export function recovered({ RecoveredNodes, RecoveredServices }: Triage): Troubl
     ...trouble,
     tone: "passing",
     since: check.Since,
-    lines: [{ id: "", name: trouble.icon === "nodes" ? check.Name : check.Node, text: catalogText("downtime", { time: duration(check.DowntimeS) }) }],
+    lines: [{ id: "", name: trouble.icon === "nodes" ? check.Name : check.Node, text: catalogText("downtime", { time: duration(check.DowntimeS ?? 0) }) }],
   });
   return [
     ...RecoveredNodes.map((each) => withRecovery(ofNode(each), each)),

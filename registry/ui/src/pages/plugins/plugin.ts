@@ -1,20 +1,7 @@
+import type { Api } from "../../lib/schema";
+
 /** A plugin as `/v1/agent/plugins` reports it. */
-export interface Plugin {
-  Name: string;
-  Version: string;
-  Source: string;
-  Hooks: string[];
-  NeedsRestart: string[];
-  Errors: string[];
-  ErrorCount: number;
-  Calls: number;
-  TimeMs: number;
-  Outstanding: number;
-  /** The effective settings, with secrets hidden. */
-  Settings: Record<string, unknown> | null;
-  /** Suspended hooks, with the remaining seconds. */
-  LeftAlone: Record<string, number>;
-}
+export type Plugin = Api["PluginObject"];
 
 export type State = "fine" | "failed" | "alone" | "restart";
 

@@ -100,7 +100,7 @@
 <div class="head">
   <h1>{name}</h1>
   {#if rows.length}<HealthBadge health={worst(rows.map((row) => row.health))} />{/if}
-  <Kind kind={first?.Kind} proxied={first?.Proxy?.DestinationServiceName} />
+  <Kind kind={first?.Kind} proxied={first?.Proxy?.DestinationServiceName as string | undefined} />
   <Favourite address={router.to("services", name)} title={name} />
   {#if hasApplication}<a class="button bare" href={router.to("applications", name)}><Icon name="applications" size={16} />{t("configuration")}</a>{/if}
   <Reach service={name} />

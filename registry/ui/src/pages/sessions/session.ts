@@ -1,18 +1,8 @@
 import { get } from "../../lib/api";
+import type { Api } from "../../lib/schema";
 import { t } from "./words";
 
-export interface Session {
-  ID: string;
-  Name: string;
-  Node: string;
-  /** Nanoseconds. */
-  LockDelay: number;
-  Behavior: "release" | "delete";
-  TTL: string;
-  NodeChecks: string[] | null;
-  ServiceChecks: { ID: string }[] | null;
-  CreateIndex: number;
-}
+export type Session = Api["SessionObject"];
 
 /** The keys that a session holds: how many, and the first ones. */
 export interface Locks {
@@ -24,7 +14,7 @@ export const NO_LOCKS: Locks = { Count: 0, Keys: [] };
 
 /** How many requests wait for changes of the keys that a session holds. */
 export async function waitsFor(session: Session): Promise<Map<string, number>> {
-  const { value } = await get<{ Key: string; Count: number }[]>("/v1/internal/ui/lock-waits", { session: session.ID });
+  const { value } = await get<Api["WaitObject"][]>("/v1/internal/ui/lock-waits", { session: session.ID });
   return new Map(value.map(({ Key, Count }) => [Key, Count]));
 }
 

@@ -10,7 +10,7 @@
   const subject = $derived(subjectOf(entry));
   const parts = $derived(subject.address ? [entry.ServiceID, entry.Name || entry.CheckID].filter((each) => each && each !== subject.name) : []);
   const { Description, AccessorID } = $derived(entry.Author ?? {});
-  const place = $derived(placeOf(entry.Author));
+  const place = $derived(placeOf(entry.Author ?? {}));
 </script>
 
 <p>

@@ -2,38 +2,14 @@
 
 import { grouped } from "../../lib/groups";
 import { router } from "../../lib/router.svelte";
+import type { Api } from "../../lib/schema";
 import type { IconName } from "../../parts/Icon.svelte";
 import { t, translated } from "./words";
 
-export interface Author {
-  Description?: string;
-  AccessorID?: string;
-  Address?: string;
-  /** The node whose agent received the request. */
-  Node?: string;
-}
+export type Author = Api["AuthorObject"];
 
 /** One change, or `Count` changes since `FirstTime`. `Prefix`: it is about all keys that start with `Key`. */
-export interface Entry {
-  ID: string;
-  Index: number;
-  Time: string;
-  Kind: string;
-  Action: string;
-  Previous?: string;
-  Node?: string;
-  Service?: string;
-  ServiceID?: string;
-  CheckID?: string;
-  Key?: string;
-  Prefix?: boolean;
-  Name?: string;
-  Output?: string;
-  Author?: Author;
-  Reason?: string;
-  Count?: number;
-  FirstTime?: string;
-}
+export type Entry = Api["TimelineEntryObject"];
 
 /** Kinds that share a filter button, and a lane of the axis. */
 export const GROUPS = {
@@ -109,10 +85,10 @@ export function subjectOf(entry: Entry): { name: string; address?: string } {
 }
 
 /** The address of an author, as its agent sees it: "127.0.0.1 via web-01". */
-export const placeOf = ({ Address = "", Node = "" }: Author = {}): string =>
+export const placeOf = ({ Address = "", Node = "" }: Author): string =>
   Address && Node ? t("via", { address: Address, node: Node }) : Address || Node;
 
-export const nameOf = (author: Author | undefined): string => author?.Description || author?.AccessorID?.slice(0, 8) || placeOf(author);
+export const nameOf = (author?: Author | null): string => author?.Description || author?.AccessorID?.slice(0, 8) || placeOf(author ?? {});
 
 /** A line of the list: one entry, or a burst of them. */
 export interface Row {

@@ -9,25 +9,15 @@ import { untrack } from "svelte";
 import { agent } from "../../lib/agent.svelte";
 import { get, type Query } from "../../lib/api";
 import { router } from "../../lib/router.svelte";
+import type { Api } from "../../lib/schema";
 import { follow, type Items, type Options } from "../../lib/stream.svelte";
 import { GROUPS, timeOf, type Entry } from "./entries";
 import { queryOf, type Filter } from "./filter";
 
-export interface Page {
-  Entries: Entry[];
-  More: boolean;
-  Recording: boolean;
-}
+export type Page = Api["TimelineObject"];
 
 /** A check that is failing now. Without `Since`, it has been since before the timeline began. */
-export interface Failing {
-  Node: string;
-  CheckID: string;
-  ServiceID: string;
-  Service: string;
-  Status: string;
-  Since?: string;
-}
+export type Failing = Api["CheckHistoryObject"];
 
 const TOPIC = "timeline";
 const PAGE_MAX = 1000;

@@ -25,7 +25,7 @@
         <HealthBadge health={healthOf([check])} />
         <strong>{check.Name || check.CheckID}</strong>
         <span class="faint small">
-          {[check.Type, check.Definition?.Interval && t("every", { interval: check.Definition.Interval })].filter(Boolean).join(", ")}
+          {[check.Type, check.Definition?.Interval && t("every", { interval: String(check.Definition.Interval) })].filter(Boolean).join(", ")}
         </span>
         <Flapping {past} />
         <span class="push faint small"><Since {past} /></span>

@@ -1,12 +1,9 @@
 /** Why the services of a node are in the catalog. */
 
 import { get } from "../../lib/api";
+import type { Api } from "../../lib/schema";
 
-export interface Origin {
-  Source: "file" | "http" | "catalog";
-  /** The file, or the address of the client. */
-  Detail: string;
-}
+export type Origin = Api["OriginObject"];
 
 /** Returns the origins by service ID, or none if the request fails. */
 export async function originsOf(node: string): Promise<Record<string, Origin>> {

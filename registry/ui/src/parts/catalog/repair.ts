@@ -6,6 +6,7 @@ import { agent } from "../../lib/agent.svelte";
 import { send } from "../../lib/api";
 import { agentOf, healthOf, isOfServers, maintenance, type Check, type Service } from "../../lib/catalog";
 import { router } from "../../lib/router.svelte";
+import type { Api } from "../../lib/schema";
 import type { IconName } from "../Icon.svelte";
 import { originsOf } from "./origins";
 import { t } from "./words";
@@ -77,7 +78,7 @@ export async function warningsOf(task: Task): Promise<string[]> {
 export async function run(task: Task, reason: string): Promise<string> {
   const query = { node: task.node, service: task.service?.ID };
   const isRemoval = task.what === "remove";
-  const { Note } = await send<{ Note: string }>(
+  const { Note } = await send<Api["MaintenanceObject"] | Api["RemovedObject"]>(
     "PUT",
     `/v1/internal/ui/${isRemoval ? "remove" : "maintenance"}`,
     isRemoval ? query : { ...query, enable: String(task.what === "begin"), reason: reason || undefined },
