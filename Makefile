@@ -21,7 +21,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.p
 	plugins/test_collection.py features/jwt state/test_regexp.py storage/test_rocks.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help run shop test test-all test-alone test-simulated test-lowest campaign constraints \
+.PHONY: help run shop test test-all test-slow test-alone test-simulated test-lowest campaign constraints \
 	check lint types layers format clean ui ui-types ui-fresh screenshots bench docs docs-serve dist
 
 # Without compiled modules each command and each agent takes three times as long to start.
@@ -92,16 +92,19 @@ docs-serve: docs  ## read the manual on http://127.0.0.1:8000 (stop it with Ctrl
 test: $(VENV)/.test  ## the tests of every package and the recorded conversations; needs only Python
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow"
 
-test-all: test $(VENV)/.test-all  ## also browsers, other languages' clients, engines and long cluster tests
-	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "slow and not alone" --ignore tests/simulation
+test-all: test  ## also browsers, other languages' clients, engines and long cluster tests
+	@$(MAKE) --no-print-directory test-slow
 	@$(MAKE) --no-print-directory --jobs 2 test-alone test-simulated
 
-test-alone:
+test-slow: $(VENV)/.test-all
+	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "slow and not alone" --ignore tests/simulation
+
+test-alone: $(VENV)/.test-all
 	$(BIN)/python -m pytest -m alone --ignore tests/simulation
 
 # The tests that run alone mostly wait. Simulations have a virtual clock, so they can take whatever
 # is left of the cores. Their output comes in one piece.
-test-simulated:
+test-simulated: $(VENV)/.test-all
 	@echo "pytest -m slow tests/simulation, in the background"
 	@output=$$($(WHEN_IDLE) $(BIN)/python -m pytest -n 2 --timeout 900 -m slow tests/simulation 2>&1); \
 		status=$$?; echo "$$output"; exit $$status

@@ -46,6 +46,7 @@ SLOW = [
 
 pytest_plugins = [
     "registry.testing.pytest_plugin",
+    "support.file_times",
     "support.installed_plugins",
     "support.selection",
 ]

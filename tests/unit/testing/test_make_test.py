@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from support.selection import REQUIRE_PROGRAMS
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 
+CONFTEST = 'pytest_plugins = ["support.file_times", "support.selection"]'
 FAILS_AFTER_ANOTHER = """
 seen = []
 def test_first(): seen.append(1)
@@ -35,23 +37,40 @@ def test_campaign(): assert False
 def make(
     target: str, tests: str, folder: Path, file: str = "test_planted.py", **variables: str
 ) -> tuple[bool, str]:
-    """Run the repository's own recipe on planted tests; return success and the output."""
-    for name in ("Makefile", "pyproject.toml"):
-        shutil.copy(REPOSITORY / name, folder)
+    return run(["make", target, "JOBS=0"], tests, folder, file, **variables)
+
+
+def ci(phases: str, tests: str, folder: Path) -> tuple[bool, str]:
+    """Run `.ci/run` as a user who is not root, and who has all programs."""
+    (folder / "bin").mkdir()
+    (folder / "bin" / "id").write_text("#!/bin/sh\necho 1000\n")
+    (folder / "bin" / "id").chmod(0o755)
+    given = dict.fromkeys(("PYTHON", "REGISTRY_TEST_CONSUL", "REGISTRY_TEST_KUBERNETES"), "unused")
+    given |= {"PATH": f"{folder / 'bin'}:{os.environ['PATH']}", "PYTEST_ARGS": "-n 1"}
+    return run(["bash", ".ci/run", *phases.split()], tests, folder, "test_planted.py", **given)
+
+
+def run(
+    command: list[str], tests: str, folder: Path, file: str, **variables: str
+) -> tuple[bool, str]:
+    """Run the repository's own recipes on planted tests; return success and the output."""
+    (folder / ".ci").mkdir()
+    for name in ("Makefile", "pyproject.toml", "constraints.txt", ".ci/run"):
+        shutil.copy2(REPOSITORY / name, folder / name)
+    # The environment of this run is used as it is: the stamps keep make from installing.
+    (folder / ".venv").mkdir()
+    for stamp in (".run", ".test", ".docs", ".test-all"):
+        (folder / ".venv" / stamp).touch()
     (folder / "tests" / "simulation").mkdir(parents=True)
     (folder / "plugins").mkdir()
-    (folder / "tests" / "conftest.py").write_text('pytest_plugins = ["support.selection"]')
+    (folder / "tests" / "conftest.py").write_text(CONFTEST)
     (folder / "tests" / file).write_text(tests)
     inherited = ("MAKE", "PYTEST_", REQUIRE_PROGRAMS, SCALE_VARIABLE)
     environment = {k: v for k, v in os.environ.items() if not k.startswith(inherited)}
     environment |= {"PYTHONPATH": str(REPOSITORY / "tests"), **variables}
     environment["PYTEST_ADDOPTS"] = "-p no:schemathesis -p no:hypothesispytest"  # slow imports
-    # The environment of this run is used as it is: `--old-file` keeps make from installing.
-    arguments = [f"BIN={Path(sys.executable).parent}", "JOBS=0"]
-    arguments += ["--old-file=.venv/.test", "--old-file=.venv/.test-all"]
-    done = subprocess.run(
-        ["make", target, *arguments], cwd=folder, env=environment, capture_output=True, text=True
-    )
+    environment["MAKEFLAGS"] = f"BIN={Path(sys.executable).parent}"
+    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
     return done.returncode == 0, done.stdout + done.stderr
 
 
@@ -74,6 +93,31 @@ def test_test_all_adds_the_slow_tests_but_no_campaign(tmp_path: Path) -> None:
 def test_a_simulation_that_fails_in_the_background_fails_the_run(tmp_path: Path) -> None:
     passed, output = make("test-simulated", MARKED, tmp_path, "simulation/test_planted.py")
     assert "FAILED tests/simulation/test_planted.py::test_slow" in output
+    assert not passed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("phases", "times", "passes"),
+    [
+        ("test", ["install", "test"], True),
+        ("test slow alone", ["install", "test", "slow  FAILED"], False),
+    ],
+)
+def test_ci_ends_with_its_times_also_after_a_failure(
+    tmp_path: Path, phases: str, times: list[str], passes: bool
+) -> None:
+    passed, output = ci(phases, MARKED, tmp_path)
+    assert "1 passed" in output
+    assert re.findall(r"(?m)^ +\d+ s  (.*)$", output) == ["tests/test_planted.py", *times]
+    assert passed == passes
+
+
+def test_ci_lists_its_phases_after_a_wrong_name(tmp_path: Path) -> None:
+    passed, output = ci("test tset", MARKED, tmp_path)
+    assert 'there is no phase "tset"' in output
+    assert re.findall(r"(?m)^  (\w+)", output) == ["check", "lowest", "test", "slow", "alone"]
+    assert "passed" not in output
     assert not passed
 
 
