@@ -43,7 +43,6 @@ from registry.server.expiry import SessionExpiry
 from registry.server.extensions import Extender, ServerExtension, ServerParts
 from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
 from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks, Task
-from registry.server.levels import FeatureLevels
 from registry.server.members import Members
 from registry.server.migration import Migrations
 from registry.server.peers.calls import (
@@ -60,7 +59,6 @@ from registry.server.peers.forwarding import Forwarding
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peer_verifier import PeerVerifier
 from registry.server.peers.peers import Peers
-from registry.server.proposals import Proposer
 from registry.server.readiness import ReadinessProbe
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.query_cache import QueryCache
@@ -85,7 +83,9 @@ from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
 from registry.server.writing.authorization import Authorization, admit_without_token, encrypt
+from registry.server.writing.levels import FeatureLevels
 from registry.server.writing.missing import MissingSteps
+from registry.server.writing.proposals import Proposer
 from registry.server.writing.retries import retry_step
 from registry.server.writing.steps import Write, WriteStep, WriteSteps, preparation
 from registry.server.writing.validation import Validation

@@ -28,7 +28,7 @@ from typing import Any
 from registry.errors import RegistryError
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import Consensus
-from registry.server.proposals import Proposer
+from registry.server.writing.proposals import Proposer
 from registry.server.writing.steps import Proceed, Write
 from registry.state.base import Command, Refused
 from registry.state.kv import RELEASED_MAX, held_keys

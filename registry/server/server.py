@@ -26,13 +26,13 @@ from registry.server.members import (
 )
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
-from registry.server.proposals import Proposer
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.reads import Reads
 from registry.server.reconcile import Reconciler
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
+from registry.server.writing.proposals import Proposer
 from registry.state.machine import StateMachine
 from registry.values.members import Member
 

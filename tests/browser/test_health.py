@@ -12,7 +12,7 @@ import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from browser.test_pages import PHONE, WIDE, assert_accessible
-from registry.server import proposals
+from registry.server.writing import proposals
 from registry.testing.agent_thread import AgentThread, agent_thread
 
 MINUTE = 60

@@ -4,7 +4,6 @@ from mutations.rule import Rule, Seed
 from registry.agent.gossip.joining import retry_pauses, stay_joined
 from registry.raft.membership import next_configuration
 from registry.server.autopilot import min_quorum, next_removal
-from registry.server.levels import FeatureLevels
 from registry.server.members import validate_level
 from registry.server.peers.addresses import AddressBook
 from registry.server.peers.calls import validate_receiver
@@ -13,6 +12,7 @@ from registry.server.peers.peer_verifier import PeerVerifier
 from registry.server.peers.raft_transport import RpcTransport
 from registry.server.readiness import judge
 from registry.server.reconcile import Reconciler
+from registry.server.writing.levels import FeatureLevels
 from registry.values.levels import need_of
 
 MEMBER_RULES = {

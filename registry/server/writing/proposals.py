@@ -15,8 +15,8 @@ from typing import Any, TypeGuard
 from registry.runtime.shares import CallBudget
 from registry.runtime.tasks import shielded
 from registry.server.consensus import Consensus
-from registry.server.large_nodes import propose_in_groups
-from registry.server.levels import FeatureLevels
+from registry.server.writing.large_nodes import propose_in_groups
+from registry.server.writing.levels import FeatureLevels
 from registry.server.writing.steps import Proceed, Write
 from registry.state.access.rechecked import Rechecked
 from registry.state.acl.tables import acl_index

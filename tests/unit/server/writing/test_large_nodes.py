@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from registry.server.large_nodes import GROUP_MAX, propose_in_groups
+from registry.server.writing.large_nodes import GROUP_MAX, propose_in_groups
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import ServiceHealth
