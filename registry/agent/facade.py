@@ -60,7 +60,7 @@ class AgentFacade:
     #: This server's own view of the log; None on a client agent.
     own_log_status: Callable[[], LogStatus | None] = lambda: None
     metrics: Metrics = field(default_factory=Metrics)
-    #: Results of `?cached` reads that have no view.
+    #: Kept results that no view can follow (`registry.agent.reading.fetch_or_kept`).
     results: ResultCache = field(default_factory=ResultCache)
     events: Events = field(default_factory=LocalEvents)
     #: Live view of the agent's log, for `/v1/agent/monitor`.

@@ -1,6 +1,7 @@
-"""Keeps results that nothing refreshes, for the `?cached` reads that have no view.
+"""Keeps results that nothing refreshes, such as those of prepared queries, for HTTP and DNS.
 
-The client says how old a result may be. Source: "Simple Caching" in Consul's API documentation.
+No view can follow them, because they come from several reads, or from other datacenters. The
+reader says how old a result may be. Source: "Simple Caching" in Consul's API documentation.
 """
 
 from __future__ import annotations
@@ -13,13 +14,14 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from registry.agent.views.freshness import Demand, may_answer
 from registry.errors import Unavailable
 from registry.values.bounded_dict import BoundedDict
 
 T = TypeVar("T")
 
 #: The encoded size of all results. The least recently used one is dropped.
-BYTES_MAX: Final = 4 << 20
+BYTES_MAX: Final = 8 << 20
 _ENTRY_BYTES: Final = 512
 
 #: No older result is returned.
@@ -50,11 +52,13 @@ class ResultCache:
         fetch: Callable[[], Awaitable[T]],
         limits: AgeLimits,
         permissions: object = None,
+        first_age_s: Callable[[T], float | None] = lambda value: 0,
     ) -> tuple[T, float | None]:
         """Return a cached result with its age in seconds, or that of `fetch` with None.
 
         The `repr` of `key` names the result, which is only returned for the same `permissions`
-        object. Callers must not change it. Raises what `fetch` raises.
+        object. Callers must not change it. `first_age_s` tells the age of a result when it is
+        fetched, or None if it must not be kept. Raises what `fetch` raises.
         """
         digest = hashlib.sha256(repr(key).encode()).digest()  # keeps no token, and no long name
         if found := self._find(digest, permissions, limits.usual_s):
@@ -69,13 +73,17 @@ class ResultCache:
         except Exception:
             self._entries.pop(digest, None)  # the servers no longer give that result
             raise
-        size = _ENTRY_BYTES + len(msgspec.msgpack.encode(value))
-        self._entries.put(digest, _Entry(value, permissions, began_s), size)
+        if (age_s := first_age_s(value)) is None:
+            self._entries.pop(digest, None)
+        else:
+            size = _ENTRY_BYTES + len(msgspec.msgpack.encode(value))
+            self._entries.put(digest, _Entry(value, permissions, began_s - age_s), size)
         return value, None
 
     def _find(self, digest: bytes, permissions: object, limit_s: float) -> tuple[Any, float] | None:
-        entry = self._entries.use(digest)
-        if entry is None or entry.permissions is not permissions:
+        if (entry := self._entries.use(digest)) is None:
             return None
         age_s = self._clock() - entry.fetched_at_s
-        return (entry.value, age_s) if age_s < min(limit_s, AGE_S_MAX) else None
+        below_limit = Demand(age_s_max=math.nextafter(min(limit_s, AGE_S_MAX), -math.inf))
+        is_valid = may_answer(below_limit, "stale", age_s, entry.permissions is permissions)
+        return (entry.value, age_s) if is_valid else None

@@ -79,6 +79,10 @@ async def read_and_render(
     return await render(await request.agent.read(query, options))
 
 
+async def _leave_unfinished(request: ApiRequest, response: ApiResponse) -> None:
+    """For a request that no pipeline has made."""
+
+
 class ApiRequest(msgspec.Struct, frozen=True):
     """A request as a handler gets it.
 
@@ -98,14 +102,14 @@ class ApiRequest(msgspec.Struct, frozen=True):
     read_parts: Callable[[int], AsyncIterator[bytes]] | None = None
     options: ReadOptions = ReadOptions()
     is_cached: bool = False  # whether `?cached` applies
-    #: Reads that the agent's streams share.
+    #: The blocking reads that requests share: those of group waits and of streams.
     shared: SingleFlight = msgspec.field(default_factory=SingleFlight)
     responder: Responder = read_and_render
     #: Writes a finished response at once. The handler must still return that response.
     send_early: Callable[[ApiResponse], object] | None = None
-    #: Finishes a response for `send_early`; None without that. Requests with the same `?pretty`
-    #: and `Accept-Encoding` can share the result.
-    finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]] | None = None
+    #: Gives a response its final bytes. Requests with the same `?pretty` and `Accept-Encoding` can
+    #: share the result.
+    finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]] = _leave_unfinished
     #: The path and the query string as the client sent them.
     raw_target: tuple[bytes, bytes] = (b"", b"")
     #: None if no endpoint is blocked and no interceptor asks for them.
@@ -132,19 +136,6 @@ class ApiRequest(msgspec.Struct, frozen=True):
         permissions = await self.agent.permissions()
         requires.validate(permissions, node=self.agent.node_name, argument=self.argument)
         return permissions
-
-    def respond(
-        self, query: Query, render: Render, *, takes_pages: bool = False
-    ) -> Awaitable[ApiResponse]:
-        """Run a query with the read options, and return the response that `render` makes of it.
-
-        The response may be cached and sent to other clients, so return it unchanged. It must depend
-        only on the result, the path, the query string and the agent's configuration.
-        """
-        options = self.options
-        if takes_pages:
-            options = msgspec.structs.replace(options, takes_pages=True)
-        return self.responder(self, query, options, render)
 
     async def body(self, limit: int | None = None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 if it is over `limit` bytes."""

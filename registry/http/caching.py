@@ -10,7 +10,7 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from registry.acl.permissions import NO_PERMISSIONS
+from registry.agent.reading import fetch_or_kept
 from registry.agent.result_cache import AgeLimits
 from registry.http.api import ApiRequest
 from registry.http.params import CACHE_CONTROL, INVALID_CACHE_CONTROL
@@ -52,20 +52,13 @@ async def fetch_or_cached(
 ) -> tuple[T, Headers]:
     """Return the result of `fetch`, or with `?cached` an earlier one, and the headers that say so.
 
-    The `repr` of `key` names the result. Unless it `is_public`, a result belongs to the token, and
-    is only returned while that has the same permissions.
+    It is for a result that no single query gives. The `repr` of `key` names it.
     """
     agent = request.agent
     if not request.is_cached:
         return await fetch(), []
     if request.home is not None and request.home.datacenter != agent.datacenter:
         return await fetch(), cache_headers(None)  # this agent cannot judge the token there
-    token, permissions = "", None
-    if not is_public and agent.resolver is not None:
-        token = agent.token
-        permissions = await agent.resolver.permissions(token, for_cache_hit=True)
-        if permissions is NO_PERMISSIONS:  # those of any unknown token in an outage
-            return await fetch(), cache_headers(None)
     limits = parse_cache_control(CACHE_CONTROL.of(request))
-    value, age_s = await agent.results.get((token, key), fetch, limits, permissions)
+    value, age_s = await fetch_or_kept(agent, key, fetch, limits, is_public=is_public)
     return value, cache_headers(age_s)

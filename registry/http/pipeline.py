@@ -171,7 +171,6 @@ class RequestPipeline:
         self.agent = agent
         self._interceptors = interceptors
         self._response_cache: ResponseCache | None = None
-        self._shared = SingleFlight()
         self._log_limiter = LogLimiter(ERROR_LINES_MAX, report=_log_left_out)
         #: Tasks that send endless responses.
         self.endless: set[asyncio.Task[Any]] = set()
@@ -216,8 +215,9 @@ class RequestPipeline:
         # A rate limit counts each read at the backend.
         limits_reads = config.server and config.limits.request_limits.limits_reads
         if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
-            self._response_cache = ResponseCache(self.agent, self._finish)
+            self._response_cache = ResponseCache(self.agent)
         self._responder = ViewResponder(self._response_cache)
+        self._shared = SingleFlight()  # a group that waits has the former settings
 
     def _set_gauges(self, metrics: Metrics) -> None:
         if self._response_cache is not None:
@@ -379,7 +379,7 @@ class RequestPipeline:
             shared=self._shared,
             responder=responder,
             send_early=None if is_observed else incoming.send_early,
-            finish=None if is_observed else self._finish,
+            finish=self._finish,
         )
         try:
             if is_observed and not hosts.is_known(headers):

@@ -1,20 +1,29 @@
-"""Common code of listings: reads the state, filters the items, and adds headers."""
+"""The two ways in which a handler reads the state, and their filters and headers.
+
+    return await respond(request, query, render)    a response, which clients may share
+    result = await ask(request, query)              a result, for all other uses
+
+Both take the token, `?dc=`, the mode, `?index=` and `?cached` from the request. `Query.kept`, and
+not the choice between them, decides whether a view may answer (`registry/agent/views/DESIGN.md`).
+"""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, Generic, TypeVar, overload
 
 import msgspec
 
-from registry.agent.views.waiting import read_or_wait
-from registry.errors import NoPath, RemoteProtocolError
+from registry.agent.reading import read_shared
+from registry.errors import NoPath
 from registry.http.api import (
     JSON_TYPE,
     ApiRequest,
+    ApiResponse,
     HttpError,
     ReadResponse,
+    Render,
     encode_json,
     index_headers,
 )
@@ -23,9 +32,10 @@ from registry.http.filter import filter_errors
 from registry.http.long_responses import set_list
 from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META
 from registry.server.reading.filters import Predicate, compile_soon
-from registry.state.base import Query, ReadResult, Refused
+from registry.state.base import Query, ReadOptions, ReadResult, Refused
 
 T = TypeVar("T")
+R = TypeVar("R", bound=ApiResponse)
 
 #: Value of `?near=` for the responding agent's own node.
 NEAR_AGENT = "_agent"
@@ -37,41 +47,86 @@ NOTHING_READ = tuple(index_headers(ReadResult(index=0, value=None, known_leader=
 CONSISTENCY_NAMES = {"default": "leader", "stale": "stale", "consistent": "consistent"}
 
 
-async def ask(
-    request: ApiRequest, query: Query, *, at_once: bool = False, takes_pages: bool = False
-) -> ReadResult:
-    """Run a query with the read options of the request.
+class JsonList(msgspec.Struct, Generic[T], frozen=True):
+    """The rendering of a list of any length: each row is converted by `show`.
 
-    `at_once` ignores `?index=` and does not block. With `takes_pages`, a long list is returned as
-    `Pages`.
+    With `kind`, the type of the shown items, the list supports `?filter=`.
     """
+
+    show: Callable[[Any], T]
+    kind: type | None = None
+
+
+@overload
+async def respond(
+    request: ApiRequest, query: Query, render: JsonList[T]
+) -> ReadResponse[list[T]]: ...
+
+
+@overload
+async def respond(
+    request: ApiRequest,
+    query: Query,
+    render: Callable[[ReadResult], Awaitable[R]],
+    *,
+    takes_pages: bool = False,
+    indexes_errors: bool = True,
+) -> R: ...
+
+
+async def respond(
+    request: ApiRequest,
+    query: Query,
+    render: JsonList[Any] | Render,
+    *,
+    takes_pages: bool = False,
+    indexes_errors: bool = True,
+) -> ApiResponse:
+    """Run a query with the read options, and return the response that `render` makes of it.
+
+    The response may be cached and sent to other clients, so return it unchanged. It must depend
+    only on the result, the path, the query string and the agent's configuration. With
+    `takes_pages`, `render` gets a long list as `Pages`. `indexes_errors`: see `refused_read`.
+    """
+    if isinstance(render, JsonList):
+        fits = await valid_filter(request, render.kind)
+        render, takes_pages = partial(_listed, query, render.show, fits), True
     options = request.options
     if takes_pages:
         options = msgspec.structs.replace(options, takes_pages=True)
-    if at_once:
-        options = msgspec.structs.replace(options, min_index=0, wait_ms=0)
     try:
-        return await read_or_wait(request.agent, query, options)
+        return await request.responder(request, query, options, render)
     except NoPath as error:
+        if not indexes_errors:
+            raise
         raise refused_read(NO_PATH.error()) from error
 
 
-async def ask_new(
-    request: ApiRequest, query: Query, *, at_once: bool = False, takes_pages: bool = False
+async def ask(
+    request: ApiRequest,
+    query: Query,
+    options: ReadOptions | None = None,
+    *,
+    at_once: bool = False,
+    takes_pages: bool = False,
 ) -> ReadResult:
-    """Like `ask`, for a query that the former version does not know.
+    """Run a query with the read options of the request. Do not change the value of the result.
 
-    Servers are upgraded first. While the leader is older, an upgraded one answers from its own
-    state, unless the request asks for a consistent read.
+    A read that only helps to answer the request has `options` of its own, and its errors have no
+    index headers. `at_once` ignores `?index=`. With `takes_pages`, a long list may be `Pages`.
     """
+    used = options or request.options
+    if takes_pages:
+        used = msgspec.structs.replace(used, takes_pages=True)
+    if at_once:
+        used = msgspec.structs.replace(used, min_index=0, wait_ms=0)
+    is_cached = request.is_cached and options is None
     try:
-        return await ask(request, query, at_once=at_once, takes_pages=takes_pages)
-    except RemoteProtocolError:
-        if request.options.mode != "default":
+        return (await read_shared(request.agent, query, used, is_cached=is_cached)).result
+    except NoPath as error:
+        if options is not None:
             raise
-    options = msgspec.structs.replace(request.options, mode="stale")
-    stale = msgspec.structs.replace(request, options=options)
-    return await ask(stale, query, at_once=at_once, takes_pages=takes_pages)
+        raise refused_read(NO_PATH.error()) from error
 
 
 def refused_read(error: HttpError) -> HttpError:
@@ -91,34 +146,6 @@ def read_response(query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:
     return ReadResponse(200, encode_json(value), JSON_TYPE, headers, is_json=True)
 
 
-async def respond(
-    request: ApiRequest, query: Query, show: Callable[[Any], T], kind: type | None = None
-) -> ReadResponse[list[T]]:
-    """Return the items that `query` finds, converted by `show` and filtered by `?filter=`.
-
-    `kind` is the type of the shown items, or None if the listing does not support filters.
-    """
-    fits = await valid_filter(request, kind)
-    render = partial(_listed, query, show, fits)
-    return await respond_cached(request, query, render, takes_pages=True)
-
-
-async def respond_cached(
-    request: ApiRequest,
-    query: Query,
-    render: Callable[[ReadResult], Awaitable[ReadResponse[T]]],
-    *,
-    takes_pages: bool = False,
-) -> ReadResponse[T]:
-    """Like `ApiRequest.respond`, with the errors of `ask`."""
-    try:
-        return cast(
-            "ReadResponse[T]", await request.respond(query, render, takes_pages=takes_pages)
-        )
-    except NoPath as error:
-        raise refused_read(NO_PATH.error()) from error
-
-
 async def _listed(
     query: Query,
     show: Callable[[Any], T],
@@ -133,21 +160,8 @@ async def _listed(
     return response
 
 
-async def ask_filtered(
-    request: ApiRequest, query: Query, kind: type | None, *, takes_pages: bool = False
-) -> tuple[ReadResult, Predicate | None]:
-    """Run a query and compile `?filter=` for `apply_filter`.
-
-    With `takes_pages`, a long list is returned as `Pages`. Raise `HttpError` 500 for an invalid
-    filter before reading or blocking. `kind` is the type of the shown items, or None if the
-    listing does not support filters.
-    """
-    fits = await valid_filter(request, kind)
-    return await ask(request, query, takes_pages=takes_pages), fits
-
-
 async def valid_filter(request: ApiRequest, kind: type | None) -> Predicate | None:
-    """Like `filter_of`, with the headers of a refused read in its error."""
+    """Like `filter_of`, with the headers of a refused read in its error. Call it before reading."""
     try:
         return await filter_of(request, kind) if kind else None
     except HttpError as error:

@@ -294,6 +294,9 @@ class Kept(msgspec.Struct, frozen=True, kw_only=True):
     #: Whether blocking reads in the default mode wait on a view too. The leader still answers each
     #: of them, so this pays only if many clients of one agent watch the same result.
     has_many_watchers: bool = False
+    #: Whether a view answers without `?cached` too: stale and blocking reads always, and default
+    #: reads while the servers are away. `?consistent` and `?max_stale` still need a server.
+    outlasts_servers: bool = False
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):

@@ -15,6 +15,7 @@ from typing import TextIO
 from unittest.mock import patch
 
 from registry.http.api import ApiResponse
+from registry.http.cache.views import ViewResponder
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 
 _PATHS = (b"/v1/kv/", b"/v1/catalog/", b"/v1/health/")
@@ -29,7 +30,7 @@ async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: Te
     """The first round may find what earlier requests have cached, the last finds its own."""
     source, plain = pipeline.agent.cache_validator, copy(pipeline)
     assert source is not None, "the agent is a server"
-    plain._response_cache = None
+    plain._response_cache, plain._responder = None, ViewResponder(None)
     index = source.machine.applied_index
     expected = _bytes_of(await _respond(plain, incoming))
     request = incoming.method, incoming.raw_path, incoming.query, incoming.headers

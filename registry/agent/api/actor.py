@@ -18,9 +18,9 @@ from registry.acl.permissions import (
     Permission,
     Permissions,
 )
+from registry.agent import reading
 from registry.agent.api.arguments import name_bytes
 from registry.agent.facade import AgentFacade
-from registry.agent.views.waiting import read_or_wait
 from registry.errors import (
     CommandRefused,
     Corrupt,
@@ -163,7 +163,7 @@ class Actor:
         wait_s = min(wait_s, self.agent.config.max_query_time_ns / SECOND) if index else 0
         options = replace(self.options, min_index=index, wait_ms=math.ceil(wait_s * 1000))
         found = await self.run(
-            lambda: read_or_wait(self.target(), valid, options), blocks=bool(index)
+            lambda: reading.read(self.target(), valid, options), blocks=bool(index)
         )
         value, index = _accepted(found.value), found.index or 1
         return Result(value, index, found.known_leader, found.last_contact_ms, found.filtered)

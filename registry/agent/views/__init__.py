@@ -1,8 +1,10 @@
 """Views: the results of queries that an agent keeps current, so that it can answer by itself.
 
     view = views.find(query, token) or await views.open(query, token)
-    view.result, view.age_s
+    view.result, view.use(view.result, demand)
 
 `view` has the contract. `local` implements it on a server, and `remote` on a client agent.
-`DESIGN.md` describes the subscription between them. `waiting` lets blocking reads wait on views.
+`freshness` has the rule for whether a kept result may answer, `waiting` lets blocking reads wait on
+views, and `renderings` keeps what front ends make of results. Front ends use all this through
+`registry.agent.reading`. `DESIGN.md` follows a read from the socket to the store.
 """

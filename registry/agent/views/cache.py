@@ -29,9 +29,6 @@ _TOKEN_LENGTH_MAX: Final = 1024
 #: While this many callers wait for a first read, `has_room` is false.
 _OPENING_MAX: Final = 64
 
-#: An age below this counts as 0. A change of servers takes less, and so does a leader's heartbeat.
-AGE_S_MIN: Final = 1.0
-
 
 class CachedView(View):
     """A view that is in the table, or was."""

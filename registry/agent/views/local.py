@@ -11,7 +11,8 @@ from functools import partial
 from typing import Final
 
 from registry.agent.protocols import Backend
-from registry.agent.views.cache import AGE_S_MIN, CachedView, ViewCache
+from registry.agent.views.cache import CachedView, ViewCache
+from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import View
 from registry.server.reading.cache_validator import CacheValidator
@@ -32,19 +33,17 @@ class LocalView(CachedView):
         #: The permissions with which `result` was read; None if it is outdated.
         self.permissions: object | None = None
 
-    @property
-    def age_s(self) -> float:
-        age_s = self._views.server.reads.leader_contact("stale")[1] / 1000
-        return age_s if age_s >= AGE_S_MIN else 0.0
+    def _unconfirmed_s(self) -> float:
+        return self._views.server.reads.leader_contact("stale")[1] / 1000
 
-    def use(self, result: ReadResult) -> bool:
+    def use(self, result: ReadResult, demand: Demand = ANY_AGE) -> bool:
         server = self._views.server
         if result is not self.result or self.permissions is None:
             return False
-        if server.permissions_of(self.token) is not self.permissions:
-            return False
         self._views.table.use(self.key, time.monotonic())
-        return server.reads.may_answer(_STALE)
+        has_permissions = server.permissions_of(self.token) is self.permissions
+        is_serving = server.reads.may_answer(_STALE)
+        return is_serving and may_answer(demand, "stale", self.age_s, has_permissions)
 
     def outdate(self) -> None:
         self.permissions = None

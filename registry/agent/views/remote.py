@@ -22,13 +22,14 @@ from functools import partial
 from typing import Final
 
 from registry.agent.client_backend import ClientBackend
-from registry.agent.views.cache import AGE_S_MIN, REFUSED_S, CachedView, ViewCache
+from registry.agent.views.cache import CachedView, ViewCache
 from registry.agent.views.draft import Draft
+from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
 from registry.agent.views.subscription import Subscription
 from registry.agent.views.table import ViewKey
-from registry.agent.views.view import View
+from registry.agent.views.view import AGE_S_MIN, View
 from registry.config.values import Acl
-from registry.errors import NotFound, PermissionDenied, RegistryError, Rejected, TokenNotFound
+from registry.errors import NotFound, PermissionDenied, RegistryError, TokenNotFound
 from registry.rpc.faults import error_of
 from registry.runtime.backoff import Backoff
 from registry.runtime.single_flight import SingleFlight
@@ -73,22 +74,19 @@ class RemoteView(CachedView):
         self.draft: Draft | None = None
         self._updated = asyncio.Event()
 
-    @property
-    def age_s(self) -> float:
-        age_s = time.monotonic() - self._current_at_s
-        if self.is_confirmed:
-            age_s = min(age_s, self._views.silence_s())
-        return age_s if age_s >= AGE_S_MIN else 0.0
+    def _unconfirmed_s(self) -> float:
+        since_s = time.monotonic() - self._current_at_s
+        return min(since_s, self._views.silence_s()) if self.is_confirmed else since_s
 
-    def use(self, result: ReadResult) -> bool:
+    def use(self, result: ReadResult, demand: Demand = ANY_AGE) -> bool:
         if result is not self.result or self.is_dropped or (terms := self.terms) is None:
             return False
         if terms.expires_ms and self._left_s() <= 0:
             self._views.table.drop(self.key)
             return False
         self._views.table.use(self.key, time.monotonic())
-        age_s_max = self._views.ages_s_max[terms.has_roles]
-        return age_s_max == math.inf or self.age_s <= age_s_max
+        trusted_s = self._views.ages_s_max[terms.has_roles]
+        return may_answer(demand, "stale", self.age_s, True, trusted_s)
 
     def _left_s(self) -> float:
         """The time until the token expires."""
@@ -163,11 +161,6 @@ class RemoteViews(ViewCache[RemoteView]):
         #: Whether the server of the subscription has a leader.
         self._is_live = False
         self._random = random.Random()
-        #: No views are cached until this time, because the server does not know subscriptions.
-        self._unsupported_until_s = 0.0
-
-    def covers(self, query: Query) -> bool:
-        return super().covers(query) and self._unsupported_until_s <= time.monotonic()
 
     def silence_s(self) -> float:
         """The time since the subscription was last known to be live; infinite if it is not."""
@@ -206,7 +199,7 @@ class RemoteViews(ViewCache[RemoteView]):
         # A view that is cached, but may not be served now, can be newer than this result.
         version = None if self.table.get(key) else await self._version_of(key, result)
         is_known = self._subscription is None or self._subscription.can_follow(query)
-        if version is None or self.table.get(key) or not self.covers(query) or not is_known:
+        if version is None or self.table.get(key) or not is_known:
             return View(self, query, token, result)
         terms = self._terms.get(token, None if token else TokenTerms())
         if self.position != began_at:
@@ -275,15 +268,8 @@ class RemoteViews(ViewCache[RemoteView]):
 
     def _note_failure(self, server: str, error: Exception) -> None:
         logger.debug("subscription ended: server=%s error=%s", server, error)
-        if isinstance(error, NotFound):
-            return  # the server has dropped it, and takes a new one
-        if not isinstance(error, Rejected):
+        if not isinstance(error, NotFound):  # then the server has dropped it, and takes a new one
             self._servers.server_failed(server)
-            return
-        logger.info("a server keeps no views current: server=%s error=%s", server, error)
-        self._unsupported_until_s = time.monotonic() + REFUSED_S
-        for view in list(self.table):
-            self.table.drop(view.key)
 
     def _take(self, answer: Updates) -> None:
         if answer.has_leader:

@@ -77,7 +77,7 @@ class Subscription:
         """Pass each answer to `take`, until that returns False.
 
         Raises `NoLeader` if the server stays without a leader or behind, `TimeoutError`, and the
-        errors of calls. A server that does not know them raises `Rejected`.
+        errors of calls.
         """
         await self._call(FOLLOW, encode(FollowCall(True, [], [])))
         async with task_group() as group:

@@ -8,13 +8,18 @@ from typing import Final
 from msgspec.structs import replace
 
 from registry.agent.protocols import Backend
+from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
 from registry.runtime.background import in_background
+from registry.runtime.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.pages import Pages
 from registry.values.publisher import Publisher
 
 #: The longest wait of one blocking read.
 WAIT_MS: Final = 300_000
+
+#: An age below this counts as 0. A change of servers takes less, and so does a leader's heartbeat.
+AGE_S_MIN: Final = 1.0
 
 
 class View:
@@ -33,6 +38,11 @@ class View:
     @property
     def age_s(self) -> float:
         """0 while a server that has a leader keeps the view current, else the time since then."""
+        age_s = self._unconfirmed_s()
+        return age_s if age_s >= AGE_S_MIN else 0.0
+
+    def _unconfirmed_s(self) -> float:
+        """The time since `result` was last known to be that of the leader."""
         return time.monotonic() - self._current_at_s
 
     def result_now(self, mode: str) -> ReadResult:
@@ -40,10 +50,14 @@ class View:
         age_s = int(self.age_s)
         return replace(self.result, known_leader=not age_s, last_contact_ms=age_s * 1000, mode=mode)
 
-    def use(self, result: ReadResult) -> bool:
+    def meets(self, demand: Demand) -> bool:
+        """Whether `result` may answer a read for which `open` has just returned this view."""
+        return may_answer(demand, "stale", self.age_s, True)
+
+    def use(self, result: ReadResult, demand: Demand = ANY_AGE) -> bool:
         """Whether `result`, or anything derived from it, may be served. This counts as a use.
 
-        False if the result was replaced, the view is not cached, or its token is no longer valid.
+        False if the result was replaced, the view is not cached, or `may_answer` refuses it.
         """
         return False
 
@@ -66,6 +80,8 @@ class Views:
         self.position = 0
         #: Each token that a server has reported as deleted or changed.
         self.token_changes = Publisher[str]()
+        #: The calls to a server that equal reads share (`registry.agent.reading`).
+        self.calls = SingleFlight()
 
     def covers(self, query: Query) -> bool:
         """Whether views of this query are cached. If not, an ordinary read is cheaper."""

@@ -11,27 +11,16 @@ import math
 from contextlib import suppress
 from typing import Final
 
-from msgspec import msgpack
 from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
+from registry.agent.views.freshness import CURRENT, Demand
 from registry.agent.views.view import View, Views
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
-from registry.state.results import result_type
 
 #: The pause after a view has woken a read without an answer for it.
 _ROUND_PAUSE_S: Final = 0.02
-
-
-async def read_or_wait(agent: AgentFacade, query: Query, options: ReadOptions) -> ReadResult:
-    """Like `agent.read`, but a blocking read waits on a view if it may."""
-    found = await wait_while_current(agent, query, options) if options.min_index else options
-    if isinstance(found, ReadOptions):
-        return await agent.read(query, found)
-    # The caller may be a plugin, which must not get the view's own lists and dictionaries.
-    value = msgpack.decode(msgpack.encode(found.result.value), type=result_type(type(query)))
-    return replace(found.result_now("stale"), value=value)
 
 
 async def wait_while_current(
@@ -52,11 +41,12 @@ async def wait_while_current(
         if not (views.has_room() and views.is_cacheable(query, token)):
             return options
         view = await views.open(query, token)
-    while view.use(view.result) and not view.age_s and not _is_lock(view.result):
+    while view.use(view.result, CURRENT) and not _is_lock(view.result):
         if view.result.index < options.min_index:
             break
         if view.result.index > options.min_index or wait.is_over:
-            if options.mode == "stale" and options.max_stale_ms is None:
+            # Only a server can keep a limit of age exactly.
+            if options.max_stale_ms is None and view.meets(Demand.of(options)):
                 return view
             break
         await wait.for_change(view)
@@ -72,8 +62,7 @@ async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> Vie
             return wait.rest()
         await wait.for_change(view)
         view = await views.open(view.query, view.token)
-    is_too_old = options.max_stale_ms is not None and view.age_s * 1000 > options.max_stale_ms
-    return wait.rest() if is_too_old else view
+    return view if view.meets(Demand.of(options, is_cached=True)) else wait.rest()
 
 
 def _may_wait(query: Query, options: ReadOptions) -> bool:

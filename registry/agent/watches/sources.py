@@ -13,9 +13,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from registry.agent import reading
 from registry.agent.access.revocation import until_permissions_change
 from registry.agent.facade import AgentFacade
-from registry.agent.views.waiting import read_or_wait
 from registry.config.definitions import WatchDefinition
 from registry.errors import NoPath
 from registry.state.base import Query, ReadOptions
@@ -68,7 +68,7 @@ async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Result
     options = ReadOptions(datacenter=facade.datacenter, mode=mode, wait_ms=int(WAIT_S * 1000))
     index = 0
     while True:
-        result = await read_or_wait(facade, query, replace(options, min_index=index))
+        result = await reading.read(facade, query, replace(options, min_index=index))
         value = result.value
         if isinstance(query, KvGet):  # an entry does not contain its key
             value = [] if value is None else [(query.key, value)]

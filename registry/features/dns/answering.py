@@ -22,15 +22,17 @@ import dns.message
 from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import PTR, RdataType
+from msgspec.structs import replace
 
 from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
-from registry.agent.lookups import InstanceLookup, LookupResult
+from registry.agent.lookups import InstanceLookup, LookupResult, keeping
+from registry.agent.reading import read, read_shared
+from registry.agent.views.renderings import FromView, Renderings
 from registry.errors import ConfigError, NoPath, RegistryError, Unavailable
 from registry.features.dns import messages, recursors
-from registry.features.dns.lookup_cache import LookupCache
 from registry.features.dns.messages import DnsRequest, encode_error
-from registry.features.dns.reply_cache import ReplyCache, Source
+from registry.features.dns.records import with_serial
 from registry.features.dns.resolver import (
     Read,
     Recurse,
@@ -45,7 +47,7 @@ from registry.features.dns.rules import Rules
 from registry.membership.addresses import format_address
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.shares import Budget, current_caller
-from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import NodeServices
 from registry.values.durations import MILLISECOND, format_duration
 
@@ -59,8 +61,14 @@ RECURSING_MAX = 1024
 #: Time limit of each read. Clients time out after about as long.
 LIMIT_S = 5.0
 
-#: Answers older than this are counted in the metric `dns.stale_queries`.
-STALE_S = 5.0
+#: Answers of this age are counted in the metric `dns.stale_queries`.
+STALE_MS = 5000
+
+#: Memory of the replies that are kept.
+REPLY_BYTES_MAX = 16 << 20
+
+#: The memory that the objects of a kept reply and of a record need, besides their bytes.
+_ENTRY_BYTES, _RECORD_BYTES = 768, 192
 
 _CLASSES = (RdataClass.IN, RdataClass.ANY)
 
@@ -84,13 +92,14 @@ class Answerer:
         except ValueError as error:
             raise ConfigError(str(error), field="domain") from error
         self.agent, self.rules = agent, rules
-        self._replies = ReplyCache()
+        #: By name in lower case, type and token.
+        self._replies = Renderings[tuple[bytes, int, str], tuple[Reply, FromView]](REPLY_BYTES_MAX)
         extensions = agent.plugins.from_features(agent_hook, agent.config) if agent.plugins else []
         self._lookups: dict[str, InstanceLookup] = {
             kind: lookup for each in extensions for kind, lookup in each.lookups.items()
         }
-        if rules.caches_lookups and (age_s := rules.age_max_s):
-            self._lookups = {kind: LookupCache(each, age_s) for kind, each in self._lookups.items()}
+        if rules.caches_lookups and (limit_s := rules.age_max_s):
+            self._lookups = {kind: keeping(kind, it, limit_s) for kind, it in self._lookups.items()}
         self._options = (
             ReadOptions()
             if rules.age_max_s is None
@@ -116,10 +125,16 @@ class Answerer:
         elif request.rdclass not in _CLASSES:
             answer = encode_error(request, Rcode.REFUSED, self.rules)
         else:
-            kept = self._replies.get(request, self.agent.tokens.dns)
-            if kept is None or not self._accepts_age(kept[1]):
+            kept = self._replies.find((request.name.lower(), request.rdtype, self.agent.tokens.dns))
+            if kept is None:
                 return request
-            answer = self._encode(request, kept[0], self.rules)
+            reply, source = kept
+            if source.last_contact_ms >= STALE_MS:
+                self.agent.metrics.count("dns.stale_queries")
+            if reply.authority:  # the SOA record of a negative answer
+                (soa,) = reply.authority
+                reply = replace(reply, authority=[with_serial(soa, int(time.time()))])
+            answer = self._encode(request, reply, self.rules)
         self._record(request, started)
         return answer
 
@@ -155,13 +170,14 @@ class Answerer:
 
     async def _resolve(self, request: DnsRequest, rules: Rules) -> bytes:
         replies = self._replies  # a reload replaces them together with the rules
-        sources: list[Source | None] = []
+        sources: list[FromView | None] = []
         steps = resolve(request.question(rules), rules, self._rng, int(time.time()))
         reply = await self._run_steps(steps, rules, sources)
         if reply is None:
             return await self._forward(request, rules)
-        if reply.is_reusable and len(sources) == 1 and sources[0] is not None:
-            replies.put(request, reply, sources[0])
+        if reply.is_reusable and len(sources) == 1 and (source := sources[0]) is not None:
+            key = request.name.lower(), request.rdtype, source.token
+            replies.put(key, (reply, source), source, len(request.name) + _size(reply))
         return self._encode(request, reply, rules)
 
     async def _forward(self, request: DnsRequest, rules: Rules) -> bytes:
@@ -191,7 +207,7 @@ class Answerer:
         return await self._recursing.run(current_caller.get(), 1, ask)
 
     async def _run_steps(
-        self, steps: Steps[Reply | None], rules: Rules, sources: list[Source | None]
+        self, steps: Steps[Reply | None], rules: Rules, sources: list[FromView | None]
     ) -> Reply | None:
         """Return the reply. Adds to `sources` the view that answered each read, or None."""
         try:
@@ -211,7 +227,7 @@ class Answerer:
         finally:
             steps.close()
 
-    async def _perform(self, step: Step, rules: Rules, sources: list[Source | None]) -> Any:
+    async def _perform(self, step: Step, rules: Rules, sources: list[FromView | None]) -> Any:
         if isinstance(step, Recurse):
             return await self._recurse(
                 partial(recursors.resolve_alias, step.name, step.rdtype, rules)
@@ -223,49 +239,35 @@ class Answerer:
             raise NoPath
         async with asyncio.timeout(LIMIT_S):
             if isinstance(step, Read):
-                source = await self._view(step.query) if is_local else None
-                read = source[1] if source else await self._read(agent, step.query)
-                if read.value is None and is_local and self._is_own_node(step.query):
+                options = self._options
+                is_cached = options.mode == "stale"
+                result, source = await read_shared(agent, step.query, options, is_cached=is_cached)
+                self._count_stale(result)
+                if result.value is None and is_local and self._is_own_node(step.query):
                     # An agent serves before its first sync, and resolvers would cache NXDOMAIN.
                     await self.agent.sync_local()
-                    source, read = None, await agent.read(step.query, ReadOptions())
+                    source, result = None, await read(agent, step.query, ReadOptions())
                 sources.append(source)
-                return read.value
+                return result.value
             if (lookup := self._lookups.get(step.kind)) is None:  # its feature is disabled
                 return LookupResult()
             found = await lookup(agent, step.request, self._options)
             self._count_stale(found.read)
             return found
 
-    async def _view(self, query: Query) -> Source | None:
-        """Return the view of a query, or None if there can be none or it is too old."""
-        views, token = self.agent.views, self.agent.tokens.dns
-        if self.rules.age_max_s is None or not views.covers(query):
-            return None
-        view = await views.open(query, token)
-        return (view, view.result) if self._accepts_age(view.age_s) else None
-
-    def _accepts_age(self, age_s: float) -> bool:
-        """Whether a view of this age may answer. Counts the answer if it is stale."""
-        age_max_s = self.rules.age_max_s
-        if age_max_s is None or age_s > age_max_s:
-            return False
-        if age_s > STALE_S:
-            self.agent.metrics.count("dns.stale_queries")
-        return True
-
-    async def _read(self, agent: AgentFacade, query: Query) -> ReadResult:
-        read = await agent.read(query, self._options)
-        self._count_stale(read)
-        return read
-
-    def _count_stale(self, read: ReadResult | None) -> None:
-        if read is not None and read.mode == "stale" and read.last_contact_ms > STALE_S * 1000:
+    def _count_stale(self, result: ReadResult | None) -> None:
+        if result is not None and result.mode == "stale" and result.last_contact_ms >= STALE_MS:
             self.agent.metrics.count("dns.stale_queries")
 
     def _is_own_node(self, query: object) -> bool:
         own = self.agent.node_name.lower()
         return isinstance(query, NodeServices) and query.node.lower() == own
+
+
+def _size(reply: Reply) -> int:
+    records = [record for each in reply.answers for record in (each.record, *each.additional)]
+    records += [*reply.authority, *reply.additional]
+    return _ENTRY_BYTES + sum(_RECORD_BYTES + len(each.owner) + len(each.body) for each in records)
 
 
 def _log(request: DnsRequest, took_ns: int) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
+import msgspec
+
 from registry.acl.filtering import Filtered
 from registry.errors import TokenNotFound
 from registry.features.dns import explanation
@@ -176,7 +178,8 @@ async def _denials(
     agent = request.agent.acting_as(request.agent.tokens.dns)
     if not agent.config.acl.enabled:
         return _no_denials
-    read = await agent.read(_query(lookup), request.options)
+    as_dns = msgspec.structs.replace(request, agent=agent)
+    read = await ask(as_dns, _query(lookup), request.options)
     if read.filtered is Filtered.NO:
         return _no_denials
     visible = {(each.node.node, each.service.id) for each in read.value}

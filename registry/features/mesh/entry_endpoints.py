@@ -18,7 +18,7 @@ from registry.http.operations import (
     valid_text,
 )
 from registry.http.params import CAS, FILTER, KNOWN_DATACENTER, READ, WRITTEN
-from registry.http.reads import ask, read_response, respond
+from registry.http.reads import JsonList, ask, read_response, respond
 from registry.http.targets import denial_first, write
 
 routes = Routes(is_namespaced=True)
@@ -82,7 +82,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     if not slash:
         fields: Any = Annotated[Any, SETTINGS[kind]] if kind else EntryObject
         return await respond(
-            request, entries.ListConfigEntries(kind=kind), entries.entry_view, fields
+            request, entries.ListConfigEntries(kind=kind), JsonList(entries.entry_view, fields)
         )
     query = entries.GetConfigEntry(kind=kind, name=name)
     meta = await ask(request, query)

@@ -18,7 +18,7 @@ from registry.http.endpoints.catalog import SERVICE
 from registry.http.endpoints.health import PASSING
 from registry.http.operations import argument
 from registry.http.params import CACHED, FILTER, NODE_META, READ
-from registry.http.reads import ask, node_meta, read_response, respond
+from registry.http.reads import JsonList, ask, node_meta, read_response, respond
 from registry.http.schemas.catalog_views import InstanceView, instance_view
 from registry.http.schemas.overviews import SUMMARIES, encode_summaries
 from registry.http.schemas.views import View
@@ -55,14 +55,14 @@ async def ingress(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
         passing_only=bool(PASSING.of(request)),
         node_meta=node_meta(request),
     )
-    return await respond(request, query, instance_view, InstanceView)
+    return await respond(request, query, JsonList(instance_view, InstanceView))
 
 
 @routes.get("/v1/catalog/gateway-services/", GATEWAY, *READ)
 async def gateway_services(request: ApiRequest) -> ReadResponse[list[GatewayServiceObject]]:
     """List the services behind a mesh gateway."""
     query = GatewayServices(gateway=GATEWAY.of(request))
-    return await respond(request, query, _gateway_service)
+    return await respond(request, query, JsonList(_gateway_service))
 
 
 @routes.get("/v1/internal/ui/gateway-services-nodes/", GATEWAY, *READ, SUMMARIES)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from registry.agent import reading
 from registry.agent.facade import AgentFacade
 from registry.agent.lookups import LookupRequest, LookupResult
 from registry.features.mesh.entries import IngressHealth
@@ -13,6 +14,6 @@ async def find_gateways(
     agent: AgentFacade, request: LookupRequest, options: ReadOptions
 ) -> LookupResult:
     query = IngressHealth(service=request.name, passing_only=request.only_passing)
-    read = await agent.read(query, options)
+    read = await reading.read(agent, query, options)
     found = [each for each in read.value if all(check.status != CRITICAL for check in each.checks)]
     return LookupResult(read=read, instances=found, service=request.name)

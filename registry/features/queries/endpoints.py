@@ -68,6 +68,7 @@ from registry.http.params import (
 )
 from registry.http.reads import (
     CONSISTENCY_NAMES,
+    JsonList,
     ask,
     read_response,
     refused_read,
@@ -261,7 +262,7 @@ async def create(request: ApiRequest) -> CreatedObject:
 @routes.get("/v1/query", *READ)
 async def list_queries(request: ApiRequest) -> ReadResponse[list[QueryView]]:
     """List the prepared queries."""
-    return await respond(request, ListQueries(), query_view)
+    return await respond(request, ListQueries(), JsonList(query_view))
 
 
 _BY_NAME: Parts = (_NAME, *READ, _LIMIT, _NOT_FOUND, *_UNRUNNABLE)
@@ -307,7 +308,7 @@ async def update(request: ApiRequest) -> None:
     query = msgspec.structs.replace(query, id=_ID.of(request))
     if error := query_error(query):
         # Report an unknown id before errors in the definition.
-        found = await request.agent.read(GetQuery(id=query.id), request.options)
+        found = await ask(request, GetQuery(id=query.id), request.options)
         accepted(modifiable(query.id, found.value))
         raise HttpError(500, error)
     await write(request, UpdateQuery(query=query))

@@ -16,6 +16,7 @@ from itertools import islice
 import msgspec
 
 from registry.acl.filtering import Filtered, is_anonymous
+from registry.agent import reading
 from registry.agent.facade import AgentFacade
 from registry.agent.protocols import Backend
 from registry.errors import NoPath, PermissionDenied, RegistryError
@@ -57,7 +58,7 @@ async def execute(
         and isinstance(found, Execution)
         and (query.near or found.query.service.near) == "_ip"
     ):
-        owners = (await agent.read(FindAddress(address=client), options)).value.nodes
+        owners = (await reading.read(agent, FindAddress(address=client), options)).value.nodes
         if owners:
             nearer = msgspec.structs.replace(query, agent_node=owners[0])
             return await _execute_with_failover(agent, nearer, options)
@@ -67,7 +68,7 @@ async def execute(
 async def _execute_with_failover(
     agent: AgentFacade, query: ExecuteQuery, options: ReadOptions
 ) -> QueryResult:
-    ran = QueryResult(await agent.read(query, options), agent.datacenter)
+    ran = QueryResult(await reading.read(agent, query, options), agent.datacenter)
     execution = ran.meta.value
     if not isinstance(execution, Execution) or execution.instances:
         return ran

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from registry.agent import reading
 from registry.agent.facade import AgentFacade
 from registry.agent.lookups import LookupRequest, LookupResult
 from registry.errors import Rejected, Unavailable
@@ -22,7 +23,7 @@ async def find_instances(
     if found is None or not found.instances:
         if ran.has_failed:
             raise Unavailable("a failover datacenter of the query does not answer")
-        below = await agent.read(HasQueriesBelow(name=request.name), options)
+        below = await reading.read(agent, HasQueriesBelow(name=request.name), options)
         return LookupResult(read=ran.meta, has_names_below=below.value)
     return LookupResult(
         read=ran.meta,

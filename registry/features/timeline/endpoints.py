@@ -27,7 +27,7 @@ from registry.http.endpoints.stream_topics import Item
 from registry.http.long_responses import set_list
 from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
 from registry.http.params import READ, parse_time, parse_uint
-from registry.http.reads import ask_new, read_response
+from registry.http.reads import ask, read_response
 from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.views import View
 from registry.runtime.background import in_background
@@ -238,9 +238,9 @@ async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
     )
     request.declare(_catalog_subjects(query.service, query.node))
     request.declare(subjects.of_key(query.prefix) if query.prefix else ())
-    meta = await ask_new(request, query)
+    meta = await ask(request, query)
     page: TimelinePage = meta.value
-    is_recording = bool(page.entries) or (await ask_new(request, IsRecording(), at_once=True)).value
+    is_recording = bool(page.entries) or (await ask(request, IsRecording(), at_once=True)).value
     found = TimelineObject(await _views(request, page), page.has_more, is_recording)
     return read_response(query, meta, found)
 
@@ -251,7 +251,7 @@ async def feed(request: ApiRequest, after: int | None) -> AsyncIterator[tuple[in
         raise PermissionDenied
     query = ReadTimeline(limit=LIMIT, after=None if after is None else (after, LAST[1]))
     while True:
-        page: TimelinePage = (await ask_new(request, query, at_once=True)).value
+        page: TimelinePage = (await ask(request, query, at_once=True)).value
         for view in await _views(request, page):
             yield view.index, (encode_json(view.id), encode_json(view))
         if after is None or not page.has_more:
@@ -284,7 +284,7 @@ async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
     service, node, state = _SERVICE.of(request), _NODE.of(request), _STATE.of(request) or ""
     request.declare(_catalog_subjects(service, node) or subjects.of_paths("/v1/health/state/any"))
     query = CheckRecords(now_ms=now_ms(), service=service, node=node, state=state)
-    meta = await ask_new(request, query, at_once=True, takes_pages=True)
+    meta = await ask(request, query, at_once=True, takes_pages=True)
     response = read_response(query, meta, list[CheckHistoryObject]())
     await set_list(response, meta.value, _history_view, None)
     return response

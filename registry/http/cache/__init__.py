@@ -1,7 +1,7 @@
-"""Responses that are encoded once and sent to many clients (performance.md, "The response cache").
+"""Responses that are encoded once and sent to many clients (`registry/agent/views/DESIGN.md`).
 
 A cached response has the same bytes that the handler would produce now. Start with `responses`,
 which decides how a read is answered. `views` comes before it, and answers from the agent's views.
-`table` stores the responses, and `validity` decides whether
-one may still be sent.
+`table` stores the responses, `validity` ties them to a server's state, and `groups` lets blocking
+requests wait together.
 """

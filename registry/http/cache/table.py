@@ -1,16 +1,14 @@
-"""The cached responses: found by key, dropped by topic and by age."""
+"""The cached responses: their keys and sizes, in a store of renderings."""
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Mapping
 
 import msgspec
 
+from registry.agent.views.renderings import Renderings
 from registry.http.api import ApiResponse
-from registry.http.cache.validity import Validity
 from registry.http.formatting import accepts_gzip
-from registry.state.topics import Topic, TopicIndex
 
 #: What determines the response to a GET: the path and the parameters as they were sent, but without
 #: `index` and `wait`; the token; and whether the client accepts gzip.
@@ -28,32 +26,29 @@ def _text_bytes(text: str) -> int:
     return len(text) if text.isascii() else 4 * len(text)
 
 
-class CachedResponse(msgspec.Struct, eq=False, gc=False):
-    """One entry. It enters the table before its read, so a change during the read drops it."""
+class CachedResponse(msgspec.Struct, frozen=True, eq=False, gc=False):
+    """A finished response, and what a blocking read needs to know of its result."""
 
-    key: CacheKey
+    response: ApiResponse
     pattern: str  # of the route, for its metrics
-    topics: tuple[Topic, ...] = ()  # a change of one of these drops the entry
-    needs_quorum: bool = False  # whether each use has to wait for a quorum round first
-    response: ApiResponse | None = None  # None until it is read and encoded
-    validity: Validity | None = None  # likewise
-    index: int = 0  # X-Consul-Index
-    is_empty: bool = False
-    is_lock: bool = False  # whether it shows a key that a session holds
-    size_bytes: int = 0
+    index: int  # X-Consul-Index
+    is_empty: bool
+    is_lock: bool  # whether it shows a key that a session holds
 
 
-class ResponseTable:
-    """Holds about `bytes_max` at most, and drops the oldest responses first.
+def size_of(key: CacheKey, response: ApiResponse) -> int:
+    """The bytes that a cached response needs."""
+    path, parameters, token, _ = key
+    size = _RESPONSE_BYTES + len(parameters) + _text_bytes(token)
+    size += 3 * len(path)  # the topics repeat it
+    return size + len(response.head) + len(response.body) + sum(map(len, response.pieces or ()))
 
-    A hit changes nothing. A popular response is thus dropped too, which costs one read.
-    """
+
+class ResponseTable(Renderings[CacheKey, CachedResponse]):
+    """The renderings of the HTTP API. It also knows which keys were used before."""
 
     def __init__(self, bytes_max: int) -> None:
-        self._bytes_max = bytes_max
-        self.size_bytes = 0
-        self.by_key: OrderedDict[CacheKey, CachedResponse] = OrderedDict()
-        self.by_topic = TopicIndex[CachedResponse](self.drop, self.clear)
+        super().__init__(bytes_max)
         #: Hashes of recent keys, at most as many as the table has room for responses.
         self._seen: set[int] = set()
 
@@ -66,41 +61,7 @@ class ResponseTable:
         digest = hash(key)
         if digest in self._seen or key in self.by_key:
             return False
-        if len(self._seen) * _RESPONSE_BYTES >= self._bytes_max:
+        if len(self._seen) * _RESPONSE_BYTES >= self.bytes_max:
             self._seen.clear()
         self._seen.add(digest)
         return True
-
-    def add(self, cached: CachedResponse) -> None:
-        """Add an entry that has no response yet."""
-        if old := self.by_key.get(cached.key):
-            self.drop(old)
-        self.by_key[cached.key] = cached
-        self.by_topic.add(cached, cached.topics)
-
-    def complete(self, cached: CachedResponse) -> None:
-        """Count the size of an entry that has got its response, unless it was dropped before."""
-        response, (path, parameters, token, _) = cached.response, cached.key
-        assert response is not None, "the caller has set it"
-        size = _RESPONSE_BYTES + len(parameters) + _text_bytes(token)
-        size += 3 * len(path)  # the topics repeat it
-        size += len(response.head) + len(response.body) + sum(map(len, response.pieces or ()))
-        if size > self._bytes_max // 4:
-            self.drop(cached)
-        elif self.by_key.get(cached.key) is cached:
-            cached.size_bytes = size
-            self.size_bytes += size
-            while self.size_bytes > self._bytes_max:
-                self.drop(next(iter(self.by_key.values())))
-
-    def drop(self, cached: CachedResponse) -> None:
-        """Remove a response, if it is still here."""
-        if self.by_key.get(cached.key) is cached:
-            del self.by_key[cached.key]
-            self.by_topic.remove(cached, cached.topics)
-            self.size_bytes -= cached.size_bytes
-
-    def clear(self) -> None:
-        self.by_key.clear()
-        self.by_topic.clear()
-        self.size_bytes = 0

@@ -13,6 +13,7 @@ from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.bodies import json_body, read_json
 from registry.http.operations import ErrorResponse, SuccessResponse
 from registry.http.params import DATACENTER, NO_UINT, READ, uint_parameter
+from registry.http.reads import ask
 from registry.http.schemas.body_readers import json_kind
 from registry.http.schemas.log_status import (
     EngineConditionObject,
@@ -103,7 +104,7 @@ async def get_settings(request: ApiRequest) -> ApiResponse:
     It keeps doing so if a write leaves it out.
     """
     at_once = replace(request.options, min_index=0, wait_ms=0)
-    record = (await request.agent.read(GetAutopilot(), at_once)).value
+    record = (await ask(request, GetAutopilot(), at_once)).value
     facts = await request.agent.backend.ask(FactsCall())
     configured = facts.autopilot or configured_autopilot(request.agent.config)
     settings = settings_in_force(configured, record)
@@ -136,7 +137,7 @@ async def set_settings(request: ApiRequest) -> bool:
     cas_index = _CAS.of(request)
     validate_datacenter(request)
     if cas_index is not None and cas_index <= _FIRST_INDEX:
-        stored = (await request.agent.read(GetAutopilot(), request.options)).value
+        stored = (await ask(request, GetAutopilot(), request.options)).value
         if stored is None:  # the command then accepts `UNSET_INDEX`, and not `_FIRST_INDEX`
             cas_index = UNSET_INDEX if cas_index == _FIRST_INDEX else _FIRST_INDEX
     return bool(await write(request, SetAutopilot(settings=settings, cas_index=cas_index)))

@@ -22,13 +22,12 @@ from registry.http.params import (
     TAG,
 )
 from registry.http.reads import (
+    JsonList,
     apply_filter,
-    ask_filtered,
     node_choice,
     node_meta,
     read_response,
     respond,
-    respond_cached,
     valid_filter,
 )
 from registry.http.schemas.body_readers import object_schema
@@ -128,7 +127,7 @@ async def datacenters(request: ApiRequest) -> ApiResponse:
 async def nodes(request: ApiRequest) -> ReadResponse[list[NodeView]]:
     """List the nodes."""
     query = ListNodes(**node_choice(request))
-    return await respond(request, query, node_view, NodeView)
+    return await respond(request, query, JsonList(node_view, NodeView))
 
 
 @routes.get("/v1/catalog/services", *READ, CACHED, NODE_META, FILTER)
@@ -141,7 +140,7 @@ async def services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
     async def render(meta: ReadResult) -> ReadResponse[dict[str, list[str]]]:
         return read_response(query, meta, meta.value)
 
-    return await respond_cached(request, query, render)
+    return await respond(request, query, render)
 
 
 async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
@@ -152,7 +151,7 @@ async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list
     async def render(meta: ReadResult) -> ReadResponse[dict[str, list[str]]]:
         return read_response(query, meta, await tags_by_name(meta.value, fits))
 
-    return await respond_cached(request, query, render)
+    return await respond(request, query, render)
 
 
 async def tags_by_name(
@@ -189,29 +188,37 @@ async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list
         connect=connect,
         **node_choice(request),
     )
-    return await respond(request, query, service_node_view, ServiceNodeView)
+    return await respond(request, query, JsonList(service_node_view, ServiceNodeView))
 
 
 @routes.get("/v1/catalog/node/", NODE_NAME, *READ, FILTER)
 async def node(request: ApiRequest) -> ReadResponse[NodeServicesView | None]:
     """Show a node and its services by id, or null."""
     query = NodeServices(node=NODE_NAME.of(request))
-    meta, fits = await ask_filtered(request, query, NodeServiceView)
-    found: NodeServicesResult | None = meta.value
-    if found is None:
-        return read_response(query, meta, None)
-    by_id = {each.id: each for each in apply_filter(fits, map(service_view, found.services))}
-    return read_response(query, meta, NodeServicesView(node_view(found.node), by_id))
+    fits = await valid_filter(request, NodeServiceView)
+
+    async def render(meta: ReadResult) -> ReadResponse[NodeServicesView | None]:
+        found: NodeServicesResult | None = meta.value
+        if found is None:
+            return read_response(query, meta, None)
+        by_id = {each.id: each for each in apply_filter(fits, map(service_view, found.services))}
+        return read_response(query, meta, NodeServicesView(node_view(found.node), by_id))
+
+    return await respond(request, query, render)
 
 
 @routes.get("/v1/catalog/node-services/", NODE_NAME, *READ, FILTER, NULL_TAGS)
 async def node_services(request: ApiRequest) -> ReadResponse[NodeServiceListView]:
     """Show a node and its services in a list."""
     query = NodeServices(node=NODE_NAME.of(request))
-    meta, fits = await ask_filtered(request, query, NodeServiceView)
-    found: NodeServicesResult | None = meta.value
-    if found is None:
-        return read_response(query, meta, NodeServiceListView(None, None))
-    show = partial(service_view, null_tags=NULL_TAGS.of(request))
-    rendered = apply_filter(fits, map(show, found.services))
-    return read_response(query, meta, NodeServiceListView(node_view(found.node), rendered))
+    fits = await valid_filter(request, NodeServiceView)
+
+    async def render(meta: ReadResult) -> ReadResponse[NodeServiceListView]:
+        found: NodeServicesResult | None = meta.value
+        if found is None:
+            return read_response(query, meta, NodeServiceListView(None, None))
+        show = partial(service_view, null_tags=NULL_TAGS.of(request))
+        rendered = apply_filter(fits, map(show, found.services))
+        return read_response(query, meta, NodeServiceListView(node_view(found.node), rendered))
+
+    return await respond(request, query, render)

@@ -134,7 +134,7 @@ async def datacenters(request: ApiRequest) -> list[AreaObject]:
     agent = request.agent
     if there := await agent.datacenters.known():
         return [_area(each.name, each.servers) for each in there]
-    known = await agent.read(ListCoordinates(), ReadOptions())
+    known = await ask(request, ListCoordinates(), ReadOptions())
     placed = {each.node: each for each in known.value if not each.segment}
     servers = [  # a server without a coordinate is at the origin
         placed.get(member.name, NodeCoordinate(node=member.name, coord=Coordinate()))

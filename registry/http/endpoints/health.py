@@ -8,7 +8,7 @@ from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
 from registry.http.operations import FLAG, ErrorResponse, Parsed, argument, parse_bool
 from registry.http.params import CACHED, FILTER, NEAR, NODE_META, NULL_TAGS, READ, TAG
-from registry.http.reads import node_choice, respond
+from registry.http.reads import JsonList, node_choice, respond
 from registry.http.schemas.catalog_views import CheckView, InstanceView, check_view, instance_view
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 
@@ -36,21 +36,21 @@ async def node(request: ApiRequest) -> ReadResponse[list[CheckView]]:
     """List the checks of a node and of its services."""
     query = NodeChecks(node=NODE_NAME.of(request))
     show = _check_with_null_tags if NULL_TAGS.of(request) else check_view
-    return await respond(request, query, show, CheckView)
+    return await respond(request, query, JsonList(show, CheckView))
 
 
 @routes.get("/v1/health/checks/", SERVICE, *READ, NEAR, NODE_META, FILTER)
 async def checks(request: ApiRequest) -> ReadResponse[list[CheckView]]:
     """List the checks of a service."""
     query = ServiceChecks(name=SERVICE.of(request), **node_choice(request))
-    return await respond(request, query, check_view, CheckView)
+    return await respond(request, query, JsonList(check_view, CheckView))
 
 
 @routes.get("/v1/health/state/", STATE, *READ, NEAR, NODE_META, FILTER)
 async def state(request: ApiRequest) -> ReadResponse[list[CheckView]]:
     """List the checks in a state."""
     query = ChecksInState(state=STATE.of(request), **node_choice(request))
-    return await respond(request, query, check_view, CheckView)
+    return await respond(request, query, JsonList(check_view, CheckView))
 
 
 @routes.get("/v1/health/service/", SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, PASSING, FILTER)
@@ -73,4 +73,4 @@ async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list
         connect=connect,
         **node_choice(request),
     )
-    return await respond(request, query, instance_view, InstanceView)
+    return await respond(request, query, JsonList(instance_view, InstanceView))

@@ -45,6 +45,7 @@ from registry.http.operations import (
     rejections,
 )
 from registry.http.params import CAS, DRY_RUN, READ, REASON, WOULD_WRITE, WRITTEN, uint_parameter
+from registry.http.reads import ask, respond
 from registry.http.routing import location, redirection
 from registry.http.schemas.views import View
 from registry.http.targets import with_origin, write, write_or_try
@@ -220,7 +221,8 @@ async def get(request: ApiRequest) -> ApiResponse:
         return await _list(request, entries, entry_view)
     if not key:
         raise _NO_KEY.error()
-    return await request.respond(KvGet(key=key, reveals=reveals), partial(_entry, request, key))
+    query, render = KvGet(key=key, reveals=reveals), partial(_entry, request, key)
+    return await respond(request, query, render, indexes_errors=False)
 
 
 async def _exists(request: ApiRequest, key: bytes) -> bool:
@@ -229,7 +231,7 @@ async def _exists(request: ApiRequest, key: bytes) -> bool:
     query = KvKeys(prefix=key, separator=b"/") if is_listing else KvGet(key=key)
     options = msgspec.structs.replace(request.options, min_index=0)
     try:
-        return bool((await request.agent.read(query, options)).value)
+        return bool((await ask(request, query, options)).value)
     except PermissionDenied:
         return False
 
@@ -267,7 +269,7 @@ async def _list(
         await set_list(response, meta.value, show, fits if request.subjects else None)
         return response
 
-    return await request.respond(query, render, takes_pages=True)
+    return await respond(request, query, render, takes_pages=True, indexes_errors=False)
 
 
 @routes.put(

@@ -14,7 +14,7 @@ from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import ErrorResponse, argument, rejections
 from registry.http.params import DATACENTER, READ, REASON
-from registry.http.reads import respond
+from registry.http.reads import JsonList, respond
 from registry.http.schemas.body_readers import (
     STRICT_BODY,
     anything,
@@ -217,16 +217,18 @@ async def renew(request: ApiRequest) -> list[SessionObject]:
 @routes.get("/v1/session/info/", _SESSION, *READ, _NO_UUID)
 async def info(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
     """Return a session in a list, which is empty if it does not exist."""
-    return await respond(request, SessionInfo(id=_SESSION.of(request)), session_view)
+    return await respond(request, SessionInfo(id=_SESSION.of(request)), JsonList(session_view))
 
 
 @routes.get("/v1/session/node/", NODE_NAME, *READ)
 async def of_node(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
     """List the sessions of a node."""
-    return await respond(request, SessionsOfNode(node=NODE_NAME.of(request)), session_view)
+    return await respond(
+        request, SessionsOfNode(node=NODE_NAME.of(request)), JsonList(session_view)
+    )
 
 
 @routes.get("/v1/session/list", *READ)
 async def list_all(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
     """List all sessions."""
-    return await respond(request, SessionList(), session_view)
+    return await respond(request, SessionList(), JsonList(session_view))

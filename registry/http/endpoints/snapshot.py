@@ -17,6 +17,7 @@ from registry.http.bodies import BODY_TOO_LARGE
 from registry.http.errors import accepted
 from registry.http.operations import BYTES, Body, ErrorResponse, Parameter, QueryFlag, indexed
 from registry.http.params import DATACENTER, STALE, uint_parameter
+from registry.http.reads import ask
 from registry.http.targets import origin_of, validate_datacenter
 from registry.runtime.background import close_in_thread, file_in_background
 from registry.server.restores import replace_state
@@ -99,7 +100,7 @@ async def _write_step(request: ApiRequest, command: Command) -> Any:
     """
     if isinstance(command, SwitchState) and (key := _KEY.of(request)):
         query = KvGet(key=key.encode("utf-8", "surrogateescape"))
-        entry = (await request.agent.read(query, ReadOptions(mode="consistent"))).value
+        entry = (await ask(request, query, ReadOptions(mode="consistent"))).value
         if (entry.modify_index if entry else 0) != _CAS.of(request):
             raise _CHANGED.error()
     return await request.agent.write(replace(command, origin=origin_of(request, "")))

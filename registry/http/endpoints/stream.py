@@ -40,6 +40,7 @@ from registry.http.endpoints.stream_topics import Feed, FollowedFeed, FollowedTo
 from registry.http.formatting import batches
 from registry.http.operations import TEXT, ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import CONSISTENCY, DATACENTER, INDEX
+from registry.http.reads import ask
 from registry.http.targets import validate_datacenter
 from registry.runtime.background import in_background
 from registry.runtime.tasks import task_group
@@ -193,7 +194,7 @@ class _Follower:
             options = msgspec.structs.replace(options, min_index=index, wait_ms=CONFIRMED_MS)
 
         async def read() -> Changed:
-            changed: Changed = (await self._agent.read(query, options)).value
+            changed: Changed = (await ask(self._request, query, options)).value
             return changed
 
         return await (self._shared.join((self._scope, options, query), read) if waits else read())
@@ -296,7 +297,7 @@ class _Follower:
         self, topic: FollowedTopic, query: Query, show: Callable[[Iterable[Item]], T]
     ) -> T:
         try:
-            found = (await self._agent.read(query, self._options)).value
+            found = (await ask(self._request, query, self._options)).value
         except TokenNotFound:
             raise
         except PermissionDenied:  # a hidden key must not end the other topics

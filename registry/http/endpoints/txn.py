@@ -22,6 +22,7 @@ from registry.http.endpoints.kv import (
 from registry.http.errors import denial_headers
 from registry.http.operations import ErrorResponse, SuccessResponse
 from registry.http.params import BLOCKING, CONSISTENCY, DATACENTER, DRY_RUN, REASON, WOULD_WRITE
+from registry.http.reads import ask
 from registry.http.schemas.body_readers import (
     BodyError,
     Fields,
@@ -194,7 +195,7 @@ async def _run(request: ApiRequest, operations: tuple[TxnOperation, ...]) -> Api
         outcome = await write_or_try(request, Txn(operations=operations))
         return ApiResponse(204) if outcome is None else await _response(outcome)
     query = TxnRead(operations=operations, reveals=request.agent.config.acl.enabled)
-    meta = await request.agent.read(query, parse_options(request))
+    meta = await ask(request, query, parse_options(request))
     return await _read_response(meta)
 
 

@@ -9,6 +9,9 @@ read asks `registry.state.recent` for the changed names, and reads their rows fr
 
 All of this runs on the event loop, within the first slice of a read (`long_reads`). If the slice
 ends, that read takes the long way, and the next read continues the work.
+
+Measured CPU time of a read of health over HTTP after one change, client included: 0.4 ms instead of
+0.7 for 100 instances, and 0.7 ms instead of 3.5 for 500. It saves nothing for three instances.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.server.reading.long_reads import FirstSlice
+from registry.server.reading.query_cache import QueryCache
 from registry.state.base import Query
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.queries import ServiceNodes
@@ -51,6 +55,18 @@ _ROWS_PER_CHANGE: Final = 8
 _CHANGES_MIN: Final = 8
 
 _NODES: Final = Followed("nodes")
+
+
+def _instances(query: ServiceHealth | ServiceNodes) -> Followed | None:
+    return None if query.connect else Followed("service", query.name.encode())
+
+
+#: The part of the state from which a query selects its rows, if there is one.
+_PARTS: Final[dict[type[Query], Callable[[Any], Followed | None]]] = {
+    KvList: lambda query: Followed("prefix", query.prefix),
+    ServiceHealth: _instances,
+    ServiceNodes: _instances,
+}
 
 _CachedQuery = KvList | ServiceHealth | ServiceNodes
 _encode = msgspec.msgpack.Encoder().encode
@@ -165,11 +181,14 @@ class _CachedList:
         self.size += sum(each.size for each in new) - sum(each.size for each in old)
 
 
-class ListCache:
+class ListCache(QueryCache):
     """The cached lists of one state machine. The least recently read list is dropped first."""
 
-    def __init__(self, machine: StateMachine) -> None:
-        self._machine = machine
+    shares_rows = True
+
+    def __init__(self, machine: StateMachine, reader: FirstSlice) -> None:
+        """The owner of `reader` begins a slice before each `find`."""
+        self._machine, self._reader = machine, reader
         self._generation = machine.generation
         self._lists = BoundedDict[tuple[type, Followed], _CachedList](BYTES_MAX)
 
@@ -178,22 +197,21 @@ class ListCache:
         """The size of all lists in bytes."""
         return self._lists.size
 
-    def run(
-        self, query: Query, permissions: Permissions | None, reader: FirstSlice
+    @property
+    def kinds(self) -> tuple[type[Query], ...]:
+        return tuple(_PARTS)
+
+    async def find(
+        self, query: _CachedQuery, permissions: Permissions
     ) -> tuple[int, SharedRows] | None:
-        """Like `Query.run_as`, but None if the query's list is not cached. Raises `TakesLong`."""
-        if isinstance(query, KvList):
-            part = Followed("prefix", query.prefix)
-        elif isinstance(query, ServiceHealth | ServiceNodes) and not query.connect:
-            part = Followed("service", query.name.encode())
-        else:
-            return None
-        if (cached := self._current(query, part, reader)) is None:
+        """None if the query's list is not cached. Raises `TakesLong`, and never pauses."""
+        part, reader = _PARTS[type(query)](query), self._reader
+        if part is None or (cached := self._current(query, part, reader)) is None:
             return None
         rows = [each.row for each in cached]
         # Checking a token's permissions for each row may take longer than the slice.
-        offered = rows if permissions is None else reader.through(rows)
-        index, chosen = query.select(permissions or ALL_PERMISSIONS, reader, offered)
+        offered = rows if permissions is ALL_PERMISSIONS else reader.through(rows)
+        index, chosen = query.select(permissions, reader, offered)
         if chosen == rows:
             return index, SharedRows(rows, cached.copy())
         by_identity = dict(zip(map(id, rows), cached, strict=True))

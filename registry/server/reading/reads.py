@@ -54,6 +54,20 @@ def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
     return contact_ms <= (NEVER_MS - 1 if options.max_stale_ms is None else options.max_stale_ms)
 
 
+async def _from_cache(
+    cache: QueryCache, query: Query, options: ReadOptions, permissions: Permissions
+) -> tuple[int, Any] | None:
+    """Return index and value, or None without a pause if the store has to answer."""
+    if (cache.shares_rows and not options.takes_pages) or not cache.covers(query, permissions):
+        return None
+    found = await cache.find(query, permissions)
+    if found is None or not isinstance(pages := found[1], Pages):
+        return found
+    if len(pages.pieces) <= 1:
+        return found[0], list(pages.rows())  # a short list needs no work in the background
+    return found if options.takes_pages else (found[0], await in_background(pages.read_all))
+
+
 class Reads:
     """Answers queries from one state machine when consensus allows it."""
 
@@ -77,9 +91,9 @@ class Reads:
         self._acl_mode_check = acl_mode_check if access is None else None
         self._machine = machine
         self._first_slice = FirstSlice(machine.reader)
-        self._lists = ListCache(machine)
-        own_caches = NodeList(machine), CheckLists(machine), ServiceList(machine)
-        self._caches = {cache.kind: cache for cache in (*own_caches, *caches)}
+        lists = ListCache(machine, self._first_slice)
+        own_caches = lists, NodeList(machine), CheckLists(machine), ServiceList(machine)
+        self._caches = {kind: cache for cache in (*own_caches, *caches) for kind in cache.kinds}
         self._woken = SingleFlight()
         self._consensus = consensus
         self._hold_timeout_s = hold_timeout_s
@@ -244,22 +258,14 @@ class Reads:
             # again.
             view_id = self._consensus.cluster_id + resolved.fingerprint()
             return query.find_as(permissions, self._machine, view_id)
-        cache = self._caches.get(type(query))
-        if cache is not None and cache.covers(query, permissions or ALL_PERMISSIONS):
-            index, value = await cache.find(query, permissions or ALL_PERMISSIONS)
-            if isinstance(value, Pages) and len(value.pieces) <= 1:
-                value = list(value.rows())  # a short list needs no work in the background
-            elif isinstance(value, Pages) and not options.takes_pages:
-                value = await in_background(value.read_all)
-            return index, value
         self._first_slice.begin()
         try:
+            if (cache := self._caches.get(type(query))) is not None and (
+                found := await _from_cache(cache, query, options, permissions or ALL_PERMISSIONS)
+            ):
+                return found
             if query.is_slow:
                 raise TakesLong
-            if options.takes_pages and (
-                cached := self._lists.run(query, permissions, self._first_slice)
-            ):
-                return cached
             if permissions is None:
                 return query.run(self._first_slice)
             return query.run_as(permissions, self._first_slice)

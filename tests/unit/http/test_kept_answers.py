@@ -194,6 +194,18 @@ async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
         yield Scene(server, *clients)
 
 
+async def test_a_default_read_of_a_configuration_has_the_last_write(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The server pauses between the updates of a view, so the client agent's view lags."""
+    for name in ("PAUSE_S_MIN", "PAUSE_S_MAX"):
+        monkeypatch.setattr(f"registry.server.views.results.{name}", 0.5)
+    await scene.fill()
+    for _ in range(4):
+        await scene.change_name()
+        await scene.compare(Question("appconfig/web?", is_current=True), TOKENS[0])
+
+
 @pytest.mark.parametrize("rounds", [1, pytest.param(5, marks=pytest.mark.slow)])
 async def test_kept_answers_equal_plain_ones(scene: Scene, rounds: int) -> None:
     await scene.fill()

@@ -11,12 +11,12 @@ from typing import Any, cast
 import httpx
 import pytest
 
+from registry.agent import reading
 from registry.agent.facade import AgentFacade
-from registry.agent.views import remote
 from registry.agent.views.local import LocalViews
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.view import View, Views
-from registry.agent.views.waiting import read_or_wait, wait_at_any_age
+from registry.agent.views.waiting import wait_at_any_age
 from registry.agent.watches.sources import results
 from registry.config.definitions import WatchDefinition
 from registry.config.values import AgentConfig
@@ -277,7 +277,8 @@ async def test_a_watcher_leaves_a_view_that_is_cut_off(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """So it fails after the hold time, like any read without a leader."""
-    monkeypatch.setattr(remote, "AGE_S_MIN", 0.01)
+    for module in ("view", "remote"):
+        monkeypatch.setattr(f"registry.agent.views.{module}.AGE_S_MIN", 0.01)
     view = await scene.view()
     async with scene.watching(f"{WEB}?index={view.result.index}") as responses:
         await until(lambda: view.waiters == 1)
@@ -314,7 +315,7 @@ async def test_a_watch_of_the_agent_shares_the_view(scene: Scene) -> None:
 async def test_a_plugin_cannot_change_a_view(scene: Scene) -> None:
     view = await scene.view()
     options = ReadOptions(mode="stale", min_index=1, wait_ms=1)
-    found = await read_or_wait(scene.agent, view.query, options)
+    found = await reading.read(scene.agent, view.query, options)
     assert (found.value, scene.calls) == (view.result.value, [])
     found.value[0].service.meta.clear()
     assert view.result.value[0].service.meta == {"a": "b"}

@@ -21,6 +21,7 @@ from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE
 from registry.http.operations import ErrorResponse, argument
 from registry.http.params import CONSISTENCY, DATACENTER
+from registry.http.reads import ask
 from registry.http.schemas.body_readers import fields, read_body, text
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms
@@ -110,9 +111,7 @@ async def explain(request: ApiRequest) -> ExplanationObject:
     accessor, given = body.get("accessor_id", "").lower(), body.get("rules")
     if len(asked := body.get("requests", ())) > REQUESTS_MAX:
         raise _INVALID.error(f"more than {REQUESTS_MAX} requests")
-    caller: CallerPermissions = (
-        await request.agent.read(GetCallerPermissions(), request.options)
-    ).value
+    caller: CallerPermissions = (await ask(request, GetCallerPermissions(), request.options)).value
     grant: Grant | None  # None: the caller's own permissions
     if accessor and accessor != caller.accessor:
         grant = await _grant(request, accessor)
@@ -142,7 +141,7 @@ async def explain(request: ApiRequest) -> ExplanationObject:
 
 
 async def _grant(request: ApiRequest, accessor: str) -> Grant:
-    found = await request.agent.read(GetGrant(accessor=accessor), request.options)
+    found = await ask(request, GetGrant(accessor=accessor), request.options)
     grant: Grant | None = found.value
     if grant is None or grant.is_expired(now_ms()):
         raise NOT_FOUND.error()

@@ -16,7 +16,7 @@ from registry.http.api import ApiRequest, Parts, ReadResponse, index_headers
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import ErrorResponse, argument, rejections
 from registry.http.params import KNOWN_DATACENTER, READ
-from registry.http.reads import ask, read_response, respond
+from registry.http.reads import JsonList, ask, read_response, respond
 from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, read_fields
 from registry.http.schemas.views import View
 from registry.http.targets import write
@@ -111,4 +111,4 @@ async def info(request: ApiRequest) -> ReadResponse[list[LegacyTokenObject]]:
 @routes.get("/v1/acl/list", *READ)
 async def list_all(request: ApiRequest) -> ReadResponse[list[LegacyTokenObject]]:
     """List the legacy tokens with their secrets."""
-    return await respond(request, ListLegacyTokens(), _view)
+    return await respond(request, ListLegacyTokens(), JsonList(_view))

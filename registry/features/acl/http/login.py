@@ -39,7 +39,7 @@ from registry.features.acl.state.tokens import GetOwnToken
 from registry.http.api import ApiRequest, Part, ReadResponse
 from registry.http.operations import ErrorResponse, Parameter, argument, rejections
 from registry.http.params import DATACENTER, READ
-from registry.http.reads import respond
+from registry.http.reads import JsonList, ask, respond
 from registry.http.schemas.body_readers import (
     STRICT_BODY,
     BodyError,
@@ -153,7 +153,7 @@ async def get_auth_method(request: ApiRequest) -> ReadResponse[AuthMethodObject]
 @routes.get("/v1/acl/auth-methods", *READ)
 async def list_auth_methods(request: ApiRequest) -> ReadResponse[list[ListedAuthMethodObject]]:
     """List the auth methods, without their configuration."""
-    return await respond(request, ListAuthMethods(), _listed_method_view)
+    return await respond(request, ListAuthMethods(), JsonList(_listed_method_view))
 
 
 @routes.delete("/v1/acl/auth-method/", _NAME, DATACENTER)
@@ -186,7 +186,7 @@ async def get_binding_rule(request: ApiRequest) -> ReadResponse[BindingRuleObjec
 async def list_binding_rules(request: ApiRequest) -> ReadResponse[list[BindingRuleObject]]:
     """List the binding rules."""
     query = ListBindingRules(auth_method=_BY_METHOD.of(request))
-    return await respond(request, query, _rule_view)
+    return await respond(request, query, JsonList(_rule_view))
 
 
 @routes.delete("/v1/acl/binding-rule/", _RULE_ID, DATACENTER, NO_UUID)
@@ -214,11 +214,11 @@ async def login(request: ApiRequest) -> TokenObject:
 async def logout(request: ApiRequest) -> bool:
     """Delete the token of this request, which must come from a login."""
     query, config = GetOwnToken(secret=request.token), request.agent.config
-    own = await request.agent.read(query, ReadOptions())
+    own = await ask(request, query, ReadOptions())
     if own.value is None and config.datacenter != config.primary_datacenter:
         # A new global token may not be replicated yet. "Not found" would leave it valid.
         request = in_datacenter(request, config.primary_datacenter)
-        own = await request.agent.read(query, ReadOptions())
+        own = await ask(request, query, ReadOptions())
     if own.value is None:
         raise NOT_FOUND.error()
     await write(request, Logout(accessor=own.value.accessor_id))

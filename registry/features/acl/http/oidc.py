@@ -20,7 +20,7 @@ from registry.features.acl.state.login import ListOidcMethods
 from registry.http.api import ApiRequest, ReadResponse
 from registry.http.operations import rejections
 from registry.http.params import DATACENTER, READ
-from registry.http.reads import respond
+from registry.http.reads import JsonList, respond
 from registry.http.schemas.body_readers import fields_of, read_body
 
 routes = AclRoutes(is_namespaced=True)
@@ -46,7 +46,7 @@ _CALLBACK_FIELDS: Final = fields_of(OidcCallbackCall, "hop")
 @routes.get("/v1/acl/oidc/methods", *READ)
 async def list_oidc_methods(request: ApiRequest) -> ReadResponse[list[OidcMethodObject]]:
     """List the names of the auth methods of the type `oidc`, for a sign-in page."""
-    return await respond(request, ListOidcMethods(), _method_view)
+    return await respond(request, ListOidcMethods(), JsonList(_method_view))
 
 
 @routes.post(

@@ -35,7 +35,7 @@ from registry.features.acl.state.policies import (
 from registry.http.api import ApiRequest, Parts, ReadResponse
 from registry.http.operations import ErrorResponse, Parameter, argument, rejections
 from registry.http.params import KNOWN_DATACENTER, READ
-from registry.http.reads import respond
+from registry.http.reads import JsonList, respond
 from registry.http.schemas.body_readers import fields_of, read_body, text
 from registry.http.targets import write
 from registry.values.acl import DISPLAY_FIELDS, AclLink, AclRole, Policy
@@ -108,7 +108,7 @@ async def get_named_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
 @routes.get("/v1/acl/policies", *READ)
 async def list_policies(request: ApiRequest) -> ReadResponse[list[ListedPolicyObject]]:
     """List the policies, without their rules."""
-    return await respond(request, ListPolicies(), listed_policy_view)
+    return await respond(request, ListPolicies(), JsonList(listed_policy_view))
 
 
 @routes.delete("/v1/acl/policy/", _POLICY_ID, KNOWN_DATACENTER, NO_UUID, _BUILTIN)
@@ -147,7 +147,7 @@ async def get_named_role(request: ApiRequest) -> ReadResponse[RoleObject]:
 @routes.get("/v1/acl/roles", *READ, BY_POLICY)
 async def list_roles(request: ApiRequest) -> ReadResponse[list[RoleObject]]:
     """List the roles."""
-    return await respond(request, ListRoles(policy=BY_POLICY.of(request)), role_view)
+    return await respond(request, ListRoles(policy=BY_POLICY.of(request)), JsonList(role_view))
 
 
 @routes.delete("/v1/acl/role/", _ROLE_ID, KNOWN_DATACENTER, NO_UUID)

@@ -35,7 +35,7 @@ from registry.features.acl.state.tokens import (
 from registry.http.api import ApiRequest, Parts, ReadResponse
 from registry.http.operations import ErrorResponse, Parameter, QueryFlag, argument, rejections
 from registry.http.params import DATACENTER, KNOWN_DATACENTER, NO_PATH, READ
-from registry.http.reads import read_response, respond
+from registry.http.reads import JsonList, ask, read_response, respond
 from registry.http.schemas.body_readers import BodyError, duration, fields_of, leaf, read_body, text
 from registry.http.targets import in_datacenter, write
 from registry.runtime.background import in_background
@@ -152,7 +152,7 @@ async def get_own_token(request: ApiRequest) -> ReadResponse[TokenObject]:
     query = GetOwnToken(secret=request.token)
     if not _EXPANDED.of(request):
         return await respond_with_one(request, query, token_view)
-    own = (await request.agent.read(query, ReadOptions(mode=request.options.mode))).value
+    own = (await ask(request, query, ReadOptions(mode=request.options.mode))).value
     if own is None:
         raise NOT_FOUND.error()
     return await _expanded(request, own.accessor_id)
@@ -178,7 +178,7 @@ async def list_tokens(request: ApiRequest) -> ReadResponse[list[TokenObject]]:
     query = ListTokens(
         at_ms=now_ms(), policy=policy, role=role, auth_method=method, service=service
     )
-    return await respond(request, query, listed_token_view)
+    return await respond(request, query, JsonList(listed_token_view))
 
 
 @routes.delete("/v1/acl/token/", ACCESSOR, DATACENTER, *_UNDELETABLE)

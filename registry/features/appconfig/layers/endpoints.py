@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from registry.acl.filtering import Filtered
 from registry.features.appconfig.layers.formats import FORMATS, Style
 from registry.features.appconfig.layers.layout import Selection, as_text
-from registry.features.appconfig.layers.reading import Configurations, Delivery, Reading
+from registry.features.appconfig.layers.reading import Configurations, Reading, has_own
+from registry.features.appconfig.layers.state import ReadLayers
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, index_headers
-from registry.http.formatting import accepts_gzip
+from registry.http.cache.groups import GroupWait
 from registry.http.operations import (
     INDEX_HEADERS,
     JSON_MEDIA,
@@ -24,8 +25,9 @@ from registry.http.operations import (
     SuccessResponse,
     one_of,
 )
-from registry.http.params import PRETTY, READ
+from registry.http.params import READ
 from registry.http.subjects import of_key
+from registry.state.base import ReadResult
 
 RELEASE_HEADER: Final = "X-Registry-Release"
 CANARY_HEADER: Final = "X-Registry-Canary"
@@ -120,36 +122,44 @@ async def _respond(configurations: Configurations, request: ApiRequest) -> ApiRe
             return not is_known(reading) or result.value.release_index > options.min_index
         return result.index > options.min_index or rendering.status == 403
 
+    def applies(reading: Reading) -> bool:  # false if the instance now needs a query of its own
+        return bool(query.instance) or not has_own(request.agent, selection, reading.result)
+
+    def ends_wait(reading: Reading) -> bool:
+        return is_news(reading) or not applies(reading)
+
+    def fits(reading: Reading) -> bool:  # subjects must be declared before anything is sent
+        return request.subjects is None and applies(reading) and not is_known(reading)
+
     if request.subjects is not None:
         prefixes = (layer.prefix for layer in selection.layers)
         request.declare(each for prefix in prefixes for each in of_key(prefix, is_prefix=True))
-    delivery = _delivery(request, style, is_known)
-    reading = await configurations.read(request.agent, selection, style, options, is_news, delivery)
+    wait = GroupWait(request, options, style)
+    query, reading = await configurations.current(request, selection, style, options.min_index)
+    while not (wait.is_over or is_news(reading)):
+        render = partial(_for_group, configurations, request, query, style)
+        news = await wait.for_news(query, reading.index, render, ends_wait, fits)
+        if news is not None and applies(news):
+            reading = news
+        else:
+            known_index = 0 if wait.is_over else options.min_index
+            query, reading = await configurations.current(request, selection, style, known_index)
     request.declare(each for key in reading.result.value.mentioned for each in of_key(key))
     if reading.rendering.status == 200 and is_known(reading):
         return ApiResponse(304, headers=_headers(reading))
     return reading.response or _response(reading, style)
 
 
-def _delivery(
-    request: ApiRequest, style: Style, is_known: Callable[[Reading], bool]
-) -> Delivery | None:
-    """None if each request needs its own response, or has to declare its subjects first."""
-    finish, send_early = request.finish, request.send_early
-    if finish is None or send_early is None or request.subjects is not None:
-        return None
-
-    async def finished(reading: Reading) -> ApiResponse:
-        await finish(request, response := _response(reading, style))
-        return response
-
-    def send(reading: Reading) -> None:
-        if reading.response and not is_known(reading):
-            send_early(reading.response)
-
-    pretty = PRETTY.of(request) if PRETTY.name in request.query.names else None
-    gzip = accepts_gzip(request.headers.get("accept-encoding", ""))
-    return Delivery((pretty, gzip), finished, send)
+async def _for_group(
+    configurations: Configurations,
+    request: ApiRequest,
+    query: ReadLayers,
+    style: Style,
+    result: ReadResult,
+) -> Reading:
+    reading = await configurations.rendered(request, query, style, result)
+    is_shared = reading.rendering.status == 200
+    return replace(reading, response=_response(reading, style)) if is_shared else reading
 
 
 def _response(reading: Reading, style: Style) -> ApiResponse:

@@ -7,40 +7,35 @@ such a rendering is not kept.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Hashable
-from contextlib import suppress
+from collections.abc import Hashable
 from functools import partial
 from typing import Final, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
-from registry.agent.views.cache import AGE_S_MIN
-from registry.agent.views.waiting import wait_at_any_age
-from registry.errors import RemoteProtocolError, Unavailable
+from registry.agent.views.renderings import Renderings
+from registry.errors import Unavailable
 from registry.features.appconfig.layers.formats import FORMATS, Style, Unwritable
 from registry.features.appconfig.layers.keys import MappedKeys, Stored
 from registry.features.appconfig.layers.layout import Selection, as_key, as_text
 from registry.features.appconfig.layers.resolving import Resolver
 from registry.features.appconfig.layers.state import Layers, ReadLayers, instance_hash, place_hash
-from registry.http.api import ApiResponse
+from registry.http.api import ApiRequest, ApiResponse
+from registry.http.reads import ask
 from registry.runtime.background import Throttle, in_background
-from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.kv import plain_value
 from registry.state.machine import encode_query
 from registry.state.txn import OPERATIONS_MAX, KvOperation, TxnRead
 from registry.values.acl import HIDDEN
-from registry.values.bounded_dict import BoundedDict
 
 #: The memory of the renderings that an agent keeps.
 CACHE_BYTES_MAX: Final = 32 << 20
 
-#: How long the read of a group of requests blocks. Each request has its own wait time.
-_GROUP_WAIT_MS: Final = 600_000
 #: How often the layers are read again because a secret has changed since.
 _READINGS_MAX: Final = 3
 
@@ -57,158 +52,65 @@ class _NeedsSecrets(NamedTuple):
     keys: list[bytes]
 
 
-class Reading(NamedTuple):
+class Reading(msgspec.Struct, frozen=True):
     result: ReadResult  # its value is `Layers`
     rendering: Rendering
-    #: The finished response with status 200, if the requests of a group share one.
+    #: The response with status 200, if the requests of a group share one.
     response: ApiResponse | None = None
 
-
-class Delivery(NamedTuple):
-    """How a blocking read gets the response of its group, before any of their tasks continues."""
-
-    #: Equal for the requests that can share a response.
-    variant: Hashable
-    finish: Callable[[Reading], Awaitable[ApiResponse]]
-    #: Gets each reading that is news for this request.
-    send: Callable[[Reading], object]
+    @property
+    def index(self) -> int:
+        return self.result.index
 
 
 class Configurations:
     """The configurations that the clients of one agent read."""
 
     def __init__(self) -> None:
-        self._flights = SingleFlight()
-        self._renderings = BoundedDict[object, Rendering | _NeedsSecrets](CACHE_BYTES_MAX)
+        self._renderings = Renderings[Hashable, Rendering | _NeedsSecrets | None](CACHE_BYTES_MAX)
 
-    async def read(
-        self,
-        agent: AgentFacade,
-        selection: Selection,
-        style: Style,
-        options: ReadOptions,
-        is_news: Callable[[Reading], bool],
-        delivery: Delivery | None,
-    ) -> Reading:
-        """Return the configuration. A blocking read waits until `is_news` accepts it."""
-        now_s = asyncio.get_running_loop().time
-        deadline_s, is_blocking = now_s() + options.wait_ms / 1000, options.min_index > 0
-        known_index, options = options.min_index, replace(options, min_index=0, wait_ms=0)
-        query, result = await self._look(agent, selection, options, may_lag=is_blocking)
-        if result.index < known_index:  # the view may lag, and an older configuration is no news
-            query, result = await self._look(agent, selection, options, may_lag=False)
-        reading = await self._rendered(agent, query, result, style, options)
+    async def current(
+        self, request: ApiRequest, selection: Selection, style: Style, known_index: int
+    ) -> tuple[ReadLayers, Reading]:
+        """Return the query of a selection and its present reading, without waiting.
 
-        def applies(reading: Reading) -> bool:
-            return bool(query.instance) or not _has_own(agent, selection, reading.result)
-
-        def offer(reading: Reading) -> None:
-            if delivery and reading.response and applies(reading) and is_news(reading):
-                delivery.send(reading)
-
-        while is_blocking and not is_news(reading):
-            index = reading.result.index
-            name = "wait", agent.token, query, style, index, options, delivery and delivery.variant
-            wait = partial(self._next, agent, query, index, style, options, delivery)
-            try:
-                reading = await self._flights.join(name, wait, max(deadline_s - now_s(), 0), offer)
-            except TimeoutError:
-                is_blocking = False
-            if not (is_blocking and applies(reading)):
-                query, result = await self._look(agent, selection, options, may_lag=is_blocking)
-                reading = await self._rendered(agent, query, result, style, options)
-        return reading
-
-    async def _look(
-        self, agent: AgentFacade, selection: Selection, options: ReadOptions, *, may_lag: bool
-    ) -> tuple[ReadLayers, ReadResult]:
+        `known_index` is what the client has seen, or 0 if it does not wait.
+        """
+        options = replace(request.options, min_index=known_index, wait_ms=0)
         query = ReadLayers.of(selection._replace(instance=""))
-        result = await self._current(agent, query, options, may_lag)
-        if not _has_own(agent, selection, result):
-            return query, result
-        query = ReadLayers.of(selection, _node(agent))
-        return query, await self._current(agent, query, options, may_lag)
+        result = await ask(request, query, options)
+        if has_own(request.agent, selection, result):
+            query = ReadLayers.of(selection, _node(request.agent))
+            result = await ask(request, query, options)
+        return query, await self.rendered(request, query, style, result)
 
-    async def _current(
-        self, agent: AgentFacade, query: ReadLayers, options: ReadOptions, may_lag: bool
-    ) -> ReadResult:
-        """A default read asks the leader if it can, so that a client reads its own writes."""
-        name = "read", agent.token, query, options
-        ask = partial(self._flights.together, name, partial(agent.read, query, options))
-        if not _uses_view(agent, query, options):
-            return await ask()
-        view = await agent.views.open(query, agent.token)
-        if options.mode == "default" and not may_lag and view.age_s < AGE_S_MIN:
-            # A leader of the former version does not know the query.
-            with suppress(Unavailable, RemoteProtocolError):
-                return await ask()
-            view = await agent.views.open(query, agent.token)  # the token may have ended meanwhile
-        return view.result_now("stale")
-
-    async def _next(
-        self,
-        agent: AgentFacade,
-        query: ReadLayers,
-        index: int,
-        style: Style,
-        options: ReadOptions,
-        delivery: Delivery | None,
+    async def rendered(
+        self, request: ApiRequest, query: ReadLayers, style: Style, result: ReadResult
     ) -> Reading:
-        """Wait for a group of requests. Returns the next reading after `index`, or the same."""
-        waiting = replace(options, min_index=max(index, 1), wait_ms=_GROUP_WAIT_MS)
-        result = await _wait(agent, query, waiting)
-        reading = await self._rendered(agent, query, result, style, options)
-        if delivery is None or reading.rendering.status != 200:
-            return reading
-        return reading._replace(response=await delivery.finish(reading))
-
-    async def _rendered(
-        self,
-        agent: AgentFacade,
-        query: ReadLayers,
-        result: ReadResult,
-        style: Style,
-        options: ReadOptions,
-    ) -> Reading:
+        options = replace(request.options, min_index=0, wait_ms=0)
         for _ in range(_READINGS_MAX):
             layers: Layers = result.value
             if layers.denied_layer:
                 return Reading(result, _denied(f"all keys under {as_text(layers.denied_layer)}"))
             name = query, layers.digest, style
-            found = self._renderings.use(name) or await self._flights.join(
-                name, partial(self._render, name, query, layers, style)
-            )
+            found = await self._renderings.find_or_make(name, partial(_plain, query, layers, style))
+            if isinstance(found, _NeedsSecrets):
+                reveal = partial(_with_secrets, request, query, layers, style, found.keys, options)
+                found = await self._renderings.find_or_make((name, request.token, options), reveal)
             if isinstance(found, Rendering):
                 return Reading(result, found)
-            reveal = partial(_with_secrets, agent, query, layers, style, found.keys, options)
-            if rendering := await self._flights.join((name, agent.token, options), reveal):
-                return Reading(result, rendering)
             options = replace(options, mode="consistent", max_stale_ms=None)
-            result = await agent.read(query, options)
+            result = await ask(request, query, options)
         raise Unavailable("the secrets of this configuration keep changing: try again")
 
-    async def _render(
-        self, name: object, query: ReadLayers, layers: Layers, style: Style
-    ) -> Rendering | _NeedsSecrets:
-        found = await in_background(partial(render, query.selection, layers, {}, style))
-        size = len(found.body) if isinstance(found, Rendering) else sum(map(len, found.keys))
-        self._renderings.put(name, found, 1024 + size + len(encode_query(query)))
-        return found
 
-
-async def _wait(agent: AgentFacade, query: ReadLayers, options: ReadOptions) -> ReadResult:
-    if not _uses_view(agent, query, options):
-        return await agent.read(query, options)
-    view = await agent.views.open(query, agent.token)
-    found = await wait_at_any_age(agent.views, view, options)
-    if isinstance(found, ReadOptions):
-        return await agent.read(query, found)
-    return found.result_now("stale")
-
-
-def _uses_view(agent: AgentFacade, query: ReadLayers, options: ReadOptions) -> bool:
-    accepts_any_age = options.mode != "consistent" and options.max_stale_ms is None
-    return accepts_any_age and agent.views.is_cacheable(query, agent.token)
+async def _plain(
+    query: ReadLayers, layers: Layers, style: Style
+) -> tuple[Rendering | _NeedsSecrets, int]:
+    """Render without secrets. Returns the size in bytes too."""
+    found = await in_background(partial(render, query.selection, layers, {}, style))
+    size = len(found.body) if isinstance(found, Rendering) else sum(map(len, found.keys))
+    return found, 1024 + size + len(encode_query(query))
 
 
 def _node(agent: AgentFacade) -> str:
@@ -216,7 +118,7 @@ def _node(agent: AgentFacade) -> str:
     return agent.node_name if agent.datacenter == agent.config.datacenter else ""
 
 
-def _has_own(agent: AgentFacade, selection: Selection, result: ReadResult) -> bool:
+def has_own(agent: AgentFacade, selection: Selection, result: ReadResult) -> bool:
     """Whether the instance needs a query of its own."""
     hashes, instance = result.value.instances, selection.instance
     if not (hashes and instance):
@@ -229,30 +131,33 @@ def _has_own(agent: AgentFacade, selection: Selection, result: ReadResult) -> bo
 
 
 async def _with_secrets(
-    agent: AgentFacade,
+    request: ApiRequest,
     query: ReadLayers,
     layers: Layers,
     style: Style,
     keys: list[bytes],
     options: ReadOptions,
-) -> Rendering | None:
-    """Render with these secrets. Returns None if one has changed since the layers were read."""
+) -> tuple[Rendering | None, None]:
+    """Render with these secrets, or give None if one has changed since the layers were read.
+
+    It returns no size, so that the rendering is not kept.
+    """
     indexes = {each.key: each.secret_index for each in layers.keys if each.secret_index}
     secrets = {}
     for start in range(0, len(keys), OPERATIONS_MAX):
         some = keys[start : start + OPERATIONS_MAX]
         gets = tuple(KvOperation(verb="get", key=key) for key in some)
-        outcome = (await agent.read(TxnRead(operations=gets, reveals=True), options)).value
+        outcome = (await ask(request, TxnRead(operations=gets, reveals=True), options)).value
         entries = {row.key: row.entry for row in outcome.results}
         for key in some:
             if key not in entries or entries[key].modify_index != indexes[key]:
-                return None
+                return None, None
             secrets[key] = plain_value(entries[key].value)
             if not secrets[key]:
-                return _denied(f"the secret {as_text(key)}: it lacks read-secret")
+                return _denied(f"the secret {as_text(key)}: it lacks read-secret"), None
     found = await in_background(partial(render, query.selection, layers, secrets, style))
     assert isinstance(found, Rendering), "a secret has no references to further ones"
-    return found
+    return found, None
 
 
 def render(

@@ -96,7 +96,7 @@ class ReadLayers(Query, tag="appconfig-layers", frozen=True, kw_only=True):
     instance: bytes = b""
     node: str = ""  # of the instance
 
-    kept = Kept()
+    kept = Kept(outlasts_servers=True)
     authorize = any_token
     visible = unfiltered
 

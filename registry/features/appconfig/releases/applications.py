@@ -26,7 +26,7 @@ from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.long_responses import set_list
 from registry.http.operations import Parameter
 from registry.http.params import READ
-from registry.http.reads import ask_new, read_response
+from registry.http.reads import ask, read_response
 from registry.http.schemas.views import View
 from registry.state.access import any_token, has_permission, unfiltered
 from registry.state.base import Listing
@@ -165,7 +165,7 @@ async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObje
     """
     query = ListApplications(app=_ONLY.of(request))
     request.declare(_subjects(query.app) if query.app else [])
-    meta = await ask_new(request, query)
+    meta = await ask(request, query)
     paths = request.subjects
     response = read_response(query, meta, list[ApplicationObject]())
     await set_list(

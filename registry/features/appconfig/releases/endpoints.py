@@ -52,7 +52,7 @@ from registry.http.bodies import UNDECODABLE, json_body, validate_shape
 from registry.http.errors import accepted, to_error
 from registry.http.operations import UINT64, ErrorResponse, Parameter, Parsed, argument
 from registry.http.params import DATACENTER, READ, REASON, parse_uint
-from registry.http.reads import ask_new, read_response
+from registry.http.reads import ask, read_response
 from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.views import View
 from registry.http.targets import origin_of, write
@@ -224,7 +224,7 @@ def _number(request: ApiRequest) -> int:
 
 
 async def _ask(request: ApiRequest, query: Query) -> Any:
-    return accepted((await ask_new(request, query, at_once=True)).value)
+    return accepted((await ask(request, query, at_once=True)).value)
 
 
 def _decoded(body: bytes) -> ReleaseBody:
@@ -360,7 +360,7 @@ async def canary(request: ApiRequest) -> ReadResponse[CanaryObject]:
     service and node the token may read.
     """
     query = GetCanary(number=_number(request))
-    meta = await ask_new(request, query)
+    meta = await ask(request, query)
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, tuple(index_headers(meta)))
     found: Progress = meta.value
@@ -409,7 +409,7 @@ async def list_(request: ApiRequest) -> ReadResponse[list[ReleaseObject]]:
     """
     query = ListReleases(app=_ONLY.of(request))
     request.declare(_subjects([query.app] if query.app else []))
-    meta = await ask_new(request, query)
+    meta = await ask(request, query)
     paths = request.subjects
     shown = (each for each in meta.value if not paths or paths.allows(_subjects(each.applications)))
     return read_response(query, meta, await _views(_release_view, shown))
@@ -419,7 +419,7 @@ async def list_(request: ApiRequest) -> ReadResponse[list[ReleaseObject]]:
 async def info(request: ApiRequest) -> ReadResponse[ReleaseContentObject]:
     """Return a release with the files of its applications, in the form that `apply` takes."""
     query = GetRelease(number=_number(request), app=_ONLY.of(request))
-    meta = await ask_new(request, query, at_once=True)
+    meta = await ask(request, query, at_once=True)
     stored: StoredRelease = accepted(meta.value)
     request.declare(_subjects(stored.trees))
     content = await in_background(lambda throttle: _content(stored, throttle.step))
@@ -439,7 +439,7 @@ async def diff(request: ApiRequest) -> ReadResponse[ReleaseDifferenceObject]:
     """
     first = _FROM.of(request) or 0
     query = DiffReleases(number=_number(request), app=_ONLY.of(request), first=first)
-    meta = await ask_new(request, query, at_once=True)
+    meta = await ask(request, query, at_once=True)
     found: Difference = accepted(meta.value)
     shown = ReleaseDifferenceObject(await _shown_changes(request, found), found.has_more)
     return read_response(query, meta, shown)
@@ -471,5 +471,5 @@ async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
     """
     query = ReleaseStatus(app=_APPLICATION.of(request))
     request.declare([*_subjects([query.app]), *subjects.of_service(query.app)])
-    meta = await ask_new(request, query)
+    meta = await ask(request, query)
     return read_response(query, meta, await _status_view(query.app, meta.value))

@@ -27,6 +27,7 @@ from registry.http.api import ApiRequest, Routes
 from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.errors import accepted
 from registry.http.operations import ErrorResponse, argument
+from registry.http.reads import ask
 from registry.http.schemas.views import View
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions, Refused
@@ -80,15 +81,15 @@ def create_routes() -> Routes:
             release=body.release or 0,
             error=(body.error or "")[:ERROR_CHARACTERS_MAX],
         )
-        if not body.repeated or await _is_missing(request.agent, command):
+        if not body.repeated or await _is_missing(request, command):
             accepted(await reports.write(request.agent, command))
 
     return routes
 
 
-async def _is_missing(agent: AgentFacade, report: ReportRunning) -> bool:
+async def _is_missing(request: ApiRequest, report: ReportRunning) -> bool:
     query = LacksReport(**{name: getattr(report, name) for name in LacksReport.__struct_fields__})
-    return bool((await agent.read(query, ReadOptions())).value)
+    return bool((await ask(request, query, ReadOptions())).value)
 
 
 @dataclass(eq=False)

@@ -45,7 +45,7 @@ from registry.http.params import (
     parse_time,
     parse_uint,
 )
-from registry.http.reads import ask_new, read_response
+from registry.http.reads import ask, read_response
 from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.views import View
 from registry.http.targets import origin_of, with_origin, write
@@ -276,7 +276,7 @@ async def history(request: ApiRequest) -> ApiResponse:
         start=_START.bytes_of(request),
         limit=_LIMIT.of(request) or LIMIT,
     )
-    meta = await ask_new(request, query)
+    meta = await ask(request, query)
     page: VersionPage = accepted(meta.value)
     index, key = (page.following[0], _text(page.following[1])) if page.following else (None, None)
     versions = list(map(_version_view, page.revisions))
@@ -285,13 +285,13 @@ async def history(request: ApiRequest) -> ApiResponse:
 
 
 async def _one_version(request: ApiRequest, key: bytes, at: Point) -> ApiResponse:
-    found: Revision | None = accepted((await ask_new(request, FindVersion(key=key, at=at))).value)
+    found: Revision | None = accepted((await ask(request, FindVersion(key=key, at=at))).value)
     if found is None:
         raise _ABSENT.error(key)
     if not _RAW.of(request):
         return json_response(_version_view(found))
     query = OldEntry(key=key, index=found.version.index, reveals=request.agent.config.acl.enabled)
-    entry: KvEntry | None = (await ask_new(request, query)).value
+    entry: KvEntry | None = (await ask(request, query)).value
     if entry is None:
         raise _ERASED.error(key)
     if not (value := plain_value(entry.value)) and found.version.is_secret:
@@ -332,7 +332,7 @@ async def compare(request: ApiRequest) -> ReadResponse[KeyDifferencesObject]:
         start=_START.bytes_of(request),
         limit=_LIMIT.of(request) or LIMIT,
     )
-    meta = await ask_new(request, query)
+    meta = await ask(request, query)
     page: DifferencePage = accepted(meta.value)
     following = None if page.next_key is None else _text(page.next_key)
     found = KeyDifferencesObject(
@@ -417,7 +417,7 @@ def _versioning_view(found: Versioning) -> VersioningObject:
 @routes.get(_SETTINGS, DATACENTER, *CONSISTENCY, ErrorResponse(409, "…"))
 async def versioning(request: ApiRequest) -> VersioningObject:
     """Show the prefixes whose keys have versions, and the limits. It needs operator read."""
-    return _versioning_view(accepted((await ask_new(request, GetVersioning())).value))
+    return _versioning_view(accepted((await ask(request, GetVersioning())).value))
 
 
 @routes.put(

@@ -26,7 +26,7 @@ from registry.features.appconfig.versions.storage import Point
 from registry.http.api import ApiRequest, HttpError
 from registry.http.errors import accepted, to_response
 from registry.http.operations import ErrorResponse
-from registry.http.reads import ask_new
+from registry.http.reads import ask
 from registry.state.base import WOULD_SUCCEED, WriteOrigin
 from registry.state.kv import KvEntry, KvValue
 from registry.state.txn import KvOperation, TxnOutcome
@@ -99,7 +99,7 @@ class Rollback:
             key=self.key, is_prefix=self.is_prefix, before=self.to, limit=KEYS_MAX
         )
         while True:
-            page: DifferencePage = accepted((await ask_new(self.request, query)).value)
+            page: DifferencePage = accepted((await ask(self.request, query)).value)
             if chunk := [each for each in page.differences if self._note(each, outcome)]:
                 outcome.transactions += 1
                 yield chunk
@@ -153,7 +153,7 @@ class Rollback:
         value: KvValue = old.value
         if old.version.is_secret:
             query = OldEntry(key=key, index=old.version.index, reveals=True)
-            entry: KvEntry | None = (await ask_new(self.request, query)).value
+            entry: KvEntry | None = (await ask(self.request, query)).value
             if entry is None:
                 raise OVERTAKEN.error("an old secret was erased")
             value = entry.value

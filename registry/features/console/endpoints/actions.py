@@ -24,6 +24,7 @@ from registry.http import subjects
 from registry.http.api import ApiRequest, HttpError, Routes
 from registry.http.operations import ErrorResponse, Parameter
 from registry.http.params import CONSISTENCY, DATACENTER, ENABLE, REASON
+from registry.http.reads import ask
 from registry.http.targets import with_origin, write
 from registry.state.base import Command, ReadOptions
 from registry.state.catalog.commands import Deregister, Register
@@ -178,10 +179,10 @@ async def _find_target(request: ApiRequest) -> _Target:
     """Read the node that the request names. Raise `HttpError` if it does not exist."""
     options = request.options
     name = _NODE.of(request)
-    found = await request.agent.read(NodeHealth(node=name), options)
+    found = await ask(request, NodeHealth(node=name), options)
     if not found.value:
         raise HttpError(404, f"there is no node {name}")
-    standing = await request.agent.read(ActionsOfNode(node=name), options)
+    standing = await ask(request, ActionsOfNode(node=name), options)
     return _Target(found.value[0], standing.value)
 
 
@@ -213,7 +214,7 @@ async def _wait_until_done(request: ApiRequest, node: str, index: int) -> None:
         options = ReadOptions(
             datacenter=request.agent.datacenter, min_index=seen, wait_ms=int(DONE_S * 1000)
         )
-        found = await request.agent.read(ActionsOfNode(node=node), options)
+        found = await ask(request, ActionsOfNode(node=node), options)
         if all(action.modify_index != index for action in found.value.actions):
             return
         seen = found.index

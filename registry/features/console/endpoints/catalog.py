@@ -16,7 +16,7 @@ from registry.http.api import (
 from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import ErrorResponse
 from registry.http.params import FILTER, READ
-from registry.http.reads import apply_filter, ask, ask_filtered, read_response, respond
+from registry.http.reads import JsonList, apply_filter, ask, read_response, respond, valid_filter
 from registry.http.schemas.catalog_views import (
     InstanceView,
     instance_view,
@@ -33,7 +33,7 @@ routes = Routes(is_namespaced=True)
 async def nodes(request: ApiRequest) -> ReadResponse[list[UiNodeView]]:
     """List the nodes with their services and checks."""
     request.declare(subjects.of_node(""))
-    return await respond(request, NodeHealth(), node_view, UiNodeView)
+    return await respond(request, NodeHealth(), JsonList(node_view, UiNodeView))
 
 
 @routes.get("/v1/internal/ui/node/", NODE_NAME, *READ, ErrorResponse(404))
@@ -51,7 +51,7 @@ async def node(request: ApiRequest) -> ReadResponse[UiNodeView]:
 async def instances(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
     """List the instances of all services with their health."""
     request.declare(subjects.of_service(""))
-    return await respond(request, AllHealth(), instance_view, InstanceView)
+    return await respond(request, AllHealth(), JsonList(instance_view, InstanceView))
 
 
 @routes.get("/v1/internal/ui/services", *READ, FILTER, SUMMARIES)
@@ -63,7 +63,8 @@ async def services(request: ApiRequest) -> ApiResponse:
         meta = await ask(request, all_services, takes_pages=True)
         return read_response(all_services, meta, await encode_summaries(meta, iter))
     query = AllHealth()
-    meta, fits = await ask_filtered(request, query, InstanceView, takes_pages=True)
+    fits = await valid_filter(request, InstanceView)
+    meta = await ask(request, query, takes_pages=True)
 
     def sum_up_matching(found: Iterable[InstanceHealth]) -> Iterator[ServiceSummary]:
         return sum_up(each for each in found if apply_filter(fits, (instance_view(each),)))

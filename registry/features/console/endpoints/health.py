@@ -13,7 +13,7 @@ from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, enc
 from registry.http.long_responses import set_list
 from registry.http.operations import INDEX_HEADERS, SuccessResponse
 from registry.http.params import READ
-from registry.http.reads import ask_new, read_response
+from registry.http.reads import ask, read_response
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.base import Query, ReadResult
@@ -24,7 +24,7 @@ routes = Routes(is_namespaced=True)
 
 
 async def _read(request: ApiRequest, query: Query) -> ReadResult:
-    return await ask_new(request, query, at_once=True, takes_pages=True)
+    return await ask(request, query, at_once=True, takes_pages=True)
 
 
 def _unchanged(row: object) -> object:

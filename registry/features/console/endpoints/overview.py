@@ -132,9 +132,8 @@ async def start(request: ApiRequest) -> StartObject:
 async def summary(request: ApiRequest) -> TotalsObject:
     """Return the numbers of nodes, services, instances and keys."""
     options = request.options
-    read = request.agent.read
-    usage = (await read(CountUsage(), options)).value
-    keys = (await read(KvCount(), options)).value
+    usage = (await ask(request, CountUsage(), options)).value
+    keys = (await ask(request, KvCount(), options)).value
     return TotalsObject.of(usage, keys=keys, has_more_keys=keys == COUNTED_MAX)
 
 
@@ -165,7 +164,7 @@ async def lock_waits(request: ApiRequest) -> ApiResponse:
     way. Keys that no request waits for are left out.
     """
     request.declare(subjects.of_paths("/v1/session/list", "/v1/kv/"))
-    found = await request.agent.read(LockWaits(session=_SESSION.of(request)), request.options)
+    found = await ask(request, LockWaits(session=_SESSION.of(request)), request.options)
     return json_response(
         [{"Key": msgspec.Raw(key_json(key)), "Count": count} for key, count in found.value]
     )

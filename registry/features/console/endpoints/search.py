@@ -13,7 +13,7 @@ from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.kv import key_json
 from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
 from registry.http.params import CONSISTENCY, DATACENTER, READ, parse_uint
-from registry.http.reads import ask, ask_new, read_response
+from registry.http.reads import ask, read_response
 from registry.http.schemas.views import View
 
 routes = Routes(is_namespaced=True)
@@ -117,7 +117,7 @@ async def search_catalog(request: ApiRequest) -> PlacesObject:
     if len(text := _TEXT.text_of(request)) > PASTED_LENGTH_MAX:
         raise _TOO_LONG.error()
     request.declare([*subjects.of_service(""), *subjects.of_node("")])
-    found = (await ask_new(request, CatalogSearch(text=text, limit=PLACES))).value
+    found = (await ask(request, CatalogSearch(text=text, limit=PLACES))).value
     shown = [
         PlaceObject.of(place, exact=place.rank <= Rank.ON_HOST)
         for place in found.places

@@ -17,7 +17,7 @@ from registry.acl import tracing
 from registry.agent.client_backend import ClientBackend
 from registry.agent.server_or_client import ClientRole
 from registry.agent.telemetry.metrics import Metrics
-from registry.agent.views import cache, remote
+from registry.agent.views import cache
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.subscription import Subscription
 from registry.agent.views.view import Views
@@ -169,7 +169,7 @@ async def test_an_idle_view_is_dropped_on_both_sides(
 
 
 async def test_a_view_ages_in_an_outage_and_then_resumes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote, "AGE_S_MIN", 0)
+    monkeypatch.setattr("registry.agent.views.view.AGE_S_MIN", 0)
     async with cluster_of(1) as cluster, views_at(cluster.addresses) as views:
         member = await cluster.leader()
         view = await followed(views, KEY)
@@ -183,7 +183,7 @@ async def test_a_view_ages_in_an_outage_and_then_resumes(monkeypatch: pytest.Mon
 
 
 async def test_a_view_ages_at_a_server_without_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote, "AGE_S_MIN", 0)
+    monkeypatch.setattr("registry.agent.views.view.AGE_S_MIN", 0)
     async with cluster_of(2) as cluster:
         follower = await cluster.follower()
         async with views_at([follower.address]) as views:
@@ -193,17 +193,16 @@ async def test_a_view_ages_at_a_server_without_a_leader(monkeypatch: pytest.Monk
             await until(lambda: view.is_confirmed and view.age_s > 0)
 
 
-async def test_with_an_older_server_nothing_is_cached(member: LocalServer) -> None:
+async def test_a_view_ages_while_the_server_rejects_the_subscription(member: LocalServer) -> None:
     rpc = member.network.rpc
-    rpc.handlers = {name: each for name, each in rpc.handlers.items() if name != FOLLOW}
+    handlers = rpc.handlers
+    rpc.handlers = {name: each for name, each in handlers.items() if name != FOLLOW}
     async with views_at([member.address]) as views:
         view = await views.open(KEY, "")
-        await until(lambda: not views.covers(KEY))
-        assert (view.use(view.result), views.find(KEY, "")) == (False, None)
-        view = await views.open(KEY, "")
+        await until(lambda: view.age_s)
         await member.server.write(KvSet(key=b"a", value=b"2"))
-        await view.changed(view.result.index)
-        assert view.result.value.value == b"2"
+        rpc.handlers = handlers
+        await until(lambda: view.result.value.value == b"2" and not view.age_s)
 
 
 @pytest.mark.parametrize("megabytes", [0, 1])
@@ -546,7 +545,7 @@ async def test_a_view_ends_when_its_token_expires(agent: Guarded) -> None:
 async def test_the_down_policy_limits_views_in_an_outage(
     monkeypatch: pytest.MonkeyPatch, policy: str, is_served: bool
 ) -> None:
-    monkeypatch.setattr(remote, "AGE_S_MIN", 0)
+    monkeypatch.setattr("registry.agent.views.view.AGE_S_MIN", 0)
     acl = Acl(enabled=True, down_policy=policy, token_ttl_ns=0)
     async with cluster_of(1) as cluster, views_at(cluster.addresses, acl) as views:
         member = await cluster.leader()

@@ -11,7 +11,7 @@ from typing import Any
 import httpx
 import pytest
 
-from registry.agent.views.view import View
+from registry.agent.views.local import LocalView
 from support.guarded import ROOT, Guarded, guarded_agent
 from support.waiting import until
 
@@ -203,14 +203,12 @@ async def test_a_restore_does_not_revive_a_canary(agent: Guarded) -> None:
 async def test_a_cache_that_lags_does_not_take_the_canary_back(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    results, result_now = [], View.result_now
-    monkeypatch.setattr(
-        View, "result_now", lambda *it: results.append(result_now(*it)) or results[0]
-    )
+    monkeypatch.setattr(LocalView, "use", lambda *_: True)  # it is never read again
     assert seen(await read(agent, "w2", more="&stale")) == OLD
     await release(agent, {"pool": 6}, Instances=["w2"])
     first = await read(agent, "w2")
     assert seen(first) == (2, {"pool": 6})
+    assert seen(await read(agent, "w2", more="&stale")) == OLD
     assert seen(await read(agent, "w2", first, "&wait=1ms")) == (2, None)
 
 

@@ -20,7 +20,7 @@ from registry.features.appconfig.layers import reading
 from registry.features.appconfig.layers.guard import LayerGuard
 from registry.features.appconfig.layers.state import ReadLayers
 from registry.http import pipeline
-from registry.runtime.single_flight import SingleFlight
+from registry.http.cache.groups import GroupWait
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.writing.steps import Write
 from registry.state.base import Refused
@@ -85,14 +85,13 @@ async def agent(server: Guarded) -> Guarded:
 def waits(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """The query of each wait that a request has begun."""
     begun: list[object] = []
-    join = SingleFlight.join
+    join = GroupWait._join
 
-    def noted(flights: SingleFlight, name: Any, *arguments: Any) -> Any:
-        if isinstance(name, tuple) and name[0] == "wait" and isinstance(name[2], ReadLayers):
-            begun.append(name[2])
-        return join(flights, name, *arguments)
+    def noted(wait: GroupWait, query: object, *arguments: Any) -> Any:
+        begun.append(query)
+        return join(wait, query, *arguments)
 
-    monkeypatch.setattr(SingleFlight, "join", noted)
+    monkeypatch.setattr(GroupWait, "_join", noted)
     return begun
 
 

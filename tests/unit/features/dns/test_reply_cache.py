@@ -20,7 +20,7 @@ from dns.rcode import Rcode
 from registry.agent.views.local import LocalView, LocalViews
 from registry.config.values import AgentConfig, DnsConfig
 from registry.errors import NoLeader
-from registry.features.dns import reply_cache, resolver
+from registry.features.dns import answering, resolver
 from registry.features.dns.answering import Answerer
 from registry.features.dns.messages import DnsRequest
 from registry.plugins import Plugins
@@ -240,7 +240,7 @@ async def test_how_long_views_answer_in_an_outage(
 async def test_random_names_displace_no_view_and_fill_no_memory(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reply_cache, "BYTES_MAX", 20_000)
+    monkeypatch.setattr(answering, "REPLY_BYTES_MAX", 20_000)
     client = Client(server)
     await client.ask()
     for number in range(120):
@@ -248,7 +248,7 @@ async def test_random_names_displace_no_view_and_fill_no_memory(
             await client.send(dns.message.make_query(name, "A").to_wire())
     assert client.views.find(ServiceHealth(name="web"), "")
     assert len(client.views.table) < 100
-    assert len(client.answerer._replies._entries) < 20
+    assert 0 < len(client.answerer._replies.by_key) < 20
 
 
 async def test_a_reply_does_not_keep_an_old_result_alive(server: Server) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.acl.rules import AclRule
 from registry.http import long_responses
 from registry.http.api import empty_response, encode_json
@@ -93,7 +93,8 @@ async def test_answers_equal_those_of_the_store(
             monkeypatch.setattr(list_cache, name, value)
     rng, replica = random.Random(SEED), filled(0 if is_tight else 6)
     commands, store = RandomCommands(rng, START_MS), replica.machine.reader
-    lists, reader, dump = ListCache(replica.machine), CountedSlice(store), replica.dump()
+    reader, dump = CountedSlice(store), replica.dump()
+    lists = ListCache(replica.machine, reader)
     seen = Counter[str]()
     for step in range(500):
         batch = [commands.draw(replica.index + 1) for _ in range(rng.randint(1, 3))]
@@ -109,7 +110,7 @@ async def test_answers_equal_those_of_the_store(
             permissions = rng.choice((None, SOME_PERMISSIONS))
             reader.looks = rng.choice((1000, rng.randrange(8)))
             try:
-                found = lists.run(query, permissions, reader)
+                found = await lists.find(query, permissions or ALL_PERMISSIONS)
             except TakesLong:
                 seen["interrupted"] += 1
                 found = None
@@ -146,28 +147,30 @@ async def test_only_the_changed_row_is_encoded_again(
         assert len(shown) == count
 
 
-def test_the_next_read_continues_after_the_end_of_a_slice() -> None:
+async def test_the_next_read_continues_after_the_end_of_a_slice() -> None:
     replica = filled(200)
-    lists, reader = ListCache(replica.machine), CountedSlice(replica.machine.reader)
+    lists = ListCache(replica.machine, reader := CountedSlice(replica.machine.reader))
     reader.looks = 4
     with pytest.raises(TakesLong):
-        lists.run(KvList(), None, reader)
+        await lists.find(KvList(), ALL_PERMISSIONS)
     reader.looks = 4
-    assert lists.run(KvList(), None, reader) == KvList().run(replica.machine.reader)
+    assert await lists.find(KvList(), ALL_PERMISSIONS) == KvList().run(replica.machine.reader)
 
 
-def test_a_long_list_is_not_cached_until_it_is_short_again() -> None:
+async def test_a_long_list_is_not_cached_until_it_is_short_again() -> None:
     replica = filled(1)
-    lists, reader = ListCache(replica.machine), CountedSlice(replica.machine.reader)
-    assert lists.run(KvList(), None, reader)
+    lists = ListCache(replica.machine, CountedSlice(replica.machine.reader))
+    assert await lists.find(KvList(), ALL_PERMISSIONS)
     size = lists.size
     value = bytes(list_cache.LIST_BYTES_MAX // 4)
     replica.apply_all([KvSet(key=b"large/%d" % number, value=value) for number in range(4)])
-    assert lists.run(KvList(), None, reader) is None
+    assert await lists.find(KvList(), ALL_PERMISSIONS) is None
     assert lists.size < size
     replica.apply(KvDeleteTree(prefix=b"large/"))
-    assert not any(lists.run(KvList(), None, reader) for _ in range(list_cache.SKIPPED_READS))
-    assert lists.run(KvList(), None, reader)
+    assert not any(
+        [await lists.find(KvList(), ALL_PERMISSIONS) for _ in range(list_cache.SKIPPED_READS)]
+    )
+    assert await lists.find(KvList(), ALL_PERMISSIONS)
     assert lists.size == size
 
 
@@ -176,12 +179,12 @@ async def test_an_answer_does_not_change_while_its_encoding_pauses(
 ) -> None:
     monkeypatch.setattr(long_responses, "SLICE_S", -1.0)
     replica = filled(100)
-    lists, reader = ListCache(replica.machine), CountedSlice(replica.machine.reader)
+    lists = ListCache(replica.machine, CountedSlice(replica.machine.reader))
     async with asyncio.TaskGroup() as group:
         bodies = {}
         for version, show in enumerate((repr, len), 2):
             write(replica, 99, version)
-            found = lists.run(KvList(), None, reader)
+            found = await lists.find(KvList(), ALL_PERMISSIONS)
             assert found
             task = group.create_task(body_of(found[1], show))
             bodies[task] = encode_json([show(row) for row in replica.ask(KvList())])

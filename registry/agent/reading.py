@@ -1,0 +1,148 @@
+"""How an agent reads: from one of its views if that may answer, otherwise from a server.
+
+Front ends call `read`, or `read_shared` if they change nothing. HTTP handlers have
+`registry.http.reads`, which builds on this module. `views/DESIGN.md` follows a read to the store.
+
+    options = ReadOptions(mode="stale", max_stale_ms=60_000)
+    result = await read(agent.acting_as(token), query, options, is_cached=True)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from registry.acl.permissions import NO_PERMISSIONS
+from registry.agent.facade import AgentFacade
+from registry.agent.result_cache import AgeLimits
+from registry.agent.views.freshness import CURRENT, Demand
+from registry.agent.views.renderings import FromView
+from registry.agent.views.view import View
+from registry.agent.views.waiting import wait_at_any_age, wait_while_current
+from registry.errors import Unavailable
+from registry.state.base import Query, ReadOptions, ReadResult, Refused
+from registry.state.machine import encode_query
+from registry.state.results import result_type
+
+T = TypeVar("T")
+
+
+class Found(NamedTuple):
+    result: ReadResult
+    #: For a rendering of the result. None if a server has answered.
+    source: FromView | None = None
+
+
+async def read(
+    agent: AgentFacade, query: Query, options: ReadOptions, *, is_cached: bool = False
+) -> ReadResult:
+    """Return the result of a query, which blocks if `options.min_index` is set.
+
+    With `is_cached`, a query that is `Kept` is answered from a view, also while the servers are
+    away. The result then has its age in `last_contact_ms`, and `options.max_stale_ms` limits that
+    age. Beyond it, a server has to answer. Raises the errors of the backend.
+    """
+    result, source = await read_shared(agent, query, options, is_cached=is_cached)
+    if (source is None and not _shares_calls(query, options)) or type(result.value) is Refused:
+        return result
+    # The caller may be a plugin, which must not get the view's own lists and dictionaries.
+    value = msgpack.decode(msgpack.encode(result.value), type=result_type(type(query)))
+    return replace(result, value=value)
+
+
+async def read_shared(
+    agent: AgentFacade, query: Query, options: ReadOptions, *, is_cached: bool = False
+) -> Found:
+    """Like `read`, without a copy: other readers may have the same value, so do not change it."""
+
+    async def from_view(view: View, has_waited: bool) -> Found:
+        source = FromView(view, Demand.of(options, is_cached=True))
+        return Found(view.result_now(options.mode), source)
+
+    async def from_server(options: ReadOptions) -> Found:
+        if not _shares_calls(query, options):
+            return Found(await agent.read(query, options))
+        options = replace(options, min_index=0)
+        name = encode_query(query), agent.token, options
+        return Found(await agent.views.calls.together(name, partial(agent.read, query, options)))
+
+    return await answer(agent, query, options, is_cached, from_view, from_server)
+
+
+async def answer(
+    agent: AgentFacade,
+    query: Query,
+    options: ReadOptions,
+    is_cached: bool,
+    from_view: Callable[[View, bool], Awaitable[T]],
+    from_server: Callable[[ReadOptions], Awaitable[T]],
+) -> T:
+    """Decide where a read waits and who answers it. Return what that function makes of it.
+
+    `from_view` also gets whether the read has waited. `from_server` gets the time that is left.
+    """
+    views, token = agent.views, agent.token
+    outlasts = not is_cached and _outlasts_servers(query, options)
+    if not (is_cached or outlasts):
+        found = await wait_while_current(agent, query, options) if options.min_index else options
+        return await (from_view(found, True) if isinstance(found, View) else from_server(found))
+    if not views.covers(query):
+        return await from_server(options)
+    if (view := views.find(query, token)) is None:
+        if not views.is_cacheable(query, token):
+            return await from_server(replace(options, min_position=views.position))
+        view = await views.open(query, token)
+    if outlasts and _prefers_leader(view, options):
+        with suppress(Unavailable):
+            return await from_server(replace(options, min_index=0))
+        view = await views.open(query, token)  # the token may have ended meanwhile
+    has_waited = options.min_index > 0 and view.result.index <= options.min_index
+    found = await wait_at_any_age(views, view, options)
+    return await (from_view(found, has_waited) if isinstance(found, View) else from_server(found))
+
+
+def _outlasts_servers(query: Query, options: ReadOptions) -> bool:
+    names_no_limit = options.mode != "consistent" and options.max_stale_ms is None
+    return query.kept is not None and query.kept.outlasts_servers and names_no_limit
+
+
+def _prefers_leader(view: View, options: ReadOptions) -> bool:
+    """A default read asks the leader while there is one, so that a client reads its own writes.
+
+    The view may lag. That does no harm to a read that waits, or whose client has seen no later one.
+    """
+    may_lag = options.min_index and (options.wait_ms or options.min_index <= view.result.index)
+    return options.mode == "default" and not may_lag and view.meets(CURRENT)
+
+
+def _shares_calls(query: Query, options: ReadOptions) -> bool:
+    """Whether equal reads of one iteration share a call: a whole fleet starts at the same time."""
+    is_alone = options.takes_pages or (options.min_index and options.wait_ms)
+    return query.kept is not None and query.kept.outlasts_servers and not is_alone
+
+
+async def fetch_or_kept(
+    agent: AgentFacade,
+    key: object,
+    fetch: Callable[[], Awaitable[T]],
+    limits: AgeLimits,
+    *,
+    is_public: bool = False,
+    first_age_s: Callable[[T], float | None] = lambda value: 0,
+) -> tuple[T, float | None]:
+    """`ResultCache.get` for the agent's token: for a result of several reads, which has no view.
+
+    Unless it `is_public`, a result is only returned while the token has the same permissions.
+    """
+    token, permissions = "", None
+    if not is_public and agent.resolver is not None:
+        token = agent.token
+        permissions = await agent.resolver.permissions(token, for_cache_hit=True)
+        if permissions is NO_PERMISSIONS:  # those of any unknown token in an outage
+            return await fetch(), None
+    return await agent.results.get((token, key), fetch, limits, permissions, first_age_s)

@@ -1,0 +1,56 @@
+"""The one rule for whether a kept result may answer a read.
+
+Views, cached responses, DNS replies and fetched results each know the facts about their result.
+None of them decides by itself: all pass those facts to `may_answer`.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+import msgspec
+
+from registry.state.base import ReadOptions
+
+#: The modes of the reads that a result of each mode may answer.
+_MODES_MET: Final = {
+    "stale": ("stale",),
+    "default": ("stale", "default"),
+    "consistent": ("stale", "default", "consistent"),
+}
+
+
+class Demand(msgspec.Struct, frozen=True, gc=False):
+    """The weakest mode and the highest age that a read accepts."""
+
+    mode: str = "stale"
+    age_s_max: float = math.inf
+
+    @classmethod
+    def of(cls, options: ReadOptions, *, is_cached: bool = False) -> Demand:
+        """A cached read in the default mode accepts what a stale read does, as in Consul."""
+        mode = "stale" if is_cached and options.mode == "default" else options.mode
+        return cls(mode, math.inf if options.max_stale_ms is None else options.max_stale_ms / 1000)
+
+
+ANY_AGE: Final = Demand()
+#: Only a result that a server with a leader keeps current.
+CURRENT: Final = Demand(age_s_max=0)
+
+
+def may_answer(
+    demand: Demand, mode: str, age_s: float, has_permissions: bool, trusted_s: float = math.inf
+) -> bool:
+    """Whether a kept result, which no known change has outdated, may answer a read.
+
+    `mode` is what can be proved of it now: "default" with the leader's lease, "consistent" after a
+    quorum round, else "stale". `has_permissions` says that the token is valid, and has the
+    permissions with which the result was read. In an outage they count up to the age `trusted_s`.
+    """
+    return (
+        has_permissions
+        and demand.mode in _MODES_MET[mode]
+        and age_s <= demand.age_s_max
+        and age_s <= trusted_s
+    )

@@ -1,0 +1,137 @@
+"""The store for renderings: what a front end has made from a result, such as encoded bytes.
+
+DNS, the HTTP API and the config server each have one, with a budget of its own.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Generic, Protocol, TypeVar
+from weakref import ref
+
+import msgspec
+
+from registry.agent.views.freshness import CURRENT, Demand
+from registry.agent.views.view import View
+from registry.runtime.single_flight import SingleFlight
+from registry.state.topics import Topic, TopicIndex
+
+K = TypeVar("K", bound=Hashable)
+V = TypeVar("V")
+
+
+class Source(Protocol):
+    """The result that a rendering was made from. It is asked at each use, so it must be cheap."""
+
+    def use(self) -> bool:
+        """Whether that result may answer now. If so, this counts as a read."""
+        ...
+
+
+class FromView:
+    """The `Source` that is the present result of a view, for reads with this demand."""
+
+    __slots__ = ("_demand", "_result", "_shown_s", "_view", "last_contact_ms", "token")
+
+    def __init__(self, view: View, demand: Demand, shown_s: int | None = None) -> None:
+        """If the rendering shows an age, `shown_s`, it is only valid while that is true."""
+        # Weak, because the memory of a dropped view or a replaced result counts against no limit.
+        self._view, self._result = ref(view), ref(view.result)
+        self._demand, self._shown_s, self.token = demand, shown_s, view.token
+        #: The age of the result at the last use.
+        self.last_contact_ms = 0
+
+    def use(self) -> bool:
+        view, result = self._view(), self._result()
+        if view is None or result is None:
+            return False
+        if view.use(result, CURRENT):  # the usual case, which needs only one look at the clock
+            self.last_contact_ms = 0
+            return not self._shown_s
+        self.last_contact_ms = int(view.age_s * 1000)
+        is_true = self._shown_s in (None, self.last_contact_ms // 1000)
+        return is_true and view.use(result, self._demand)
+
+
+class Entry(msgspec.Struct, Generic[K, V], eq=False, gc=False):
+    key: K
+    topics: tuple[Topic, ...]  # a change of one of these drops the entry
+    value: V | None = None  # None until it is rendered
+    source: Source | None = None  # None if the key names the content of the result
+    size_bytes: int = 0
+
+
+class Renderings(Generic[K, V]):
+    """Holds about `bytes_max` at most, and drops the least recently used rendering first.
+
+    One that takes more than a quarter of that is not kept.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
+        self.size_bytes = 0
+        self.by_key: OrderedDict[K, Entry[K, V]] = OrderedDict()
+        #: For the topics of a server's own state. The owner of the store connects it.
+        self.by_topic = TopicIndex[Entry[K, V]](self.drop, self.clear)
+        self._making = SingleFlight()
+
+    def find(self, key: K) -> V | None:
+        """Return the rendering if its result may answer now. This counts as a use."""
+        entry = self.by_key.get(key)
+        if entry is None or not (entry.source is None or entry.source.use()):
+            return None
+        self.by_key.move_to_end(key)
+        return entry.value
+
+    def put(self, key: K, value: V, source: Source | None, size_bytes: int) -> None:
+        self.complete(self.add(key), value, source, size_bytes)
+
+    async def find_or_make(self, key: K, make: Callable[[], Awaitable[tuple[V, int | None]]]) -> V:
+        """Return the rendering of a key that names the content of its result, as a digest does.
+
+        Concurrent callers share one call of `make`. It returns the rendering with its size in
+        bytes, or with None if it must not be kept.
+        """
+
+        async def make_and_put() -> V:
+            value, size_bytes = await make()
+            if size_bytes is not None:
+                self.put(key, value, None, size_bytes)
+            return value
+
+        found = self.find(key)
+        return await self._making.join(key, make_and_put) if found is None else found
+
+    def add(self, key: K, topics: tuple[Topic, ...] = ()) -> Entry[K, V]:
+        """Add an empty entry before the read, so that a change during the read drops it."""
+        if old := self.by_key.get(key):
+            self.drop(old)
+        entry: Entry[K, V] = Entry(key, topics)
+        self.by_key[key] = entry
+        self.by_topic.add(entry, topics)
+        return entry
+
+    def complete(
+        self, entry: Entry[K, V], value: V, source: Source | None, size_bytes: int
+    ) -> None:
+        """Give an entry its rendering, unless it was dropped meanwhile."""
+        if size_bytes > self.bytes_max // 4:
+            self.drop(entry)
+        elif self.by_key.get(entry.key) is entry:
+            entry.value, entry.source, entry.size_bytes = value, source, size_bytes
+            self.size_bytes += size_bytes
+            while self.size_bytes > self.bytes_max:
+                self.drop(next(iter(self.by_key.values())))
+
+    def drop(self, entry: Entry[K, V]) -> None:
+        """Remove an entry, if it is still here."""
+        if self.by_key.get(entry.key) is entry:
+            del self.by_key[entry.key]
+            self.by_topic.remove(entry, entry.topics)
+            self.size_bytes -= entry.size_bytes
+
+    def clear(self) -> None:
+        self.by_key.clear()
+        self.by_topic.clear()
+        self.size_bytes = 0

@@ -1,0 +1,141 @@
+"""The group wait: blocking requests that wait for the same share one read and one response."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Hashable
+from functools import partial
+from typing import Protocol, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.agent.reading import read_shared
+from registry.http.api import ApiRequest, ApiResponse
+from registry.http.formatting import accepts_gzip
+from registry.http.params import PRETTY
+from registry.server.reading.reads import Reads
+from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.machine import encode_query
+
+#: How long the read of a group blocks before it starts again. Each request has its own wait time.
+_GROUP_WAIT_MS = 300_000
+
+
+class Rendered(Protocol):
+    """What a group makes of a result."""
+
+    @property
+    def index(self) -> int: ...
+
+    @property
+    def response(self) -> ApiResponse | None:
+        """None if each request has to make its own."""
+
+
+R = TypeVar("R", bound=Rendered)
+
+
+class _Blocking(msgspec.Struct, frozen=True):
+    """Adds to the server's number of blocking reads for the time of a block."""
+
+    reads: Reads | None
+    count: int
+
+    def __enter__(self) -> None:
+        if self.reads is not None:
+            self.reads.blocking += self.count
+
+    def __exit__(self, *_: object) -> None:
+        if self.reads is not None:
+            self.reads.blocking -= self.count
+
+
+class GroupWait:
+    """The wait of one request, whose time begins now.
+
+    Requests form a group if they have the same query, index, token, mode, encoding and `variant`.
+    That names all else that their rendering depends on.
+    """
+
+    def __init__(self, request: ApiRequest, options: ReadOptions, variant: Hashable) -> None:
+        self._request, self._options, self._variant = request, options, variant
+        self._deadline_s = time.monotonic() + options.wait_ms / 1000
+        self.is_over = not options.min_index
+
+    def has_group(self, query: Query, index: int) -> bool:
+        return self._name(query, index) in self._request.shared
+
+    async def for_news(
+        self,
+        query: Query,
+        index: int,
+        render: Callable[[ReadResult], Awaitable[R]],
+        is_news: Callable[[R], bool] = lambda rendered: True,
+        fits: Callable[[R], bool] = lambda rendered: True,
+    ) -> R | None:
+        """Return the first rendering after `index` that `is_news`; None when the time is over.
+
+        If it `fits` the request, its response is sent before any task of the group continues, and
+        the handler must return it. A group's read may be older than this request, so read the
+        present result first. Raises what the read or `render` raises.
+        """
+
+        def offer(rendered: R) -> None:
+            send = self._request.send_early
+            if send and rendered.response and is_news(rendered) and fits(rendered):
+                send(rendered.response)
+
+        try:
+            while not is_news(rendered := await self._join(query, index, render, offer)):
+                index = rendered.index
+        except TimeoutError:
+            self.is_over = True
+            return None
+        return rendered
+
+    def _name(self, query: Query, index: int) -> Hashable:
+        request, options = self._request, self._options
+        pretty = PRETTY.of(request) if PRETTY.name in request.query.names else None
+        gzip = accepts_gzip(request.headers.get("accept-encoding", ""))
+        target = request.agent.datacenter, request.token, options.mode, options.max_stale_ms
+        return encode_query(query), index, target, pretty, gzip, self._variant
+
+    async def _join(
+        self,
+        query: Query,
+        index: int,
+        render: Callable[[ReadResult], Awaitable[R]],
+        offer: Callable[[R], None],
+    ) -> R:
+        """Wait with the others. The server's metric counts each request, and not their read."""
+        agent = self._request.agent
+        server = agent.cache_validator if agent.datacenter == agent.config.datacenter else None
+        reads = server.reads if server and server.reads.may_answer(self._options) else None
+        work = partial(self._next_change, query, index, render, reads)
+        left_s = max(0, self._deadline_s - time.monotonic())
+        with _Blocking(reads, 1):
+            return await self._request.shared.join(self._name(query, index), work, left_s, offer)
+
+    async def _next_change(
+        self,
+        query: Query,
+        index: int,
+        render: Callable[[ReadResult], Awaitable[R]],
+        reads: Reads | None,
+    ) -> R:
+        """Block until the result changes. A restore ends a read early, whatever its index."""
+        request = self._request
+        options = replace(self._options, min_index=max(index, 1), wait_ms=_GROUP_WAIT_MS)
+        with _Blocking(reads, -1):
+            while True:
+                began_s = time.monotonic()
+                result = (await read_shared(request.agent, query, options)).result
+                is_early = (time.monotonic() - began_s) * 1000 < 0.99 * _GROUP_WAIT_MS
+                if result.index > index or is_early:
+                    break
+                del result  # it may be large
+        rendered = await render(result)
+        if rendered.response is not None and not rendered.response.head:
+            await request.finish(request, rendered.response)
+        return rendered
