@@ -77,7 +77,7 @@ async def prepare_restore(
         await in_background(read_all, is_urgent=True)
     except (BadRow, BadDump) as error:
         return Refused(f"the snapshot cannot be restored: {error}", "bad-request")
-    validate_level(Need(rows.needed_level, "this snapshot"))
+    validate_level(rows.need)
     logger.info("prepared a restore: seconds=%.1f", time.monotonic() - began)
     return msgspec.structs.replace(command, highest_index=rows.highest_index)
 

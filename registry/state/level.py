@@ -84,13 +84,18 @@ def validate_state_level(reader: Reader, where: str) -> None:
 
 
 class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
-    """Raise the level of the state, which never falls. Returns True."""
+    """Raise the level of the state, which never falls. Returns True.
+
+    It stops a server that has gone back to a version below this level since the leader asked.
+    """
 
     to: Unsigned
 
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> bool:
+        if error := _level_error(self.to):
+            raise NewerFormat(f"entry {tx.index}: {error}")
         if self.to >= state_level(tx):
             tx.put(LEVEL_KEY, encode_u64(self.to))
             tx.decoded[LEVEL_KEY] = self.to

@@ -458,6 +458,7 @@ class StateMachine:
 
     def _replaced(self) -> None:
         """Update this object after the state in the store was replaced."""
+        level.validate_state_level(self._store, "the snapshot")
         self._applied_index = _applied_index(self._store)
         self._indexes = last_indexes(self._store)
         self._decoded = {}

@@ -6,6 +6,7 @@ Each row must belong to a `Table` or to the `PlainRows` of a module of the schem
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from types import ModuleType
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from registry.state.level import LEVEL_KEY
 from registry.state.schema import declared_in
 from registry.state.tables import PlainRows, ReadRow, Table, any_row
 from registry.storage.keys import STATE, decode_u64, encode_parts
+from registry.values.levels import NO_NEED, Need, need_of
 
 #: JavaScript clients cannot represent higher numbers exactly.
 INDEX_MAX: Final = 1 << 53
@@ -42,12 +44,12 @@ class RowReader:
 
     def __init__(self, families: Sequence[ModuleType]) -> None:
         self.highest_index = 0
-        self.needed_level = 1
+        self.need = NO_NEED
         self._tables: dict[bytes, ReadRow] = dict.fromkeys(OBSOLETE_TABLES, any_row)
         for rows in declared_in(families, PlainRows):
             self._tables.update(rows.readers)
         for table in declared_in(families, Table):
-            self._tables[table.prefix] = _record_reader(table)
+            self._tables[table.prefix] = partial(self._read_record, table)
 
     def validate_rows(self, pairs: Iterable[Pair]) -> Iterator[Pair]:
         """Yield the same pairs. Raises `BadRow` at the first invalid one."""
@@ -64,18 +66,17 @@ class RowReader:
                 raise _bad_row(key, end, f"{index} is not a valid index")
             self.highest_index = max(self.highest_index, index)
             if key == LEVEL_KEY:
-                self.needed_level = decode_u64(value)
+                self.need = max(self.need, Need(decode_u64(value), "this snapshot"))
             yield key, value
+
+    def _read_record(self, table: Table[Any], key: bytes, value: bytes) -> int:
+        key.decode()
+        record = table.decode(value)
+        if (need := need_of(record)) is not NO_NEED:  # a converted snapshot has no level of its own
+            self.need = max(self.need, need)
+        return getattr(record, "modify_index", 0)
 
 
 def _bad_row(key: bytes, table_end: int, reason: str) -> BadRow:
     table = key[len(STATE) : table_end - 2].decode("utf-8", "backslashreplace")
     return BadRow(table, key[table_end:], reason)
-
-
-def _record_reader(table: Table[Any]) -> ReadRow:
-    def read(key: bytes, value: bytes) -> int:
-        key.decode()
-        return getattr(table.decode(value), "modify_index", 0)
-
-    return read

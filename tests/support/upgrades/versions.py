@@ -184,7 +184,8 @@ def assert_equal_stores(servers: Sequence[AgentProcess]) -> None:
     wait_until(have_one_index, "a moment at which the servers have applied the same index")
     assert APPLIED in stores[0]
     for server, rows in zip(servers, stores, strict=True):
-        assert rows == stores[0], f"{server.name} differs from {servers[0].name}"
+        differing = sorted(rows.items() ^ stores[0].items())
+        assert not differing, f"{server.name} differs from {servers[0].name}: {differing[:6]}"
 
 
 def _stored_rows(servers: Sequence[AgentProcess]) -> list[dict[bytes, bytes]]:

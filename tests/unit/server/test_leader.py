@@ -23,7 +23,7 @@ from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
 from registry.state.key_listings import KvKeys
 from registry.state.kv import KvDelete, KvGet, KvSet, is_release_due, next_reap_ms
-from registry.state.level import RaiseLevel, state_level
+from registry.state.level import FEATURE_LEVEL, RaiseLevel, state_level
 from registry.state.locks import KvLock
 from registry.state.machine import encode_command
 from registry.state.operator import SetAutopilot
@@ -334,10 +334,18 @@ async def test_the_level_of_the_state_rises_before_the_first_command_that_needs_
     async with one_server() as server:
         assert await server.write(KvSet(key=b"k"))
         level = state_level(server.machine.reader) + 1
+        monkeypatch.setattr("registry.state.level.FEATURE_LEVEL", level)
         attach(server, FakePool(server_member("a", ft_level=str(level))))
         monkeypatch.setattr(KvSet, "level", level)
         assert await server.write(KvSet(key=b"k"))
         assert state_level(server.machine.reader) == level
+
+
+async def test_a_leader_proposes_no_level_above_its_own() -> None:
+    """That entry would stop all servers."""
+    async with one_server() as server:
+        with pytest.raises(ServerTooOld):
+            await server.write(RaiseLevel(to=FEATURE_LEVEL + 1))
 
 
 async def test_the_level_of_the_state_stays_below_that_of_an_old_server() -> None:

@@ -22,6 +22,7 @@ from registry.state.catalog.health import AllHealth, ChecksInState, NodeHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvSet
+from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.machine import (
     SCHEMA,
     StateMachine,
@@ -80,7 +81,15 @@ def as_received(sent: Command) -> Command:
     return decode_command(_encode(sent)).stamped(START_MS)
 
 
-LOG = st.lists(st.one_of(*map(extreme, SCHEMA.commands)), min_size=1, max_size=12)
+def at_known_level(command: Command) -> Command:
+    """No leader proposes a level above its own, and a server stops at one (`test_failures.py`)."""
+    if type(command) is RaiseLevel:
+        return msgspec.structs.replace(command, to=min(command.to, FEATURE_LEVEL))
+    return command
+
+
+COMMANDS = st.one_of(*map(extreme, SCHEMA.commands)).map(at_known_level)
+LOG = st.lists(COMMANDS, min_size=1, max_size=12)
 
 
 @settings(max_examples=150)

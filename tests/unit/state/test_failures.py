@@ -9,15 +9,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from registry.errors import CannotApply, StorageError
+from registry.errors import CannotApply, NewerFormat, StorageError
 from registry.raft.messages import Entry, EntryKind
 from registry.state.base import Command, Refused, Transaction
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
-from registry.state.level import FEATURE_LEVEL
+from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.machine import SCHEMA, SKIPPED, ApplyFailure, StateMachine, encode_command
 from registry.storage.memory import MemoryStore
-from support.state import checksum
+from support.state import Replica, checksum
 
 #: The tags of level 1. A new command needs a higher level; otherwise servers of older versions
 #: would have to stop when they receive it.
@@ -177,3 +177,19 @@ def test_new_commands_need_a_higher_level(kind: type[Command]) -> None:
     is_first = kind.__struct_config__.tag in FIRST_TAGS
     assert (kind.level == 1) == is_first
     assert kind.level <= FEATURE_LEVEL
+
+
+def test_a_server_stops_before_it_uses_a_state_of_a_higher_level(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """On a log engine it reads entries and snapshots itself, so no leader can hold them back."""
+    newer = Replica()
+    with monkeypatch.context() as patch:
+        patch.setattr("registry.state.level.FEATURE_LEVEL", FEATURE_LEVEL + 1)
+        newer.apply(RaiseLevel(to=FEATURE_LEVEL + 1))
+    older = Machine()
+    with pytest.raises(NewerFormat, match="run the newer version"):
+        older.apply(newer.log)
+    assert older.applied_index == 0
+    with pytest.raises(NewerFormat, match="run the newer version"):
+        older.restore([newer.dump()])

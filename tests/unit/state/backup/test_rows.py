@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import random
-from typing import Any
+from types import ModuleType
+from typing import Annotated, Any
 
 import msgspec
 import pytest
@@ -56,11 +57,13 @@ from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilo
 from registry.state.plugin_store import StoreWrite
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionsOfNode
 from registry.state.sinks import AdvanceSink
+from registry.state.tables import Table
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch
 from registry.values.acl import AclRole, Token
 from registry.values.catalog import Check, Service
 from registry.values.coordinates import Coordinate
+from registry.values.levels import NO_NEED, Need, Since
 from support.random_commands import RandomCommands
 from support.state import Replica
 
@@ -269,3 +272,15 @@ def test_missing_rows_break_no_query_or_command(seed: int) -> None:
             answer: Any = replica.ask(query)
             msgspec.msgpack.encode(answer)
         replica.apply(command)
+
+
+def test_a_snapshot_needs_the_level_of_the_fields_that_it_sets() -> None:
+    class Gadget(msgspec.Struct, omit_defaults=True):
+        owner: Annotated[str, Since(9)] = ""
+
+    family = ModuleType("gadgets")
+    table = vars(family)["GADGETS"] = Table("gadgets", Gadget)
+    reader = RowReader([family])
+    for gadget, need in ((Gadget(), NO_NEED), (Gadget("ann"), Need(9, "Gadget.owner"))):
+        list(reader.validate_rows([(table.key("a"), msgspec.msgpack.encode(gadget))]))
+        assert reader.need == need
