@@ -13,23 +13,34 @@ from registry.cli.main import main
 from registry.state.kv import ENTRIES
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch
-from registry.testing.agent_cluster import AgentCluster
-from registry.testing.process import wait_until
+from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import ClusterOnChosenEngine
 
 TOKENS = {"initial_management": "root", "default": "root"}
 CONFIG = {"acl": {"enabled": True, "default_policy": "deny", "tokens": TOKENS}}
 
 
+def change_password(stopped: AgentProcess) -> None:
+    with closing(RocksStore.open(stopped.data_dir / "store")) as store:
+        row, batch = store.get(ENTRIES + b"db/password"), Batch()
+        assert row is not None
+        batch.put(ENTRIES + b"db/password", row.replace(b"hunter2", b"hunter3"))
+        store.write(batch)
+        store.sync()
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_status_reports_a_planted_difference_until_the_data_is_replaced(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with AgentCluster(tmp_path, clients=1, config=CONFIG) as cluster:
+    with ClusterOnChosenEngine(tmp_path, clients=1, config=CONFIG) as cluster:
         (client,), victim = cluster.clients, cluster.followers()[0]
 
         def run(line: str, token: str = "root") -> tuple[int, str]:
-            status = main([*line.split(), f"-token={token}", f"-http-addr={client.http_address}"])
+            monkeypatch.setenv("REGISTRY_HTTP_ADDR", client.http_address)
+            monkeypatch.setenv("REGISTRY_HTTP_TOKEN", token)
+            status = main(line.split())
             return status, "".join(capfd.readouterr())
 
         def gauge() -> float:
@@ -41,8 +52,7 @@ def test_status_reports_a_planted_difference_until_the_data_is_replaced(
             status, out = run("operator compare")
             return status == 0 and "3 of 3 servers equal" in out
 
-        entry = {"Key": "db/password", "Value": "aHVudGVyMg=="}
-        client.client.put("/v1/txn", json_body=[{"KV": {"Verb": "set"} | entry}])
+        assert run("kv put db/password hunter2")[0] == 0
         wait_until(are_three_equal, "three equal servers", seconds=60)
         assert run("operator compare", token="anonymous")[0] == 1
         assert "State: unknown (the token lacks operator:read)" in run("status", "anonymous")[1]
@@ -50,12 +60,7 @@ def test_status_reports_a_planted_difference_until_the_data_is_replaced(
         victim.stop()
         status, out = run("operator compare")
         assert (status, f"Not compared: {victim.name} does not answer." in out) == (3, True), out
-        with closing(RocksStore.open(victim.data_dir / "store")) as store:
-            row, batch = store.get(ENTRIES + b"db/password"), Batch()
-            assert row is not None
-            batch.put(ENTRIES + b"db/password", row.replace(b"hunter2", b"hunter3"))
-            store.write(batch)
-            store.sync()
+        change_password(victim)
         victim.start()
         wait_until(lambda: run("status")[0] == 0, "a healthy cluster", seconds=60)
         status, out = run("operator compare")
@@ -79,3 +84,27 @@ def test_status_reports_a_planted_difference_until_the_data_is_replaced(
         wait_until(are_three_equal, "three equal servers", seconds=90)
         wait_until(lambda: run("status")[0] == 0, "a healthy cluster", seconds=60)
         assert gauge() == 0
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_without_a_majority_a_restore_gives_all_the_state_of_the_leader(tmp_path: Path) -> None:
+    with ClusterOnChosenEngine(tmp_path, servers=2) as cluster:
+        right, wrong = cluster.servers
+        right.run("kv", "put", "db/password", "hunter2")
+        right.run("operator", "compare")
+        wrong.stop()
+        change_password(wrong)
+        wrong.start()
+        cluster.leader()
+        assert "No majority says which server is right" in right.run(
+            "operator", "compare", status=2
+        )
+
+        if cluster.leader() is wrong:
+            wrong.run("operator", "raft", "transfer-leader")
+        wait_until(lambda: cluster.leader_now() is right, "the right leader")
+        for verb in ("save", "restore"):
+            right.run("snapshot", verb, str(tmp_path / "backup"))
+        assert "2 of 2 servers equal" in right.run("operator", "compare")
+        assert wrong.run("kv", "get", "-stale", "db/password") == "hunter2\n"
