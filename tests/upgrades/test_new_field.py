@@ -48,6 +48,10 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
     with cluster_of(tmp_path, [new, old, old, new], {}) as cluster:
         first, *others, client = cluster.agents
         assert all(map(old.is_run_by, others))
+        make_leader(cluster, first)
+        assert "server2 runs a version without digests" in first.run(
+            "operator", "compare", status=3
+        )
         # First the leader refuses. Then the leader is older and would not notice: the senders do.
         for leader, requests in (
             (first, NEW_WRITES),
@@ -76,3 +80,4 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
         assert send(client, NEW_QUERY) is True
         assert keepers(first, "kept") == ["ann"]
         assert_equal_stores(cluster.servers)
+        assert "3 of 3 servers equal" in client.run("operator", "compare")
