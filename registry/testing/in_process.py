@@ -23,10 +23,9 @@ import httpx
 from registry import builtins
 from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
-from registry.agent.process.startup import AgentStartup
+from registry.agent.process.startup import AgentStartup, prepare
 from registry.app.front_ends import front_ends
 from registry.config.flags import parse_agent_flags
-from registry.config.loading import load_flags
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
 from registry.testing.plain_http import plain_client
@@ -75,7 +74,8 @@ async def agent_in_process(
     """Run an agent with these plugins, by name, until the block ends.
 
     An installed plugin with the same name is not loaded. With `data_dir` and `arguments` such as
-    `("-server", "-bootstrap")`, the agent keeps its state from one block to the next.
+    `("-server", "-bootstrap")`, the agent keeps its state from one block to the next. Raises
+    `ConfigError` for a configuration that `registry agent` would refuse.
     """
     with tempfile.TemporaryDirectory(prefix="registry-agent-") as directory:
         config_dir = Path(directory)
@@ -95,9 +95,7 @@ async def agent_in_process(
         loaded_plugins = Plugins.load(directories, replaced, builtins=builtins.load())
         for name, plugin in (plugins or {}).items():
             loaded_plugins.add(name, plugin, source="test")
-        loaded = load_flags(flags, loaded_plugins)
-        loaded_plugins.narrow(loaded.config.plugins)
-        loaded_plugins.configure(loaded.plugin_settings)
+        loaded = prepare(flags, loaded_plugins)
         node = AgentNode(AgentStartup(flags, loaded_plugins, loaded), front_ends(), LogTap())
         async with asyncio.TaskGroup() as group:
             running = group.create_task(node.run())

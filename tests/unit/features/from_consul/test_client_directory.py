@@ -29,6 +29,7 @@ from registry.membership.shell.files import load_keyring, write_keyring
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import NodeChecks
 from registry.testing.consensus import InstantBackend
+from registry.testing.in_process import agent_in_process
 from registry.values.catalog import Check, Service, ServiceAddress, Weights
 from support.local_agent import KINDS, NODE, SECOND, make_sync, running, service, state_of
 from support.manual_clock import ManualClock
@@ -213,6 +214,12 @@ async def test_without_the_feature_the_directory_is_refused_and_not_changed(clie
     assert REFUSAL in str(error)
     assert client.consul_files() == before
     assert not (client.path / "registry").exists()
+
+
+async def test_an_agent_of_a_test_refuses_the_directory_too(client: Client) -> None:
+    with pytest.raises(ConfigError, match=REFUSAL):
+        async with agent_in_process(config=DISABLED, arguments=(), data_dir=client.path):
+            pass
 
 
 async def test_an_imported_directory_needs_no_feature_until_consul_has_run_again(
