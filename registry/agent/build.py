@@ -110,7 +110,7 @@ class Resources:
         #: Records the use of permissions in the agent and its server, if the configuration asks for
         #: it.
         self.observer: PermissionsObserver | None = None
-        if config.acl.enabled and (config.acl.observes or config.acl.record_usage):
+        if config.acl.is_recording:
             self.observer = PermissionsObserver(
                 observes=config.acl.observes, count=self.metrics.count
             )

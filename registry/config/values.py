@@ -107,6 +107,11 @@ class Acl(Struct, frozen=True):
     def observes(self) -> bool:
         return self.enabled and self.mode == "observe"
 
+    @property
+    def is_recording(self) -> bool:
+        """Whether the agent records which permissions the tokens use."""
+        return self.observes or (self.enabled and self.record_usage)
+
 
 class Addresses(Struct, frozen=True):
     """Listen addresses, separated by spaces; "" means `client_addr`."""

@@ -32,7 +32,7 @@ def registry_server(server: ServerParts) -> ServerExtension:
 
 @agent_hook
 def registry_agent(config: AgentConfig) -> AgentExtension:
-    if not (config.acl.enabled and (config.acl.observes or config.acl.record_usage)):
+    if not config.acl.is_recording:
         return AgentExtension()
     from registry.features.acl.usage_reports import report_usage
 
