@@ -86,6 +86,8 @@ async def answer(
 
     `from_view` also gets whether the read has waited. `from_server` gets the time that is left.
     """
+    if query.kept is None:
+        return await from_server(options)
     views, token = agent.views, agent.token
     outlasts = not is_cached and _outlasts_servers(query, options)
     if not (is_cached or outlasts):

@@ -1,11 +1,16 @@
-"""Rules of the subscription that keeps the views of a client agent current."""
+"""Rules of the subscription that keeps the views of a client agent current, and of kept results."""
 
 from mutations.rule import Rule, Seed
+from registry.agent.reading import _prefers_leader
+from registry.agent.result_cache import ResultCache
 from registry.agent.views.remote import RemoteViews
+from registry.agent.views.renderings import Renderings
+from registry.http.cache.validity import FromState
 from registry.server.views.results import SharedResults
 from registry.server.views.subscriptions import Subscriptions, _Subscription
 
 _RAFT = "--servers 3 --engine raft --faults"
+_KEPT = "http/test_kept_answers.py::test_kept_answers_equal_plain_ones[1]"
 
 VIEW_RULES = {
     "view-position": Rule(
@@ -27,5 +32,25 @@ VIEW_RULES = {
         "a view keeps the permissions that its token had at first",
         [(_Subscription._result_for_token, " or resolved is not view.resolved", "")],
         Seed(0, f"--seconds 30 {_RAFT} guarded_start transfer"),
+    ),
+    "kept-rendering": Rule(
+        "a DNS reply or a response is sent although its result has changed",
+        [(Renderings.find, "entry.source is None or entry.source.use()", "True")],
+        _KEPT,
+    ),
+    "kept-fetched": Rule(
+        "a token gets the result of a prepared query after it has lost a permission",
+        [(ResultCache._find, "entry.permissions is permissions", "True")],
+        _KEPT,
+    ),
+    "kept-quorum": Rule(
+        "a consistent read gets a cached response without a quorum round",
+        [(FromState.use, "if has_quorum else", "if True else")],
+        "http/test_response_cache.py::test_a_leader_without_a_quorum_repeats_nothing",
+    ),
+    "kept-own-write": Rule(
+        "a default read of a configuration lacks the client's own write",
+        [(_prefers_leader, "view.meets(CURRENT)", "False")],
+        "http/test_kept_answers.py::test_a_default_read_of_a_configuration_has_the_last_write",
     ),
 }
