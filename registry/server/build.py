@@ -281,7 +281,7 @@ def _write_steps(
 def _sends_as_client(core: _Core, command: Command) -> bool:
     """A leader of 1.0 without access control validates no write that a server forwards as such.
 
-    The level of the state passes `CONFIG_LEVEL`, that of 1.0, when no such server is left.
+    1.0 has `CONFIG_LEVEL`. So once the state has a higher level, no such server is left.
     """
     return (
         bool(core.plugins.validators)

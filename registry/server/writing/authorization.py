@@ -47,7 +47,8 @@ class Authorization:
         command, authorizer = write.command, self.authorizer
         if self.primary is not None and self.primary.is_for_primary(command):
             return await self.primary.write_in_primary(command, write.token)
-        await authorizer.prepare(write.token, command.ignores_token)
+        if authorizer.needs_preparation(write.token):
+            await authorizer.prepare(write.token, command.ignores_token)
         write = self._authorized(write)
         result = command.visible(write.permissions, await proceed(write))
         if authorizer.secrets.is_needed and isinstance(result, TxnOutcome):
@@ -70,7 +71,7 @@ class Authorization:
         writes = checked.writes if checked else None
         if not writes and type(command) is Txn:
             writes = None
-        return Write(command, write.token, permissions, writes, write.validated)
+        return Write(command, write.token, write.is_dry_run, permissions, writes, write.validated)
 
 
 def _with_origin(command: Command, resolved: ResolvedToken) -> Command:

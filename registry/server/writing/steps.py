@@ -30,16 +30,13 @@ class Write(msgspec.Struct, frozen=True):
     #: Its secrets are plain text until the step "encrypt". A step must not change its type.
     command: Command
     token: str = ""
+    #: The end of the list then applies the command to a copy of the state, and proposes nothing.
+    is_dry_run: bool = False
     permissions: Permissions = ALL_PERMISSIONS
     #: The permissions that `apply` checks again (`registry.state.access.rechecked`), or None.
     checked: set[str] | None = None
     #: Each list of key writes that validators have accepted. All attempts share this list.
     validated: list[Sequence[KeyWrite]] = msgspec.field(default_factory=list)
-
-    @property
-    def is_dry_run(self) -> bool:
-        origin = self.command.origin
-        return origin is not None and origin.is_dry_run
 
 
 #: Runs the later steps, and returns the result of the command or a `Refused`.
@@ -66,22 +63,22 @@ class WriteSteps:
     """Runs each write through the steps that cover its command, and then through `last`."""
 
     def __init__(self, consensus: Consensus, steps: Sequence[WriteStep], last: Proceed) -> None:
-        self._consensus, self.steps, self._last = consensus, steps, last
+        self._consensus, self._steps, self._last = consensus, steps, last
         self._chains: dict[type[Command], Proceed] = {}
 
     def write(self, command: Command, token: str) -> Awaitable[Any]:
         """Return the result of the command. Raises `NotLeader` unless this server leads."""
         if not self._consensus.is_leader:
             raise NotLeader(self._consensus.leader_id)
-        write = Write(command, token)
-        if not command.has_dry_run and write.is_dry_run:
+        is_dry_run = command.origin is not None and command.origin.is_dry_run
+        if is_dry_run and not command.has_dry_run:
             return _ready(_NO_DRY_RUN)
         kind = type(command)
-        return (self._chains.get(kind) or self._chain(kind))(write)
+        return (self._chains.get(kind) or self._chain(kind))(Write(command, token, is_dry_run))
 
     def _chain(self, kind: type[Command]) -> Proceed:
         proceed = self._last
-        for step in reversed(self.steps):
+        for step in reversed(self._steps):
             if issubclass(kind, step.commands):
                 proceed = _before(step, proceed)
         self._chains[kind] = proceed
