@@ -511,6 +511,10 @@ class HttpRoute(msgspec.Struct, frozen=True):
     Set `waits` for long polls and event streams. Such requests are limited like blocking reads, and
     not like work: 4,096 instead of 512 for each plugin. So they must hold little while they wait.
 
+    Set `cached` for a route that serves discovery, and must answer while the servers are away. For
+    GET and HEAD, `state.api` then has cached reads (`registry.plugin_api`), unless the client asks
+    for `?consistent` or `http_config.use_cache` is off. The token is checked as for `?cached`.
+
     Set `basic_auth` for clients that can only send a password: it then counts as their token.
     """
 
@@ -521,6 +525,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     body_bytes_max: Annotated[int, msgspec.Meta(ge=0)] = 1 << 20
     waits: bool = False
     basic_auth: bool = False
+    cached: bool = False
 
     def __post_init__(self) -> None:
         from starlette import routing  # late: the command line does not need it

@@ -17,6 +17,12 @@ datacenters, the servers also require the permissions of the agent's token for p
 `request.state.api` has the permissions of the route's client instead. Lists leave out what may not
 be read.
 
+**Cached reads.** `api.using(consistency="cached")` answers reads of the catalog, of health and of
+keys from the agent's views, like DNS and `?cached`. The servers keep a view current, usually within
+milliseconds, and it outlasts their outage: `Result.last_contact_ms` then tells its age. The first
+read with given arguments and token needs a server. So does each read of a secret, of sessions, of
+the plugin's store and of another datacenter: these are stale reads.
+
 **Errors** are those of `registry.errors`: `PermissionDenied`, `Rejected` for invalid arguments and
 refused writes, and `Unavailable` if a retry may succeed. After `OutcomeUnknown`, a write may have
 taken effect. A route that does not catch them answers as the HTTP API would.
@@ -56,7 +62,7 @@ from registry.values.session import Session
 
 T = TypeVar("T")
 
-Consistency = Literal["default", "stale", "consistent"]
+Consistency = Literal["default", "stale", "consistent", "cached"]
 Status = Literal["passing", "warning", "critical"]
 
 #: How long a blocking read waits by default.
@@ -95,7 +101,7 @@ class Result(msgspec.Struct, Generic[T], frozen=True):
     value: T
     index: int  # at least 1; any later change of the value has a higher one
     known_leader: bool = True
-    last_contact_ms: int = 0
+    last_contact_ms: int = 0  # the age of a stale or cached value; 0 while it is current
     filtered: Filtered = Filtered.NO  # whether the permissions of a token have removed anything
 
 
@@ -423,10 +429,14 @@ class Api(Protocol):
         *,
         datacenter: str | None = None,
         consistency: Consistency | None = None,
+        max_age_s: float | None = None,
         reason: str | None = None,
         token: str | None = None,
     ) -> Api:
         """Return a copy with other options. Change sinks and validators see the `reason` of writes.
+
+        A stale or cached value that is older than `max_age_s` is read from the leader instead. A
+        new `consistency` removes that limit.
 
         With `token`, the copy has no more permissions than that token.
         """
@@ -479,9 +489,9 @@ class HttpRelay(Protocol):
     """`context.http`: passes the requests of clients to the agent's HTTP API, in process.
 
     A request has the permissions of its token, never those of the plugin. Limits, validators and
-    the audit log apply as on the HTTP port, and errors are responses. The routes of
-    plugins are not served. Cancelling a call is like closing a connection. The plugin must limit
-    the number of requests that its clients make at once, and the responses that they leave unread.
+    the audit log apply as on the HTTP port, and errors are responses. The routes of plugins are not
+    served. Cancelling a call is like closing a connection. The plugin must limit the number of
+    requests that its clients make at once, and the responses that they leave unread.
     The requests of one `client` share a few milliseconds in each iteration of the agent's loop.
     """
 

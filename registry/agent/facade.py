@@ -82,6 +82,8 @@ class AgentFacade:
     token: str = ""
     #: Whether `permissions` may use the state of a server that has no leader.
     accepts_stale: bool = False
+    #: Whether `permissions` only admit a cached read, and so do not wait for servers that are away.
+    accepts_cached: bool = False
     _stale: AgentFacade | None = field(init=False, default=None, repr=False)
     _bound: BoundedDict[str, AgentFacade] = field(
         init=False, default_factory=lambda: BoundedDict(_BOUND_MAX), repr=False
@@ -102,7 +104,11 @@ class AgentFacade:
             return NO_PERMISSIONS if self.config.acl.enabled else ALL_PERMISSIONS
         if self.accepts_stale:
             return await self.resolver.stale_permissions(self.token)
-        return await self.resolver.permissions(self.token)
+        return await self.resolver.permissions(self.token, for_cache_hit=self.accepts_cached)
+
+    def for_cached_read(self) -> AgentFacade:
+        """Return a copy with `accepts_cached`. Call this on the result of `acting_as`."""
+        return self if self.resolver is None else replace(self, accepts_cached=True)
 
     def for_stale_read(self) -> AgentFacade:
         """Return a copy with `accepts_stale`. Call this on the result of `acting_as`."""

@@ -24,6 +24,7 @@ from registry.agent.api.api import AgentApi
 from registry.agent.facade import AgentFacade
 from registry.errors import Unavailable
 from registry.http import openapi, subjects
+from registry.http.allowed_hosts import READING
 from registry.http.api import (
     JSON_TYPE,
     ApiRequest,
@@ -36,6 +37,7 @@ from registry.http.api import (
 from registry.http.asgi import encode_headers
 from registry.http.mounts import ApiRoute, AsgiCall, takes_names
 from registry.http.operations import Requires
+from registry.http.params import CONSISTENT
 from registry.http.pipeline import RequestPipeline
 from registry.http.public_paths import reference
 from registry.http.routing import clean_path
@@ -60,6 +62,10 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
     route, requires = given.route, Requires(*given.needs)
 
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
+        if given.cached and _may_be_cached(request):
+            options = replace(request.options, mode="stale")
+            agent = request.agent.for_cached_read()
+            request = replace(request, agent=agent, options=options, is_cached=True)
         return await authorized(partial(_handle, given, requires, call), requires)(request)
 
     if isinstance(route, Mount):
@@ -68,6 +74,11 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
     return ApiRoute(
         pipeline, route, serve, route.methods or (), operations, basic_auth=given.basic_auth
     )
+
+
+def _may_be_cached(request: ApiRequest) -> bool:
+    is_read = request.method in READING and not CONSISTENT.of(request)
+    return is_read and request.agent.config.http_config.use_cache
 
 
 async def _handle(
@@ -172,6 +183,7 @@ def _api_of_client(request: ApiRequest) -> Api:
         reaches=reaches,
         origin=origin_of(request, ""),
         options=replace(request.options, datacenter=request.agent.datacenter),
+        is_cached=request.is_cached,
     )
     return AgentApi(actor)
 

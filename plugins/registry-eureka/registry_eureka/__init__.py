@@ -24,6 +24,7 @@ def registry_http_routes() -> list[HttpRoute]:
         HttpRoute(
             Mount("/eureka", routes=[*routes, Mount("/v2", routes=routes)]),
             needs=("service", "{each}", "read"),  # every call has the token of the request
+            cached=True,
             body_bytes_max=64 << 10,
             basic_auth=True,  # Eureka's clients can send a password in their URL, but no header
         )

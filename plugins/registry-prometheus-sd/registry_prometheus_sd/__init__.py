@@ -24,5 +24,6 @@ def registry_http_routes() -> list[HttpRoute]:
             Route(PATH, Endpoint().serve),
             operations=(OPERATION,),
             needs=("service", "{each}", "read"),  # every read has the token of the request
+            cached=True,
         )
     ]

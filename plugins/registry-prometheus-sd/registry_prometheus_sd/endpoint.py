@@ -1,6 +1,6 @@
 """`GET /v1/prometheus/sd`: reads the services with the client's permissions, and converts them.
 
-Every request reads each service, so a response is never older than the agent's data. The
+Every request reads each service from the agent's views, which outlast the servers. The
 conversion is cached as long as the instances of the service stay the same.
 """
 

@@ -61,6 +61,8 @@ class Actor:
     reaches: Callable[[Subject, str], None]
     origin: WriteOrigin | None
     options: ReadOptions
+    #: Whether `read` answers from views.
+    is_cached: bool = False
 
     # Permissions
 
@@ -79,7 +81,8 @@ class Actor:
         """Return the permissions of the token. Call it on the agent's event loop."""
         if self.is_server:
             return ALL_PERMISSIONS
-        permissions = await self.agent.acting_as(self.current_token()).permissions()
+        agent = self.agent.acting_as(self.current_token())
+        permissions = await (agent.for_cached_read() if self.is_cached else agent).permissions()
         if (
             permissions is NO_PERMISSIONS and self.token is None
         ):  # from the down policy, so worth a retry
@@ -157,13 +160,16 @@ class Actor:
         valid = _validated(replace(command, origin=self.origin), encode_command, decode_command)
         return _accepted(await self.run(lambda: self.target().write(valid)))
 
-    async def fetch(self, query: Query, index: int = 0, wait_s: float = 0) -> Result[Any]:
+    async def fetch(
+        self, query: Query, index: int = 0, wait_s: float = 0, *, is_cached: bool = False
+    ) -> Result[Any]:
         """Return the result of a query, which blocks if `index` is set."""
         valid = _validated(query, encode_query, decode_query)
         wait_s = min(wait_s, self.agent.config.max_query_time_ns / SECOND) if index else 0
         options = replace(self.options, min_index=index, wait_ms=math.ceil(wait_s * 1000))
         found = await self.run(
-            lambda: reading.read(self.target(), valid, options), blocks=bool(index)
+            lambda: reading.read(self.target(), valid, options, is_cached=is_cached),
+            blocks=bool(index),
         )
         value, index = _accepted(found.value), found.index or 1
         return Result(value, index, found.known_leader, found.last_contact_ms, found.filtered)
@@ -175,7 +181,7 @@ class Actor:
 
         async def run(index: int, wait_s: float) -> Result[T]:
             validate()
-            result = await self.fetch(query, index, wait_s)
+            result = await self.fetch(query, index, wait_s, is_cached=self.is_cached)
             validate()  # a reload may have changed the declaration meanwhile
             value, declared = result.value, self.declared()
             if value is not None and declared is not ALL_PERMISSIONS:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import math
+from typing import get_args
 
 from msgspec.structs import replace
 
@@ -39,21 +41,33 @@ class AgentApi:
         *,
         datacenter: str | None = None,
         consistency: Consistency | None = None,
+        max_age_s: float | None = None,
         reason: str | None = None,
         token: str | None = None,
     ) -> Api:
         actor = self._actor
-        options, origin = actor.options, actor.origin
+        options, origin, is_cached = actor.options, actor.origin, actor.is_cached
         if datacenter is not None:
             options = replace(options, datacenter=datacenter or actor.agent.datacenter)
         if consistency is not None:
-            if consistency not in ("default", "stale", "consistent"):
+            if consistency not in get_args(Consistency):
                 raise Rejected(f"unknown consistency {consistency!r}")
-            options = replace(options, mode=consistency, max_stale_ms=None)
+            is_cached = consistency == "cached"
+            options = replace(
+                options, mode="stale" if is_cached else consistency, max_stale_ms=None
+            )
+        if max_age_s is not None:
+            if not 0 < max_age_s < 1e9:
+                raise Rejected(f"max_age_s must be a positive number of seconds, not {max_age_s!r}")
+            options = replace(options, max_stale_ms=math.ceil(max_age_s * 1000))
         if reason is not None:
             origin = replace(origin or WriteOrigin(), reason=reason)
         token = actor.token if token is None else token
-        return AgentApi(dataclasses.replace(actor, options=options, origin=origin, token=token))
+        return AgentApi(
+            dataclasses.replace(
+                actor, options=options, origin=origin, token=token, is_cached=is_cached
+            )
+        )
 
     async def permissions(self) -> Permissions:
         return await self._actor.permissions()

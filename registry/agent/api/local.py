@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -116,7 +117,8 @@ class AgentServices:
         await actor.run(update)
 
     async def _permissions(self) -> LocalPermissions:
-        return LocalPermissions(self._actor.agent.local, await self._actor.permissions())
+        actor = dataclasses.replace(self._actor, is_cached=False)  # they also decide about writes
+        return LocalPermissions(actor.agent.local, await actor.permissions())
 
     def _sync_token(self) -> str:
         """The token that writes a record to the catalog. "" would stand for the agent's own."""

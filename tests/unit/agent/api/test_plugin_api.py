@@ -67,6 +67,21 @@ async def test_keys_and_transactions() -> None:
         assert (await api.kv.get("a/1"), await api.kv.list("")) == (None, [])
 
 
+async def test_cached_reads_on_a_server_are_current_and_keep_to_the_declaration() -> None:
+    plugin = ActingPlugin(Rule("key", "read", prefix="a/"))
+    async with guarded_agent({"mine": plugin}) as agent:
+        api = (await plugin.api()).using(consistency="cached")
+        for keys in (["a/1"], ["a/1", "a/2"]):
+            await agent.ok(f"PUT kv/{keys[-1]}", body=1)
+            await agent.ok("PUT kv/b", body=1)
+            assert await api.kv.keys("") == keys
+            assert [each.key for each in await api.kv.list("")] == keys
+        with pytest.raises(PermissionDenied):
+            await api.kv.get("b")
+        with pytest.raises(Rejected, match="max_age_s"):
+            api.using(max_age_s=float("nan"))
+
+
 async def test_invalid_arguments_never_reach_the_log() -> None:
     wrong: Any = "text"
     async with started(*EVERYTHING) as (api, _):

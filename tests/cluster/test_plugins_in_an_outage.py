@@ -1,0 +1,141 @@
+"""While DNS answers without servers, so do the plugins that serve discovery."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import dns.asyncquery
+import dns.message
+import pytest
+
+from registry.errors import PermissionDenied, TokenNotFound, Unavailable
+from registry.plugin_api import Api, Rule
+from support.acting_plugin import ActingPlugin
+from support.guarded import ACL, ROOT, Guarded, guarded_agent
+from support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+DECLARED = (Rule("service", "read", name="web"), Rule("node", "read"), Rule("key", "read", "a"))
+
+
+class Pair(NamedTuple):
+    server: Guarded
+    client: Guarded
+    api: Api  # of a plugin on the client agent, with the permissions `DECLARED`
+    stop_server: Callable[[], Awaitable[None]]
+
+
+@asynccontextmanager
+async def pair(root: Path, hold: str) -> AsyncIterator[Pair]:
+    """A server with the services "web" and "payroll", and a client agent that caches no token for
+    long. A request waits `hold` for a server."""
+    plugin = ActingPlugin(*DECLARED)
+    async with AsyncExitStack() as servers:
+        server = await servers.enter_async_context(
+            guarded_agent(arguments=("-server", "-bootstrap"), data_dir=root / "server")
+        )
+        await until(server.is_ready)
+        for name in ("web", "payroll"):
+            await server.register("host", name)
+        async with guarded_agent(
+            {"mine": plugin},
+            arguments=(),
+            data_dir=root / "client",
+            selection={"settings": {"eureka": {"services": ["*"]}}},
+            node_name="client",
+            retry_join=[f"127.0.0.1:{server.ports.serf_lan}"],
+            leave_on_terminate=False,
+            acl=ACL | {"token_ttl": "1ms", "tokens": {"agent": ROOT, "dns": ROOT}},
+            performance={"rpc_hold_timeout": hold},
+        ) as client:
+            await until(client.is_ready)
+            yield Pair(server, client, await plugin.api(), servers.aclose)
+
+
+async def addresses_in_dns(agent: Guarded) -> list[str]:
+    question = dns.message.make_query("web.service.consul", "A")
+    answer = await dns.asyncquery.udp(question, "127.0.0.1", timeout=10, port=agent.ports.dns)
+    return [str(record) for records in answer.answer for record in records]
+
+
+async def test_routes_of_discovery_answer_with_the_permissions_of_the_caller(
+    tmp_path: Path,
+) -> None:
+    """The hold time is longer than the client's patience, so no step may wait for a server."""
+
+    async def names(token: str) -> tuple[list[str], list[str]]:
+        groups = await client.ok("GET prometheus/sd", token)
+        headers = {"X-Consul-Token": token, "Accept": "application/json"}
+        listed = (await client.http.get("/eureka/apps", headers=headers)).raise_for_status().json()
+        targets = [each["labels"]["__meta_consul_service"] for each in groups]
+        return targets, sorted(each["name"] for each in listed["applications"]["application"])
+
+    async with pair(tmp_path, hold="10m") as (server, client, _, stop_server):
+        weak = await server.token(service="=web:read", node=":read")
+        expected = {
+            weak: (["web"], ["WEB"]),
+            ROOT: (["consul", "payroll", "web"], ["PAYROLL", "WEB"]),
+        }
+        assert await addresses_in_dns(client) == ["10.0.0.1"]
+        assert {token: await names(token) for token in expected} == expected
+        await stop_server()
+        assert await addresses_in_dns(client) == ["10.0.0.1"]
+        assert {token: await names(token) for token in expected} == expected
+
+
+async def test_cached_reads_outlast_the_servers_and_tell_their_age(tmp_path: Path) -> None:
+    async def read() -> tuple[Any, ...]:
+        entry = await api.kv.get("a")
+        (instance,) = await api.health.service("web")
+        return dict(await api.catalog.services()), instance.node.node, entry and entry.value
+
+    async def has_aged() -> bool:
+        result = await api.health.service("web").fetch()
+        return result.last_contact_ms >= 1000 and not result.known_leader
+
+    async with pair(tmp_path, hold="200ms") as (server, client, plain, stop_server):
+        api = plain.using(consistency="cached")
+        await server.ok("PUT kv/a", body=1)
+        assert await read() == ({"web": []}, "host", b"1")
+        assert (await api.health.service("web").fetch()).last_contact_ms == 0
+        everything = await client.ok("GET health/service/payroll?cached")
+        await stop_server()
+        await until(has_aged)
+        assert await read() == ({"web": []}, "host", b"1")
+        # The plugin's token has this view, but the plugin has not declared the service.
+        assert await client.ok("GET health/service/payroll?cached") == everything
+        with pytest.raises(PermissionDenied):
+            await api.health.service("payroll")
+        for needs_a_server in (
+            plain.health.service("web"),
+            api.using(consistency="consistent").health.service("web"),
+            api.using(max_age_s=0.5).health.service("web"),
+            api.using(token="another").health.service("web"),
+            api.health.service("web", tags=["never asked for"]),
+        ):
+            with pytest.raises(Unavailable):
+                await needs_a_server
+        assert await client.status("GET prometheus/sd?consistent") >= 500
+
+
+async def test_cached_reads_follow_changes_and_revocations(tmp_path: Path) -> None:
+    async with pair(tmp_path, hold="7s") as (server, _, plain, _):
+        token = await server.issue(
+            'service "web" { policy = "read" }\nnode_prefix "" { policy = "read" }'
+        )
+        api = plain.using(consistency="cached", token=token.secret)
+        (await api.health.service("web"))[0].checks.clear()  # must not change the view
+        async with asyncio.timeout(30), aclosing(api.health.service("web").watch()) as changes:
+            assert [len(each.checks) for each in await anext(changes)] == [1]
+            await server.register("second", "web")
+            assert [each.node.node for each in await anext(changes)] == ["host", "second"]
+            await server.ok(f"DELETE acl/token/{token.accessor}")
+            with pytest.raises(TokenNotFound):
+                await anext(changes)
+        with pytest.raises(TokenNotFound):
+            await api.health.service("web")
