@@ -148,7 +148,9 @@ class Dialect:
         if isinstance(kind, ObjectKind):
             members = (each for each in kind.members.values() if each.target)
             properties = {each.name: self.schema(each.kind) for each in members}
-            return {"type": "object", "properties": properties, "additionalProperties": False}
+            is_open = kind.ignores("AnyOtherName", "any value")
+            closed = {} if is_open else {"additionalProperties": False}
+            return {"type": "object", "properties": properties, **closed}
         if isinstance(kind, ListKind):
             return {"type": "array", "items": self.schema(kind.item)}
         if isinstance(kind, MapKind):

@@ -15,13 +15,7 @@ from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import ErrorResponse, argument, rejections
 from registry.http.params import DATACENTER, READ, REASON
 from registry.http.reads import JsonList, respond
-from registry.http.schemas.body_readers import (
-    STRICT_BODY,
-    anything,
-    fields_of,
-    ignore_unknown,
-    object_schema,
-)
+from registry.http.schemas.body_readers import STRICT_BODY, anything, fields_of, ignore_unknown
 from registry.http.schemas.views import View, derived_from
 from registry.http.targets import denial_first, validate_datacenter, with_origin, write
 from registry.state.sessions import (
@@ -79,8 +73,9 @@ _CHECK_KIND = ObjectKind(
     fields_of(ServiceCheck), partial(ServiceCheck, id=""), ignores=ignore_unknown
 )
 #: The id and the indexes are ignored: the server chooses them.
-_CREATE_FIELDS: Final = fields_of(
-    Session, "ttl_ns", lock_delay_ns=anything, service_checks=ListKind(_CHECK_KIND)
+_CREATE_KIND: Final = ObjectKind(
+    fields_of(Session, "ttl_ns", lock_delay_ns=anything, service_checks=ListKind(_CHECK_KIND)),
+    ignores=ignore_unknown,
 )
 
 
@@ -93,7 +88,7 @@ def session_view(session: Session) -> SessionObject:
 @routes.put(
     "/v1/session/create",
     DATACENTER,
-    json_body(object_schema(_CREATE_FIELDS), required=False),
+    json_body(STRICT_BODY.schema(_CREATE_KIND), required=False),
     *_INVALID_SESSION,
 )
 async def create(request: ApiRequest) -> CreatedObject:
@@ -109,9 +104,7 @@ async def create(request: ApiRequest) -> CreatedObject:
     value = decode_json(body) if body else None  # without a body, all values are defaults
     given = {} if value is None else value
     try:
-        found = STRICT_BODY.read(
-            ObjectKind(_CREATE_FIELDS, ignores=ignore_unknown), given, "Session"
-        )
+        found = STRICT_BODY.read(_CREATE_KIND, given, "Session")
         command = _create_command(request, {**_null_lists(given), **found})
     except ValueError as error:
         raise UNDECODABLE.error(error) from None

@@ -138,6 +138,26 @@ def test_body_schemas_match_the_readers() -> None:
     assert "IgnoreCheckIDs" in members("/v1/query/{id}", "Service")
 
 
+@pytest.mark.parametrize(
+    ("path", "members", "is_open"),
+    [
+        ("/v1/catalog/register", "Service Proxy", False),
+        ("/v1/catalog/register", "Service Connect", True),
+        ("/v1/catalog/register", "Check Definition", True),
+        ("/v1/agent/service/register", "Proxy", False),
+        ("/v1/agent/service/register", "Connect", True),
+        ("/v1/session/create", "", True),
+    ],
+)
+def test_a_schema_allows_the_unknown_fields_that_its_reader_ignores(
+    path: str, members: str, is_open: bool
+) -> None:
+    schema = DOCUMENT["paths"][path]["put"]["requestBody"]["content"]["application/json"]["schema"]
+    for name in members.split():
+        schema = schema["properties"][name]
+    assert schema.get("additionalProperties", True) is is_open
+
+
 def test_errors_from_500_up_have_a_pattern() -> None:
     errors = [ErrorResponse(500, "Bad limit: …"), ErrorResponse(404)]
     assert matches(errors, 500, "Bad limit: x\ny")
