@@ -68,8 +68,10 @@ def _as_map(value: Any, path: str) -> dict[str, Any]:
     return value
 
 
-def _as_object(value: Any, path: str, _kind: ObjectKind) -> dict[str, Any]:
+def _as_object(value: Any, path: str, kind: ObjectKind) -> dict[str, Any]:
     if not isinstance(value, dict):
+        if kind.type_name:
+            raise _mismatch(value, path, kind.type_name)
         raise BodyError(f"json: cannot unmarshal {json_kind(value)} into Go value of type {path}")
     return value
 

@@ -82,7 +82,9 @@ def _kind_of(name: str) -> Kind:
         folded(each.name): Member(each.name, each.as_type(_kind_of, ListKind, MapKind), each.name)
         for each in PROXY_SETTINGS[name]
     }
-    return ObjectKind(members, fold=folded, ignores=lambda *_: name == "Connect")
+    return ObjectKind(
+        members, fold=folded, ignores=lambda *_: name == "Connect", type_name="object"
+    )
 
 
 PROXY_KIND: Final = _kind_of("Proxy")

@@ -9,7 +9,7 @@ from registry.errors import ConfigError
 from registry.features.mesh.bodies import LENIENT_BODY
 from registry.http.schemas.body_readers import STRICT_BODY, integer
 from registry.http.schemas.mesh_settings import CONNECT_KIND, PROXY_KIND
-from registry.values.decoding import Converted, Dialect, ListKind, Member, ObjectKind
+from registry.values.decoding import Converted, Dialect, Kind, ListKind, Member, ObjectKind
 
 DIALECTS = {
     "file": FILE,
@@ -64,3 +64,9 @@ def test_of_the_mesh_settings_only_connect_ignores_unknown_fields() -> None:
     assert STRICT_BODY.read(CONNECT_KIND, {"native": True, "Odd": 1}, "top") == {"Native": True}
     with pytest.raises(ValueError, match='unknown field "Namespace" - Namespaces are'):
         STRICT_BODY.read(PROXY_KIND, {"Namespace": "a"}, "top")
+
+
+@pytest.mark.parametrize("kind", [PROXY_KIND, CONNECT_KIND], ids=["proxy", "connect"])
+def test_mesh_settings_of_the_wrong_type_are_named_as_a_field(kind: Kind) -> None:
+    with pytest.raises(ValueError, match="number into Go struct field top of type object"):
+        STRICT_BODY.read(kind, 1, "top")
