@@ -671,6 +671,30 @@ async def test_a_revived_peer_can_be_dialled_at_once(address: str) -> None:
         assert await pool.call("peer", "echo", b"") == b"client:"
 
 
+@pytest.mark.parametrize("sign_of_life", ["revived", "connected"])
+async def test_the_pause_is_short_again_after_a_peer_was_up(
+    address: str, sign_of_life: str
+) -> None:
+    dialler, clock = Dialler(address), Clock()
+    pool = Pool(CLIENT, dial_peer=dialler, clock=clock)
+    async with running(pool):
+        for _ in range(10):
+            with pytest.raises(Unreachable, match="refused"):
+                await pool.connect("peer")
+            clock.now += pool.retry_in("peer")
+        if sign_of_life == "revived":
+            pool.revive("peer")
+        else:
+            dialler.down = False
+            connection = await pool.connect("peer")
+            connection.opened_at -= 60
+            connection.close()
+            dialler.down = True
+        with pytest.raises(Unreachable, match="refused"):
+            await pool.connect("peer")
+        assert 0 < pool.retry_in("peer") <= 0.010
+
+
 async def test_a_peer_that_closes_at_once_gets_a_pause_too() -> None:
     async def drop(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         accepted.append(1)
