@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from registry.testing.process import AgentProcess, wait_until
+from support.commands import command
 
 pytestmark = pytest.mark.slow
 
@@ -19,7 +22,7 @@ SERVICE = {"service": {"name": "web", "tags": ["blue"]}}
 def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[AgentProcess, AgentProcess]]:
     """A server "one", and a client agent "two" with a service. Both accept `exec`."""
     root = tmp_path_factory.mktemp("agents")
-    on: dict[str, object] = {"disable_remote_exec": False}
+    on: dict[str, object] = {"disable_remote_exec": False, "sync_coordinate_interval_min": "1s"}
     # With the gossip of -dev, a client that stalls for half a second fails and loses its sessions.
     patient = {**on, "data_dir": "", "gossip_lan": {"suspicion_mult": 100}}
     with AgentProcess(root / "one", arguments=("-dev",), config=patient, name="one") as server:
@@ -33,21 +36,34 @@ def finished(output: str) -> set[str]:
     return set(re.findall(r"==> (\w+): finished with exit code 0", output))
 
 
+#: The filters of `exec`, and the nodes that they choose.
+FILTERS: dict[str, set[str]] = {
+    "": {"one", "two"},
+    "-node=^one$": {"one"},
+    "-service=web -tag=blue": {"two"},
+    "-service=web -tag=red": set(),
+}
+Outputs = dict[tuple[int, str], Future[str]]
+
+
+@pytest.fixture(scope="module")
+def executed(agents: tuple[AgentProcess, AgentProcess]) -> Outputs:
+    """Runs all cases at once, since each command waits for more nodes until its `-wait` ends."""
+
+    def run(asked: int, filters: str) -> str:
+        # The command gives up on nodes that answer later.
+        wait, status = ("-wait=5s", 0) if FILTERS[filters] else ("-wait=2s", 2)
+        return agents[asked].run("exec", wait, *filters.split(), "echo hello", status=status)
+
+    cases = list(product((0, 1), FILTERS))
+    with ThreadPoolExecutor(len(cases)) as threads:
+        return {case: threads.submit(run, *case) for case in cases}
+
+
 @pytest.mark.parametrize("asked", [0, 1], ids=["server", "client"])
-@pytest.mark.parametrize(
-    ("filters", "nodes"),
-    [
-        pytest.param([], {"one", "two"}, id="all"),
-        pytest.param(["-node=^one$"], {"one"}, id="by-node"),
-        pytest.param(["-service=web", "-tag=blue"], {"two"}, id="by-service-and-tag"),
-        pytest.param(["-service=web", "-tag=red"], set(), id="no-such-tag"),
-    ],
-)
-def test_exec_on_many_nodes(
-    agents: tuple[AgentProcess, AgentProcess], asked: int, filters: list[str], nodes: set[str]
-) -> None:
-    wait = "-wait=5s" if nodes else "-wait=2s"  # the command gives up on nodes that answer later
-    output = agents[asked].run("exec", wait, *filters, "echo hello", status=0 if nodes else 2)
+@pytest.mark.parametrize("filters", FILTERS)
+def test_exec_on_many_nodes(executed: Outputs, asked: int, filters: str) -> None:
+    output, nodes = executed[asked, filters].result(), FILTERS[filters]
     assert finished(output) == nodes
     assert set(re.findall(r"    (\w+): hello", output)) == nodes
     assert f"{len(nodes)} / {len(nodes)} node(s) completed" in output
@@ -58,8 +74,8 @@ def test_an_event_reaches_only_matching_agents(agents: tuple[AgentProcess, Agent
         return bool(agent.client.get("/v1/event/list", {"name": name}).json())
 
     one, two = agents
-    one.run("event", "-name=filtered", "-service=web")
-    one.run("event", "-name=everybody")
+    command(one, "event", "-name=filtered", "-service=web")
+    command(one, "event", "-name=everybody")
     wait_until(lambda: all(seen(agent, "everybody") for agent in agents), "the event everywhere")
     wait_until(lambda: seen(two, "filtered"), "the event at the node with the service")
     assert not seen(one, "filtered")
@@ -75,7 +91,7 @@ def test_rtt_estimates_the_time_between_two_nodes(
     wait_until(lambda: known() == {"one", "two"}, "coordinates of both", seconds=60)
     shape = r"Estimated one <-> two rtt: \d+\.\d{3} ms \(using LAN coordinates\)\n"
     for agent in agents:
-        assert re.fullmatch(shape, agent.run("rtt", "one", "two"))
+        assert re.fullmatch(shape, command(agent, "rtt", "one", "two"))
 
 
 def test_a_client_agent_forwards_server_commands(
@@ -83,12 +99,12 @@ def test_a_client_agent_forwards_server_commands(
 ) -> None:
     server, client = agents
     assert client.run("lock", "-n=2", "places", "echo held") == "held\n"
-    assert client.run("operator", "raft", "list-peers") == server.run(
-        "operator", "raft", "list-peers"
+    assert command(client, "operator", "raft", "list-peers") == command(
+        server, "operator", "raft", "list-peers"
     )
     file = str(tmp_path / "back.snap")
-    client.run("kv", "put", "before", "1")
-    assert client.run("snapshot", "save", file).startswith("Saved and verified snapshot")
-    client.run("kv", "put", "before", "2")
-    assert client.run("snapshot", "restore", file) == "Restored snapshot\n"
-    assert client.run("kv", "get", "before") == "1\n"
+    command(client, "kv", "put", "before", "1")
+    assert command(client, "snapshot", "save", file).startswith("Saved and verified snapshot")
+    command(client, "kv", "put", "before", "2")
+    assert command(client, "snapshot", "restore", file) == "Restored snapshot\n"
+    assert command(client, "kv", "get", "before") == "1\n"

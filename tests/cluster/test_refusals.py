@@ -1,7 +1,8 @@
 """Invalid input to a real agent: it exits with one clear line or returns an error, and harms
 nothing.
 
-Every test of a start runs a separate process, as a user would.
+Every test of a start runs a separate process, as a user would. The texts for invalid flags and
+files are in `unit/cli/test_agent_refusals.py`.
 """
 
 from __future__ import annotations
@@ -61,93 +62,12 @@ def dev(*arguments: str) -> list[str]:
             *arguments]  # fmt: skip
 
 
-@pytest.mark.parametrize(
-    ("arguments", "line"),
-    [
-        pytest.param(
-            ["-dev", "-bogus"],
-            "flag provided but not defined: -bogus; see registry agent -h",
-            id="unknown flag",
-        ),
-        pytest.param(
-            ["-dev", "-http-port=x"],
-            'invalid value "x" for flag -http-port: parse error; see registry agent -h',
-            id="type of a flag",
-        ),
-        pytest.param(
-            ["-dev", "-http-port=70000"],
-            "command line: ports.http: invalid port 70000",
-            id="port out of range",
-        ),
-        pytest.param(
-            ["-dev", "extra"], "unexpected arguments: extra; see registry agent -h", id="argument"
-        ),
-        pytest.param(
-            ["-dev", "-retry-interval=5"],
-            'invalid value "5" for flag -retry-interval: time: missing unit in duration "5"; '
-            "see registry agent -h",
-            id="duration of a flag",
-        ),
-        pytest.param(
-            ["-server"],
-            "data_dir cannot be empty; set it, or give the agent -data-dir",
-            id="no data directory",
-        ),
-        pytest.param(
-            ["-bootstrap", "-bootstrap-expect=3", "-server", "-data-dir=d", "-bind=127.0.0.1"],
-            "command line: 'bootstrap_expect > 0' and 'bootstrap = true' are mutually exclusive",
-            id="bootstrap and bootstrap-expect",
-        ),
-        pytest.param(
-            ["-dev", "-config-dir=/nonexistent"],
-            "/nonexistent: no such file or directory",
-            id="configuration directory",
-        ),
-    ],
-)
-def test_an_invalid_command_line_is_rejected(
-    arguments: list[str], line: str, tmp_path: Path
-) -> None:
-    assert refusal(*arguments, cwd=tmp_path) == line
-
-
-@pytest.mark.parametrize(
-    ("text", "line"),
-    [
-        pytest.param(
-            '{\n "ports": {"http": 1},\n}',
-            "a.json:3:1: invalid JSON: expecting property name enclosed in double quotes",
-            id="JSON",
-        ),
-        pytest.param(
-            '{\n "ports": {"http": "x"}\n}',
-            "a.json:2: 'ports.http' expected type 'int', got unconvertible type 'string'",
-            id="type",
-        ),
-        pytest.param(
-            '{"node_nam": "x"}',
-            "a.json:1: invalid config key node_nam; did you mean node_name?",
-            id="key",
-        ),
-        pytest.param(
-            '{"check_update_interval": "5 minutes"}',
-            'a.json:1: check_update_interval: invalid duration: "5 minutes": '
-            'time: unknown unit " minutes" in duration "5 minutes"',
-            id="duration",
-        ),
-        pytest.param(
-            '{"service": {"name": "a",\n "check": {"tcp": "x"}}}',
-            "a.json:1: service: Invalid check: "
-            "Interval must be > 0 for Script, HTTP, or TCP checks",
-            id="check",
-        ),
-        pytest.param("\xff", "a.json:1: the file is not UTF-8 text", id="not text"),
-        pytest.param("[" * 100_000, "a.json: invalid JSON: nested too deeply", id="nesting"),
-    ],
-)
-def test_an_invalid_configuration_is_rejected(text: str, line: str, tmp_path: Path) -> None:
-    (tmp_path / "a.json").write_bytes(text.encode("latin-1"))
-    assert refusal("-dev", "-config-file=a.json", cwd=tmp_path) == line
+def test_an_invalid_flag_or_file_ends_the_process(tmp_path: Path) -> None:
+    line = refusal("-dev", "-bogus", cwd=tmp_path)
+    assert line == "flag provided but not defined: -bogus; see registry agent -h"
+    (tmp_path / "a.json").write_text("[" * 100_000)
+    line = refusal("-dev", "-config-file=a.json", cwd=tmp_path)
+    assert line == "a.json: invalid JSON: nested too deeply"
 
 
 def test_a_used_port_is_reported(tmp_path: Path) -> None:

@@ -21,6 +21,7 @@ from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
 from support.chosen_engine import SPARE_SERVERS, ClusterOnChosenEngine, chosen_arguments
+from support.commands import command
 
 KEY, OTHER_KEY, WRONG_KEY = (b64encode(bytes([byte]) * 32).decode() for byte in b"kow")
 
@@ -71,13 +72,13 @@ def is_settled(server: AgentProcess) -> bool:
 
 def statuses(agent: AgentProcess) -> dict[str, str]:
     """Return the status of each member, as `members` prints it."""
-    rows = (line.split() for line in agent.run("members").splitlines()[1:])
+    rows = (line.split() for line in command(agent, "members").splitlines()[1:])
     return {row[0]: row[2] for row in rows}
 
 
 def peers(agent: AgentProcess) -> dict[str, tuple[str, str]]:
     """Return state and vote of each server, as `operator raft list-peers` prints them."""
-    rows = agent.run("operator", "raft", "list-peers").splitlines()[1:]
+    rows = command(agent, "operator", "raft", "list-peers").splitlines()[1:]
     return {row[0]: (row[3], row[4]) for row in map(str.split, rows)}
 
 
@@ -130,22 +131,22 @@ def test_the_gossip_key_is_rotated_under_load(cluster: AgentCluster) -> None:
     thread = threading.Thread(target=traffic)
     thread.start()
     try:
-        assert "Installing new gossip" in server.run(
-            "keyring", f"-install={OTHER_KEY}", "-relay-factor=2"
+        assert "Installing new gossip" in command(
+            server, "keyring", f"-install={OTHER_KEY}", "-relay-factor=2"
         )
         assert keys(server) == {"WAN": {KEY: 3, OTHER_KEY: 3}, "LAN": {KEY: 5, OTHER_KEY: 5}}
-        server.run("keyring", f"-use={OTHER_KEY}")
-        refused = server.run("keyring", f"-remove={OTHER_KEY}", status=1)
+        command(server, "keyring", f"-use={OTHER_KEY}")
+        refused = command(server, "keyring", f"-remove={OTHER_KEY}", status=1)
         assert "5/5 nodes reported failure" in refused
         assert "Removing the primary key is not allowed" in refused
-        server.run("keyring", f"-remove={KEY}")
-        listed = client.run("keyring", "-list")
+        command(server, "keyring", f"-remove={KEY}")
+        listed = command(client, "keyring", "-list")
         pools = ["WAN:", f"  {OTHER_KEY} [3/3]", "", "dc1 (LAN):", f"  {OTHER_KEY} [5/5]"]
         assert listed.splitlines()[2:] == pools
     finally:
         # Restore the configured key for the other tests.
         for step in (f"-install={KEY}", f"-use={KEY}", f"-remove={OTHER_KEY}"):
-            server.run("keyring", step)
+            command(server, "keyring", step)
         done.set()
         thread.join()
     assert keys(server) == {"WAN": {KEY: 3}, "LAN": {KEY: 5}}
@@ -220,7 +221,7 @@ def test_statistics_show_the_role_of_the_agent(cluster: AgentCluster) -> None:
     stats = known[client.name]
     assert (stats["consul"]["known_servers"], stats["consul"]["server"]) == ("3", "false")
     assert not {"raft", "serf_wan"} & stats.keys()
-    assert "known_servers = 3\n" in client.run("info")
+    assert "known_servers = 3\n" in command(client, "info")
 
 
 def test_rpc_calls_are_counted(cluster: AgentCluster) -> None:
@@ -260,7 +261,7 @@ def test_coordinates_are_shared(cluster: AgentCluster) -> None:
     assert len(near) == 5
     shape = r"Estimated server1 <-> client1 rtt: \d+\.\d{3} ms \(using LAN coordinates\)\n"
     wait_until(lambda: len(client.client.get("/v1/coordinate/nodes").json()) == 5, "all are placed")
-    assert re.fullmatch(shape, client.run("rtt", "server1"))
+    assert re.fullmatch(shape, command(client, "rtt", "server1"))
 
 
 def test_events_reach_only_matching_agents(cluster: AgentCluster) -> None:
@@ -271,23 +272,23 @@ def test_events_reach_only_matching_agents(cluster: AgentCluster) -> None:
         return found
 
     before = other.client.get("/v1/event/list?name=local").index
-    server.run("event", "-name=deploy", "-service=^web$", "-tag=blue", "payload")
+    command(server, "event", "-name=deploy", "-service=^web$", "-tag=blue", "payload")
     wait_until(lambda: bool(listed(client, "deploy")), "the event where the service is")
     heard = client.root.parent / "heard"
     wait_until(lambda: heard.exists() and "deploy" in heard.read_text(), "its watch has run")
-    client.run("event", "-name=local", "-node=^client2$")
+    command(client, "event", "-name=local", "-node=^client2$")
     changed = other.client.get(f"/v1/event/list?name=local&index={before}&wait=30s")
     assert changed.json()[-1]["Name"] == "local"
     assert changed.index != before
-    client.run("event", "-name=last")
+    command(client, "event", "-name=last")
     wait_until(lambda: bool(listed(server, "last")), "an event for all")
     assert listed(other, "deploy") == listed(server, "local") == []
 
 
 def test_autopilot_settings_apply_to_the_whole_cluster(cluster: AgentCluster) -> None:
     client, follower = cluster.clients[0], cluster.followers()[0]
-    client.run("operator", "autopilot", "set-config", "-max-trailing-logs=500")
-    assert "MaxTrailingLogs = 500\n" in follower.run("operator", "autopilot", "get-config")
+    command(client, "operator", "autopilot", "set-config", "-max-trailing-logs=500")
+    assert "MaxTrailingLogs = 500\n" in command(follower, "operator", "autopilot", "get-config")
     for agent in (client, follower):
         found = agent.client.request("GET", "/v1/operator/autopilot/health", accept=(200, 429))
         health = found.json()
@@ -314,12 +315,12 @@ def test_agents_and_servers_are_lost_and_replaced(cluster: AgentCluster, tmp_pat
     lost.kill()
     wait_until(lambda: statuses(client)["client2"] == "failed", "its death is noticed")
     wait_until(lambda: serf_health(client, "client2") == "critical", "so the catalog says")
-    client.run("force-leave", "client2")
+    command(client, "force-leave", "client2")
     wait_until(lambda: statuses(client)["client2"] == "left", "it is said to have left")
     wait_until(lambda: serf_health(client, "client2") == "", "it is out of the catalog")
-    client.run("force-leave", "-prune", "client2")
+    command(client, "force-leave", "-prune", "client2")
     wait_until(lambda: "client2" not in statuses(client), "it is forgotten")
-    gone = client.run("force-leave", "client2", status=1)
+    gone = command(client, "force-leave", "client2", status=1)
     assert "No node found with name 'client2'" in gone
 
     # A dead server is removed after another one has taken its place.

@@ -18,6 +18,7 @@ import pytest
 from registry.client import ApiError, Client, Settings
 from registry.testing.agent_cluster import loopback_address
 from registry.testing.process import AgentProcess, wait_until
+from support.commands import command
 
 pytestmark = pytest.mark.slow
 
@@ -83,7 +84,7 @@ def datacenters(client: Client) -> list[str]:
 
 
 def test_servers_join_the_wan_pool(world: World) -> None:
-    rows = [line.split() for line in world.two.run("members", "-wan").splitlines()]
+    rows = [line.split() for line in command(world.two, "members", "-wan").splitlines()]
     assert [(row[0], row[2], row[3], row[6]) for row in rows[1:]] == [
         ("one.dc1", "alive", "server", "dc1"),
         ("two.dc2", "alive", "server", "dc2"),
@@ -91,9 +92,9 @@ def test_servers_join_the_wan_pool(world: World) -> None:
     names = {row["Name"] for row in world.one.client.get("/v1/agent/members?wan=1").json()}
     assert names == {"one.dc1", "two.dc2"}
     assert world.client.client.get("/v1/agent/members?wan=1").json() is None
-    assert world.one.run("catalog", "datacenters").split() == ["dc1", "dc2"]
-    assert "known_datacenters = 2\n" in world.one.run("info")
-    joined = world.one.run("join", "-wan", wan_of(world.two))
+    assert command(world.one, "catalog", "datacenters").split() == ["dc1", "dc2"]
+    assert "known_datacenters = 2\n" in command(world.one, "info")
+    joined = command(world.one, "join", "-wan", wan_of(world.two))
     assert joined == "Successfully joined cluster by contacting 1 nodes.\n"
 
 
@@ -114,7 +115,7 @@ def test_wan_coordinates_give_the_time_between_datacenters(world: World) -> None
     nodes = [(area["Datacenter"], [each["Node"] for each in area["Coordinates"]]) for area in areas]
     assert nodes == [("dc1", ["one"]), ("dc2", ["two"])]
     shape = r"Estimated one\.dc1 <-> two\.dc2 rtt: \d+\.\d{3} ms \(using WAN coordinates\)\n"
-    assert re.fullmatch(shape, world.one.run("rtt", "-wan", "one.dc1", "two.dc2"))
+    assert re.fullmatch(shape, command(world.one, "rtt", "-wan", "one.dc1", "two.dc2"))
 
 
 @pytest.mark.parametrize("asked", ["server", "client"])
@@ -156,15 +157,15 @@ def test_requests_are_forwarded_to_the_other_datacenter(world: World, asked: str
 @pytest.mark.parametrize("asked", ["server", "client"])
 def test_commands_accept_another_datacenter(world: World, asked: str, tmp_path: Path) -> None:
     agent = world.asked[asked]
-    put = agent.run("kv", "put", "-datacenter=dc2", f"command-{asked}", "x")
+    put = command(agent, "kv", "put", "-datacenter=dc2", f"command-{asked}", "x")
     assert put == f"Success! Data written to: command-{asked}\n"
-    assert world.two.run("kv", "get", f"command-{asked}") == "x\n"
-    assert agent.run("operator", "raft", "list-peers", "-datacenter=dc2") == world.two.run(
-        "operator", "raft", "list-peers"
+    assert command(world.two, "kv", "get", f"command-{asked}") == "x\n"
+    assert command(agent, "operator", "raft", "list-peers", "-datacenter=dc2") == command(
+        world.two, "operator", "raft", "list-peers"
     )
     file = str(tmp_path / "dc2.snap")
-    agent.run("snapshot", "save", "-datacenter=dc2", file)
-    assert "ID" in agent.run("snapshot", "inspect", file)
+    command(agent, "snapshot", "save", "-datacenter=dc2", file)
+    assert "ID" in command(agent, "snapshot", "inspect", file)
 
 
 @pytest.mark.parametrize("asked", ["server", "client"])

@@ -10,6 +10,7 @@ import ipaddress
 import shlex
 import socket
 import ssl
+from contextlib import AbstractContextManager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -18,15 +19,15 @@ import psutil
 import pytest
 
 from registry.config.loading import load_config
+from registry.testing.agent_thread import AgentThread, agent_thread
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
 from support.authorities import FileAuthority
+from support.commands import command
 
 INPUTS = Path(__file__).with_name("inputs")
 TOKEN = "11111111-1111-4111-8111-111111111111"
 RECOVERY_TOKEN = "22222222-2222-4222-8222-222222222222"
-
-pytestmark = pytest.mark.slow
 
 
 def filled(name: str, **values: object) -> str:
@@ -43,17 +44,24 @@ def agent_with(root: Path, name: str, **values: object) -> AgentProcess:
     return agent
 
 
-def status(agent: AgentProcess, method: str, path: str, token: str = "") -> int:
+def thread_with(root: Path, name: str) -> AbstractContextManager[AgentThread]:
+    """The same in this process, for a file that only sets rules."""
+    (root / name).write_text(filled(name))
+    return agent_thread(arguments=[f"-config-file={root / name}"], data_dir=root / "data")
+
+
+def status(agent: AgentThread, method: str, path: str, token: str = "") -> int:
     url = f"http://{agent.http_address}{path}"
     return httpx.request(method, url, headers={"X-Consul-Token": token}, timeout=30).status_code
 
 
 @pytest.mark.parametrize(("name", "served"), [("ui-config.hcl", 200), ("ui-config-off.json", 404)])
 def test_ui_config_switches_the_ui(tmp_path: Path, name: str, served: int) -> None:
-    with agent_with(tmp_path, name) as agent:
+    with thread_with(tmp_path, name) as agent:
         assert status(agent, "GET", "/ui/") == served
 
 
+@pytest.mark.slow
 def test_only_the_port_between_agents_asks_for_a_certificate(tmp_path: Path) -> None:
     files = FileAuthority(tmp_path / "ca").issue()
     ca, certificate, key = files["ca_file"], files["cert_file"], files["key_file"]
@@ -73,7 +81,7 @@ def test_only_the_port_between_agents_asks_for_a_certificate(tmp_path: Path) -> 
 
 
 def test_the_new_token_names_have_their_permissions(tmp_path: Path) -> None:
-    with agent_with(tmp_path, "token-names.hcl") as agent:
+    with thread_with(tmp_path, "token-names.hcl") as agent:
         wait_until(lambda: status(agent, "PUT", "/v1/kv/a", TOKEN) == 200, "the management token")
         assert status(agent, "PUT", "/v1/kv/a") == 403
         assert status(agent, "PUT", "/v1/kv/a", RECOVERY_TOKEN) == 403
@@ -82,10 +90,10 @@ def test_the_new_token_names_have_their_permissions(tmp_path: Path) -> None:
 
 
 def test_the_later_flags_of_tokens(tmp_path: Path) -> None:
-    with agent_with(tmp_path, "token-names.hcl") as agent:
+    with thread_with(tmp_path, "token-names.hcl") as agent:
         wait_until(lambda: status(agent, "PUT", "/v1/kv/a", TOKEN) == 200, "the management token")
         commands = filled("token-flags.cli").splitlines()
-        printed = [agent.run(*shlex.split(line), f"-token={TOKEN}") for line in commands]
+        printed = [command(agent, *shlex.split(line), f"-token={TOKEN}") for line in commands]
         assert 'node_prefix "" { policy = "read" }' in printed[-1]
 
 
@@ -94,15 +102,16 @@ def test_the_later_flags_of_tokens(tmp_path: Path) -> None:
 )
 def test_later_keys_are_valid(tmp_path: Path, name: str) -> None:
     agent = agent_with(tmp_path, name)
-    assert "Configuration is valid!" in agent.run("validate", str(agent.config_dir))
+    assert "Configuration is valid!" in command(agent, "validate", str(agent.config_dir))
 
 
 def test_validate_names_a_key_without_effect_and_its_line(tmp_path: Path) -> None:
     agent = agent_with(tmp_path, "validate-names-ignored-keys.hcl")
-    lines = agent.run("validate", str(agent.config_dir)).splitlines()
+    lines = command(agent, "validate", str(agent.config_dir)).splitlines()
     assert any("ignored-keys.hcl:2" in line and "redundancy_zone_tag" in line for line in lines)
 
 
+@pytest.mark.slow  # needs a network interface
 @pytest.mark.parametrize("name", ["template-backquotes.hcl", "template-name-pattern.hcl"])
 def test_a_template_gives_the_address_of_the_interface(tmp_path: Path, name: str) -> None:
     addresses = {
@@ -118,6 +127,7 @@ def test_a_template_gives_the_address_of_the_interface(tmp_path: Path, name: str
     assert load_config([f"-config-dir={agent.config_dir}"]).config.advertise_addr == address
 
 
+@pytest.mark.slow
 def test_systemd_learns_that_the_agent_is_ready(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -130,6 +140,7 @@ def test_systemd_learns_that_the_agent_is_ready(
                 pass
 
 
+@pytest.mark.slow
 def test_metrics_arrive_over_udp(tmp_path: Path) -> None:
     with socket.socket(type=socket.SOCK_DGRAM) as receiver:
         receiver.bind(("127.0.0.1", 0))
@@ -138,6 +149,7 @@ def test_metrics_arrive_over_udp(tmp_path: Path) -> None:
             assert receiver.recv(65536).startswith(b"consul.")
 
 
+@pytest.mark.slow
 def test_a_sidecar_that_is_not_registered_is_named(tmp_path: Path) -> None:
     with agent_with(tmp_path, "sidecar-dropped.hcl") as agent:
         assert list(agent.client.get("/v1/agent/services").json()) == ["orders"]
@@ -146,7 +158,9 @@ def test_a_sidecar_that_is_not_registered_is_named(tmp_path: Path) -> None:
 
 
 def test_datacenter_is_another_name_of_dc(tmp_path: Path) -> None:
-    with AgentProcess(tmp_path, arguments=filled("datacenter-parameter.args").split()) as agent:
+    arguments = filled("datacenter-parameter.args").split()
+    with agent_thread(arguments=arguments, data_dir=tmp_path) as agent:
+        wait_until(lambda: bool(agent.client.get("/v1/status/leader").json()), "a leader")
         assert status(agent, "PUT", "/v1/kv/far?dc=elsewhere") == 500
         assert status(agent, "PUT", "/v1/kv/far?datacenter=elsewhere") == 500
         assert status(agent, "GET", "/v1/kv/far") == 404
