@@ -70,7 +70,7 @@ class Renderings(Generic[K, V]):
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
-        self.size_bytes = 0
+        self.size_bytes = self.hits = 0
         self.by_key: OrderedDict[K, Entry[K, V]] = OrderedDict()
         #: For the topics of a server's own state. The owner of the store connects it.
         self.by_topic = TopicIndex[Entry[K, V]](self.drop, self.clear)
@@ -79,8 +79,11 @@ class Renderings(Generic[K, V]):
     def find(self, key: K) -> V | None:
         """Return the rendering if its result may answer now. This counts as a use."""
         entry = self.by_key.get(key)
-        if entry is None or not (entry.source is None or entry.source.use()):
+        if entry is None or entry.value is None:
             return None
+        if not (entry.source is None or entry.source.use()):
+            return None
+        self.hits += 1
         self.by_key.move_to_end(key)
         return entry.value
 

@@ -58,7 +58,9 @@ class ResponseCache:
         self._shared = SingleFlight()
         #: Cache key and index of each blocking read that runs by itself.
         self._first_watchers: set[tuple[CacheKey, int]] = set()
-        self._hits = self._misses = 0
+        self._misses = 0
+        #: Returns the response of a key if it may be sent now. That counts as a use.
+        self.find = self._table.find
         if self._validator is not None:
             self._validator.machine.topics.indexes.append(self._table.by_topic)
 
@@ -72,15 +74,9 @@ class ResponseCache:
     def set_gauges(self, metrics: Metrics) -> None:
         metrics.gauge("http.cache.responses", len(self._table.by_key))
         metrics.gauge("http.cache.bytes", self._table.size_bytes)
-        metrics.gauge("http.cache.hits", self._hits)
+        metrics.gauge("http.cache.hits", hits := self._table.hits)
         metrics.gauge("http.cache.misses", self._misses)
-        metrics.gauge("http.cache.hit_rate", self._hits / (self._hits + self._misses or 1))
-
-    def find(self, key: CacheKey) -> CachedResponse | None:
-        """Return the response of a key if it may be sent now. That counts as a use."""
-        if (cached := self._table.find(key)) is not None:
-            self._hits += 1
-        return cached
+        metrics.gauge("http.cache.hit_rate", hits / (hits + self._misses or 1))
 
     def respond(
         self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
@@ -146,7 +142,7 @@ class ResponseCache:
             return self.find(read.key) or await self._read_and_store(read, options)
         entry = self._table.by_key.get(read.key)
         if entry and entry.value and isinstance(entry.source, FromState) and entry.source.use(True):
-            self._hits += 1
+            self._table.hits += 1
             return entry.value
         return await self._read_and_store(read, options)
 

@@ -111,7 +111,7 @@ async def test_cached_responses_equal_plain_ones_while_data_changes(
                 found, expected = await cached.request(packet), await plain.request(packet)
                 if single.machine.index == index:  # the leader has tasks of its own
                     assert undated(found) == undated(expected), (f"{SEED=}", target, command)
-        assert api.request_pipeline._response_cache._hits > 100
+        assert table_of(api).hits > 100
 
 
 @pytest.mark.parametrize(("cache_mb", "reads"), [(0, 4), (1, 2)])
@@ -186,7 +186,7 @@ async def test_a_cached_response_waits_for_room_in_the_send_buffer(single: Serve
             connection.data_received(get("kv/a?raw"))
         connection.resume_writing()
         assert ((await wire.response()).body, write.call_count) == (b"1", 0)
-        assert api.request_pipeline._response_cache._hits == 1
+        assert table_of(api).hits == 1
 
 
 async def test_the_short_path_finds_the_token_wherever_it_is_sent() -> None:
