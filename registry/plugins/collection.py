@@ -219,6 +219,7 @@ class Plugins:
         for name in given:
             if name not in self._records or (name in self._replaced and name not in types):
                 raise self._unknown(name, self._records.keys() - {BUILTIN}, SETTINGS_KEY)
+            _validate_no_removed_hook(self._records[name])
             if name not in types:
                 raise ConfigError("this plugin has no settings", field=f"{SETTINGS_KEY}.{name}")
         judged = {}
@@ -239,8 +240,11 @@ class Plugins:
         now have their settings are added. This calls plugins, so it may take a while. Until it
         returns, other threads see the old contributions.
 
-        Raises `ConfigError` if a required plugin has failed, but only at the first call.
+        Raises `ConfigError` if a plugin uses a removed hook, and at the first call if a required
+        plugin has failed.
         """
+        for record in self._records.values():
+            _validate_no_removed_hook(record)
         is_running = self._settings is not None
         self._replace_settings(settings, is_running=is_running)
         self._collect_permissions()
@@ -580,6 +584,7 @@ class Plugins:
                 importing.failed("load", str(error))
             record = self._record(found.name, found.source, found.version)
             record.errors, record.errors_total = importing.errors, importing.errors_total
+            record.removed_hook = import_error_text(error.__cause__)
             return
         finally:
             importing.threads.close()
@@ -593,10 +598,19 @@ class Plugins:
 def _imported(found: FoundPlugin) -> object:
     try:
         return found.load()
-    except ImportError as error:
+    except (ImportError, AttributeError) as error:
         if text := import_error_text(error):
             raise ConfigError(text) from error
         raise
+
+
+def _validate_no_removed_hook(record: PluginRecord) -> None:
+    """The plugin may have guarded requests or writes, so an agent must not serve without it."""
+    if record.removed_hook:
+        raise ConfigError(
+            f"the plugin {record.name!r} needs version 1: {record.removed_hook}. "
+            "Update the plugin, or add it to plugins.disable to start without it"
+        )
 
 
 def _wants_builtin(selection: PluginSelection, name: str) -> bool:
@@ -609,6 +623,7 @@ def _record_hook_errors(plugin: object, marked: list[str], record: PluginRecord)
         if name in HOOK_NAMES:
             continue
         if text := removal_text(name):
+            record.removed_hook = text
             record.failed(name, text)
         else:
             near = difflib.get_close_matches(name, HOOK_NAMES, 1)

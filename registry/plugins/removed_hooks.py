@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from registry import hooks
+
 #: By hook: the types of `registry.hooks` that went with it, and what to use instead.
 _REMOVED = {
     "registry_auth_methods": (
@@ -32,8 +34,11 @@ def removal_text(name: str) -> str | None:
     return None
 
 
-def import_error_text(error: ImportError) -> str | None:
-    """Return the advice if a plugin has failed to import the type of a removed hook."""
-    # Before Python 3.12, the name is only in the text: "cannot import name 'Metric' from …".
-    name = str(error).partition("'")[2].partition("'")[0]
-    return removal_text(name) if error.name == "registry.hooks" else None
+def import_error_text(error: BaseException | None) -> str | None:
+    """Return the advice if the import of a plugin has failed for the type of a removed hook."""
+    if isinstance(error, AttributeError) and error.obj is hooks:
+        return removal_text(error.name or "")
+    if isinstance(error, ImportError) and error.name == hooks.__name__:
+        # Before Python 3.12, the name is only in the text: "cannot import name 'Metric' from …".
+        return removal_text(str(error).partition("'")[2].partition("'")[0])
+    return None
