@@ -169,6 +169,7 @@ class Lifecycle:
                 group.create_task(each.start())
 
     async def _start(self, record: PluginRecord) -> None:
+        record.begin_start()
         context = _Context(record, self._plugins, self._facts)
         if await self._call(record, START, context, START_LIMIT_S):
             self._started[record] = context

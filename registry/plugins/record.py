@@ -138,7 +138,7 @@ class PluginRecord:
     #: None unless the plugin is started. Change it with `set_context`.
     context: PluginContext | None = field(default=None, init=False)
     _started: asyncio.Event = field(default_factory=asyncio.Event)
-    #: The context of the last successful start, and whether any start has ended.
+    #: The context of the last start if it has succeeded, and whether that start has ended.
     _last_context: PluginContext | None = None
     _start_ended: asyncio.Event = field(default_factory=asyncio.Event)
     _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(ISOLATED_CALLS_MAX))
@@ -147,6 +147,11 @@ class PluginRecord:
 
     def __post_init__(self) -> None:
         self.threads = PluginThreads(self.name)
+
+    def begin_start(self) -> None:
+        """Let requests wait for this start, and not use the context of an earlier one."""
+        self._last_context = None
+        self._start_ended.clear()
 
     def set_context(self, context: PluginContext | None) -> None:
         """Note that the plugin has started, or with None that it is stopping or has failed to."""

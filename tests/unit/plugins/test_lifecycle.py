@@ -15,6 +15,7 @@ import pytest
 from registry.agent.local.sourced import SourcedServices
 from registry.agent.local.state import LocalState
 from registry.config.values import AgentConfig
+from registry.errors import Unavailable
 from registry.hooks import PluginContext, hookimpl
 from registry.plugins import Plugins, lifecycle
 from registry.plugins.lifecycle import AgentFacts, Lifecycle
@@ -207,6 +208,27 @@ async def test_a_plugin_runs_while_it_has_its_settings(plugins: Plugins) -> None
     await life.settings_changed({"waiting"})
     await life.stop()
     assert waiting.notes[1:] == ["stop"]
+
+
+async def test_requests_never_get_the_context_of_an_earlier_start(plugins: Plugins) -> None:
+    class Fragile(Recorder):
+        @hookimpl
+        async def registry_start(self, context: PluginContext) -> None:
+            if self.context is not None:
+                raise OSError("no database")
+            self.context = context
+
+    plugins.add("fragile", Fragile())
+    configure(plugins, {})
+    (record,) = plugins.records("registry_start")
+    life = life_of(plugins)
+    await life.start()
+    assert await record.context_for_request() is record.context
+    for settings in ({}, {"fragile": Settings()}):
+        plugins.configure(settings)
+        await life.settings_changed({"fragile"})
+    with pytest.raises(Unavailable, match="fragile is not started"):
+        await record.context_for_request()
 
 
 async def test_the_data_directories_of_plugins(plugins: Plugins, tmp_path: Path) -> None:
