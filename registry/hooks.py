@@ -514,6 +514,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     Set `cached` for a route that serves discovery, and must answer while the servers are away. For
     GET and HEAD, `state.api` then has cached reads (`registry.plugin_api`), unless the client asks
     for `?consistent` or `http_config.use_cache` is off. The token is checked as for `?cached`.
+    The response's `Age` header has the age of the oldest such read, in seconds.
 
     Set `basic_auth` for clients that can only send a password: it then counts as their token.
     """

@@ -102,9 +102,9 @@ class AgentFacade:
         """
         if self.resolver is None:
             return NO_PERMISSIONS if self.config.acl.enabled else ALL_PERMISSIONS
-        if self.accepts_stale:
-            return await self.resolver.stale_permissions(self.token)
-        return await self.resolver.permissions(self.token, for_cache_hit=self.accepts_cached)
+        resolver = self.resolver
+        resolve = resolver.stale_permissions if self.accepts_stale else resolver.permissions
+        return await resolve(self.token, for_cache_hit=self.accepts_cached)
 
     def for_cached_read(self) -> AgentFacade:
         """Return a copy with `accepts_cached`. Call this on the result of `acting_as`."""

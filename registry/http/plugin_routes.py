@@ -64,8 +64,9 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
         if given.cached and _may_be_cached(request):
             options = replace(request.options, mode="stale")
-            agent = request.agent.for_cached_read()
-            request = replace(request, agent=agent, options=options, is_cached=True)
+            # `state.api` starts from `home`, so that its other calls check the token as usual.
+            agent, home = request.agent.for_cached_read(), request.home or request.agent
+            request = replace(request, agent=agent, home=home, options=options, is_cached=True)
         return await authorized(partial(_handle, given, requires, call), requires)(request)
 
     if isinstance(route, Mount):
@@ -107,6 +108,8 @@ async def _handle(
         (name, _public_location(request, text) if name == "Location" else text)
         for name, text in response.headers
     ]
+    if (age_ms := cast("PluginAgent", copy.agent).age_ms) is not None:
+        response.headers.append(("Age", str(age_ms // 1000)))
     if response.stream is None:
         # `?pretty` is a parameter of all operations in the API document.
         response.is_json = given.lifespan is None and response.content_type == JSON_TYPE
@@ -162,7 +165,7 @@ async def on_agent_loop(request: ApiRequest, work: Awaitable[T]) -> T:
     return await run_on(work, cast("PluginAgent", request.agent).loop)
 
 
-def _api_of_client(request: ApiRequest) -> Api:
+def _api_of_client(request: ApiRequest, note_age: Callable[[int], None] | None = None) -> Api:
     """Call it on the agent's event loop."""
 
     def reaches(subject: Subject, name: str) -> None:
@@ -184,6 +187,7 @@ def _api_of_client(request: ApiRequest) -> Api:
         origin=origin_of(request, ""),
         options=replace(request.options, datacenter=request.agent.datacenter),
         is_cached=request.is_cached,
+        note_age=note_age,
     )
     return AgentApi(actor)
 
@@ -193,11 +197,16 @@ class PluginAgent:
 
     def __init__(self, request: ApiRequest) -> None:
         agent = request.agent
-        self.loop, self.api = asyncio.get_running_loop(), _api_of_client(request)
+        self.loop, self.api = asyncio.get_running_loop(), _api_of_client(request, self._note_age)
+        #: The greatest age of the request's cached reads; None without any.
+        self.age_ms: int | None = None
         self.config, self.token = agent.config, agent.token
         self.node_name, self.node_id = agent.node_name, agent.node_id
         self.datacenter = agent.datacenter
         self.permissions = self.api.permissions
+
+    def _note_age(self, age_ms: int) -> None:
+        self.age_ms = max(age_ms, self.age_ms or 0)
 
 
 def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) -> ApiRequest:

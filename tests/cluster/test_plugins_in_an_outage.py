@@ -75,6 +75,13 @@ async def test_routes_of_discovery_answer_with_the_permissions_of_the_caller(
         targets = [each["labels"]["__meta_consul_service"] for each in groups]
         return targets, sorted(each["name"] for each in listed["applications"]["application"])
 
+    async def ages_s() -> set[int]:
+        paths, headers = ("/v1/prometheus/sd", "/eureka/apps"), {"X-Consul-Token": ROOT}
+        return {int((await client.http.get(p, headers=headers)).headers["Age"]) for p in paths}
+
+    async def has_aged() -> bool:
+        return min(await ages_s()) >= 1
+
     async with pair(tmp_path, hold="10m") as (server, client, _, stop_server):
         weak = await server.token(service="=web:read", node=":read")
         expected = {
@@ -83,9 +90,12 @@ async def test_routes_of_discovery_answer_with_the_permissions_of_the_caller(
         }
         assert await addresses_in_dns(client) == ["10.0.0.1"]
         assert {token: await names(token) for token in expected} == expected
+        assert await ages_s() == {0}
         await stop_server()
         assert await addresses_in_dns(client) == ["10.0.0.1"]
         assert {token: await names(token) for token in expected} == expected
+        assert len(await client.ok("GET prometheus/sd?stale", weak)) == 1
+        await until(has_aged)
 
 
 async def test_cached_reads_outlast_the_servers_and_tell_their_age(tmp_path: Path) -> None:

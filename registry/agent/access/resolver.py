@@ -135,7 +135,7 @@ class TokenResolver:
         finally:
             self._time_resolving((time.perf_counter() - began_s) * 1000)
 
-    async def stale_permissions(self, token: str) -> Permissions:
+    async def stale_permissions(self, token: str, *, for_cache_hit: bool = False) -> Permissions:
         """Like `permissions`, for a read that accepts stale data. It does not wait for a leader.
 
         A server without a leader may lack a revocation. So its answer is not kept, allows only
@@ -143,9 +143,11 @@ class TokenResolver:
         """
         kept = self._kept.get(token)
         is_fresh = kept is not None and self._clock.monotonic() < kept.fresh_until
-        never_waits = kept is not None and self._acl.down_policy == "async-cache"
+        policy = self._acl.down_policy
+        extends = policy == "async-cache" or (for_cache_hit and policy == "extend-cache")
+        never_waits = kept is not None and extends
         if self._is_server or is_fresh or never_waits or self._tokens.is_recovery(token):
-            return await self.permissions(token)
+            return await self.permissions(token, for_cache_hit=for_cache_hit)
         try:
             found = await self._backend.read(ResolveToken(secret=token), ReadOptions(mode="stale"))
         except Overloaded:
@@ -159,7 +161,7 @@ class TokenResolver:
             self.forget(token)
         if grant is None or grant.is_expired(self._clock.wall() * 1000):
             raise TokenNotFound
-        if self._acl.down_policy == "deny":
+        if policy == "deny":
             return self._while_down(token, NoLeader())
         if kept is not None and kept.grant == grant:
             return kept.permissions

@@ -63,6 +63,8 @@ class Actor:
     options: ReadOptions
     #: Whether `read` answers from views.
     is_cached: bool = False
+    #: Is told the age of each cached result, in milliseconds.
+    note_age: Callable[[int], None] | None = None
 
     # Permissions
 
@@ -171,6 +173,8 @@ class Actor:
             lambda: reading.read(self.target(), valid, options, is_cached=is_cached),
             blocks=bool(index),
         )
+        if is_cached and self.note_age is not None:
+            self.note_age(found.last_contact_ms)
         value, index = _accepted(found.value), found.index or 1
         return Result(value, index, found.known_leader, found.last_contact_ms, found.filtered)
 
