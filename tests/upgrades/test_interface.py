@@ -19,8 +19,10 @@ def test_nothing_of_a_release_is_removed() -> None:
 
 def test_only_python_names_may_go_and_only_if_the_changelog_has_them() -> None:
     gone = ["python registry.hooks.A", "python registry.hooks.A.run", "python registry.hooks.B: c"]
-    assert unannounced(gone, "`A` and `B.c` are gone") == []
-    assert unannounced([*gone, "command A"], "`A` and `c`") == [gone[2], "command A"]
+    table = "  | removed | instead |\n  |---|---|\n"
+    assert unannounced(gone, f"{table}  | `A`, `B.c` | nothing |\n") == []
+    assert unannounced([*gone, "command A"], f"{table}| `A`, `c` | |\n") == [gone[2], "command A"]
+    assert unannounced(gone, f"`A` is new.\n{table}| `D` | `A`, `B` |\n\n| `A` | |\n") == gone
 
 
 def test_this_release_is_recorded() -> None:

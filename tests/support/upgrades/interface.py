@@ -135,13 +135,16 @@ def next_major_changes() -> str:
 
 
 def unannounced(gone: list[str], changes: str) -> list[str]:
-    """Leave out of `gone` the Python names that `changes` has in backticks, as `Class.member`."""
+    """Leave out of `gone` the Python names that a table in `changes` has in its first column,
+    "removed": in backticks, as `Class.member`."""
+    tables = re.findall(r"^ *\| removed \|.*\n((?: *\|.*\n)+)", changes, re.MULTILINE)
+    listed = "".join(row.split("|")[1] for table in tables for row in table.splitlines())
 
     def is_announced(thing: str) -> bool:
         name = re.sub(r"^python (registry\.)?\w+\.", "", thing)
         steps = name.replace(": ", ".").split(".")
         named = (".".join(steps[: count + 1]) for count in range(len(steps)))
-        return name != thing and any(f"`{each}`" in changes for each in named)
+        return name != thing and any(f"`{each}`" in listed for each in named)
 
     return [thing for thing in gone if not is_announced(thing)]
 
