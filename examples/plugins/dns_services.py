@@ -29,8 +29,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def instances(
-    settings: Settings, name: str, before: Sequence[SourcedService]
+    context: PluginContext, name: str, before: Sequence[SourcedService]
 ) -> list[SourcedService]:
+    settings: Settings = context.settings
     resolver = dns.asyncresolver.Resolver(configure=settings.nameserver is None)
     if settings.nameserver:
         address, port = settings.nameserver.split(":")
@@ -39,6 +40,7 @@ async def instances(
     try:
         addresses = sorted(each.address for each in await resolver.resolve(host, "A"))
     except dns.exception.DNSException as error:
+        context.logger.warning("cannot resolve host=%s error=%s", host, error)
         kept = (each for each in before if each.name == name)
         return [replace(each, status="warning", output=str(error)) for each in kept]
     return [
@@ -52,9 +54,7 @@ async def watch(
 ) -> AsyncIterator[Sequence[SourcedService]]:
     while True:
         settings = context.settings
-        found = await asyncio.gather(
-            *(instances(settings, name, listed) for name in settings.hosts)
-        )
+        found = await asyncio.gather(*(instances(context, name, listed) for name in settings.hosts))
         listed = [instance for each in found for instance in each]
         yield listed
         await asyncio.sleep(settings.interval_s)

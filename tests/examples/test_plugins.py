@@ -8,6 +8,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.waiting import until
 
@@ -50,7 +52,7 @@ async def test_default_check() -> None:
             assert agent.report("default_check")["Errors"] == []
 
 
-async def test_dns_services() -> None:
+async def test_dns_services(caplog: pytest.LogCaptureFixture) -> None:
     """Another agent is the name server of the external host."""
 
     async def move_host(address: str) -> None:
@@ -76,6 +78,7 @@ async def test_dns_services() -> None:
         config = {"plugins": {"settings": {"dns_services": settings}}}
         async with agent_in_process(example("dns_services"), config=config) as agent:
             await until(lambda: has(agent, "192.0.2.1", "passing"))
+            assert "cannot resolve host=unknown.node.consul" in caplog.text
             await move_host("192.0.2.2")
             await until(lambda: has(agent, "192.0.2.2", "passing"))
             await names.http.put("/v1/catalog/deregister", json={"Node": "host"})
