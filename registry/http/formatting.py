@@ -188,11 +188,6 @@ def _deflated(throttle: Throttle, text: bytes) -> bytes:
     return blocks
 
 
-def join_pieces(pieces: deque[bytes]) -> bytes:
-    """Return the arrays as one, for plugins that read bodies."""
-    return b"".join(text for text, _ in _one_array(deque(pieces), pretty=False))
-
-
 def batches(items: Iterator[bytes], batch_bytes: int) -> Iterator[list[bytes]]:
     """Yield the items in lists of about this size."""
     batch: list[bytes] = []
