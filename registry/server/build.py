@@ -318,7 +318,7 @@ class _Core:
         self.members = Members(host.gossip, facts.datacenter, facts.node_id, facts.node_name)
         self.members.changes.subscribe(network.member_changed)
         self.acl_mode_check = AclModeCheck(facts.node_name, machine.reader)
-        self.levels = FeatureLevels(driver, machine.reader, self.members)
+        self.levels = FeatureLevels(driver, machine.reader, self.members, facts)
         self.proposer = Proposer(driver, machine, self.levels, recorder)
         requests = [kind for kind in SCHEMA.commands if issubclass(kind, AgentRequest)]
         self.proposer.subscribe(requests, self._request_sync)

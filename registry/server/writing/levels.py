@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from registry.errors import ServerTooOld
 from registry.raft.messages import Configuration
 from registry.server.consensus import ClusterConsensus
 from registry.server.members import (
     Members,
     validate_level,
 )
+from registry.server.reconcile import LocalServerFacts
 from registry.state.base import Command
 from registry.state.level import RaiseLevel, needed_level, state_level
 from registry.storage.store import Reader
@@ -20,8 +22,10 @@ from registry.values.members import Member
 class FeatureLevels:
     """Compares the level that a command needs with those that the servers announce."""
 
-    def __init__(self, consensus: ClusterConsensus, reader: Reader, members: Members) -> None:
-        self._consensus, self._reader, self._members = consensus, reader, members
+    def __init__(
+        self, consensus: ClusterConsensus, reader: Reader, members: Members, own: LocalServerFacts
+    ) -> None:
+        self._consensus, self._reader, self._members, self._own = consensus, reader, members, own
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
         #: all members, so it is cached until one of them changes.
         self._level_found: tuple[int, Configuration] | None = None
@@ -47,8 +51,11 @@ class FeatureLevels:
             self.validate(need)  # an older server may have joined meanwhile
 
     def validate(self, need: Need) -> None:
-        """On the leader, raise `ServerTooOld` unless all servers have this level."""
+        """Raise `ServerTooOld` unless this server has the level, and on the leader all servers."""
         level = need.level
+        # Not from gossip, which can be forged: a level that no version has would stop all servers.
+        if level > self._own.feature_level:
+            raise ServerTooOld(self._own.node_name, level, need.name)
         # Gossip must not decide about the first level: a forged member could prevent each write.
         if level <= 1 or not self._consensus.is_leader:
             return

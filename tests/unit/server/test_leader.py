@@ -331,10 +331,11 @@ async def test_the_level_of_the_state_rises_before_the_first_command_that_needs_
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise an older server could join, or restore a snapshot with the new data."""
-    async with one_server() as server:
+    level, server = FEATURE_LEVEL, make_server(MemoryStore())
+    attach(server, FakePool(server_member("a", ft_level=str(level - 1))))
+    async with running(server):
         assert await server.write(KvSet(key=b"k"))
-        level = state_level(server.machine.reader) + 1
-        monkeypatch.setattr("registry.state.level.FEATURE_LEVEL", level)
+        await until(lambda: state_level(server.machine.reader) == level - 1)
         attach(server, FakePool(server_member("a", ft_level=str(level))))
         monkeypatch.setattr(KvSet, "level", level)
         assert await server.write(KvSet(key=b"k"))
@@ -342,9 +343,12 @@ async def test_the_level_of_the_state_rises_before_the_first_command_that_needs_
 
 
 async def test_a_leader_proposes_no_level_above_its_own() -> None:
-    """That entry would stop all servers."""
+    """That entry would stop all servers for good. Without access control any agent can ask for
+    it, and any member of the pool can announce a level under the id of a server."""
     async with one_server() as server:
-        with pytest.raises(ServerTooOld):
+        forged = server_member("forged", id=ME, ft_level="99")
+        attach(server, FakePool(server_member("a"), forged))
+        with pytest.raises(ServerTooOld, match="server a is too old"):
             await server.write(RaiseLevel(to=FEATURE_LEVEL + 1))
 
 
