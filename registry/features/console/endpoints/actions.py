@@ -50,7 +50,7 @@ _SERVICE: Final = Parameter(
         ErrorResponse(409, "the servers keep their own service …"),
     ),
 )
-_TOO_OLD: Final = ErrorResponse(409, "server … is too old for this change…")
+_TOO_OLD: Final = ErrorResponse(409, "server … is too old for …")
 
 _Source = Literal["file", "http", "catalog"]
 
