@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from msgspec import UNSET, UnsetType, defstruct
 
+from registry.values.bounds import Unsigned
 from registry.values.levels import Since
 from support.upgrades.shapes import RECORD, Shapes, differences, present
 
@@ -85,6 +86,10 @@ CASES: dict[str, tuple[str, Any, Any, str]] = {
     "removed": ("table", OLD, struct(NAME), "is gone"),
     "another type": ("table", OLD, struct(NAME, ("port", float, 0)), "was `int = 0`"),
     "another default": ("table", OLD, struct(NAME, ("port", int, 1)), "was `int = 0`"),
+    "a limit in the decoder": (
+        "table", OLD, struct(NAME, ("port", Annotated[int, msgspec.Meta(le=9)], 0)), "was `int = 0`"
+    ),
+    "a limit for proposals": ("table", OLD, struct(NAME, ("port", Unsigned, 0)), ""),
     "another form": ("table", OLD, struct(NAME, PORT, **FULL), "keep the form"),
     "a member of an enum": (
         "command",
@@ -108,6 +113,11 @@ def test_a_difference_names_its_remedy(kind: str, old: Any, new: Any, remedy: st
 def test_a_new_request_needs_a_level(kind: str) -> None:
     roots = {f"{kind} a": tagged("a"), f"{kind} b": tagged("b", level=4)}
     assert list(differences(Shapes(3), Shapes.of(roots, 4))) == [f"{kind} a"]
+
+
+def test_a_new_table_needs_a_level() -> None:
+    assert "has_level(tx, 4)" in differences(Shapes(3), Shapes.of({"table a": OLD}, 3))["table a"]
+    assert not differences(Shapes(3), Shapes.of({"table a": OLD}, 4))
 
 
 def test_the_accepted_defaults_are_not_stored() -> None:

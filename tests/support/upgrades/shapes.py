@@ -36,7 +36,7 @@ from registry.state.backup import restore
 from registry.state.base import ReadOptions
 from registry.state.level import FEATURE_LEVEL
 from registry.state.machine import SCHEMA
-from registry.state.tables import Table
+from registry.state.tables import PlainRows, Table
 from registry.storage.keys import STATE
 from registry.values.levels import level_of_field
 from support.packages import REPOSITORY
@@ -78,6 +78,11 @@ _STORED, _UNCHECKED = ("table", "row"), ("bytes", "envelope")
 
 #: The defaults that `omit_defaults` always leaves out. It compares others by identity.
 _EMPTY = ("None", "False", "True", "0", "''", "b''", "()", "[]", "{}", "UNSET")
+
+_NEW_TABLE = (
+    "is new, and older servers do not have it: set FEATURE_LEVEL to {0}, and write it only in a "
+    "command of that level, or if `has_level(tx, {0})`"
+)
 
 _LABEL = re.compile(r"@[\w#]+")
 
@@ -126,7 +131,9 @@ class Shapes:
     def _describe(self, hint: Any) -> str:
         origin, arguments = get_origin(hint), get_args(hint)
         if origin is Annotated:
-            return self._describe(arguments[0])
+            # A `Meta` makes the decoder refuse values. A `Bound` is checked only for proposals.
+            limits = [repr(each) for each in arguments[1:] if isinstance(each, msgspec.Meta)]
+            return " ".join([self._describe(arguments[0]), *limits])
         if origin in (Union, UnionType):
             return self._union(arguments)
         if origin is Literal or (isinstance(hint, type) and issubclass(hint, enum.Enum)):
@@ -214,13 +221,18 @@ def present() -> Shapes:
             roots[f"{word} {_tag(kind)}"] = _with_result(kind, results.result_type(kind))
     for each in _definitions():
         if isinstance(each, Table):
-            name = each.prefix.removeprefix(STATE).rstrip(b"\0").decode()
-            roots[f"table {name}"] = each.decode.__self__.type  # type: ignore[attr-defined]
+            roots[_table_root(each.prefix)] = each.decode.__self__.type  # type: ignore[attr-defined]
+        elif isinstance(each, PlainRows):  # their structs are in `OTHER_ROOTS`
+            roots |= dict.fromkeys(map(_table_root, each.readers), bytes)
         elif each is calls.DumpCall:
             roots[f"call {each.method}"] = each
         elif _is_call(each):
             roots[f"call {each.method}"] = _with_result(each, calls._answer_type(each))
     return Shapes.of(roots, FEATURE_LEVEL)
+
+
+def _table_root(prefix: bytes) -> str:
+    return "table " + prefix.removeprefix(STATE).rstrip(b"\0").decode()
 
 
 def _with_result(kind: Any, result: Any) -> Any:
@@ -255,6 +267,8 @@ class _Comparison:
                 level = self.new.levels[_LABEL.findall(new[name])[0], ""]
                 if error := self._level_error(level, "`level = {}` in its class"):
                     yield name, error
+            elif kind in _STORED and self.new.level <= self.old.level:
+                yield name, _NEW_TABLE.format(self.old.level + 1)
 
     def _of_types(self, place: str, kind: str, old: str, new: str) -> Iterator[tuple[str, str]]:
         if _LABEL.sub("@", old) != _LABEL.sub("@", new):
