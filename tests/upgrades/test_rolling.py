@@ -1,7 +1,8 @@
 """Three servers and a client go to another version and back, under load.
 
 They go from the real last release to this version, and from this version to a pretended next one.
-The campaign also kills agents, and ends the upgrade.
+That one has a new field, command and query, which work when the upgrade has ended. The campaign
+also kills agents.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from support.kv_load import RetryingClient
 from support.seeds import seed_from
 from support.upgrades.stored import answers_now, config_for, fill, level_of_state
 from support.upgrades.versions import (
+    NEW_QUERY,
     NEW_WRITES,
     NEXT_LEVEL,
     Version,
@@ -138,6 +140,18 @@ class Upgrade:
         for name, request in NEW_WRITES:
             with pytest.raises(ApiError, match=f"is too old for {name}"):
                 send(agent, request)
+        try:  # a query changes nothing, so only the server that answers must know it
+            assert send(agent, NEW_QUERY) is False
+        except ApiError as error:
+            assert "is too old for NextQuery" in str(error)  # noqa: PT017 - both are right
+
+    def check_additions(self) -> None:
+        for _, request in NEW_WRITES:
+            assert send(self.cluster.clients[0], request)
+        for agent in self.cluster.agents:
+            assert send(agent, NEW_QUERY) is True
+            (found,) = agent.client.get("/v1/catalog/service/kept?consistent").json()
+            assert found["ServiceKeeper"] == "ann"
 
 
 async def test_from_the_last_release_and_back(tmp_path: Path) -> None:
@@ -149,7 +163,7 @@ async def test_from_the_last_release_and_back(tmp_path: Path) -> None:
 async def test_to_the_next_version_and_back(tmp_path: Path) -> None:
     old, new = present_version(tmp_path / "old"), next_version(tmp_path / "new")
     held = new.held_at(old.level)
-    await follow_route(tmp_path, old, [held, old] * ROUNDS + [held, new] * IS_LONG)
+    await follow_route(tmp_path, old, [held, old] * ROUNDS + [held] * IS_LONG + [new])
 
 
 async def follow_route(tmp_path: Path, first: Version, route: list[Version]) -> None:
@@ -171,6 +185,8 @@ async def follow_route(tmp_path: Path, first: Version, route: list[Version]) -> 
                 for server in cluster.servers:
                     tags = server.client.get("/v1/agent/self").json()["Member"]["Tags"]
                     assert int(tags["ft_level"]) == level
+            if route[-1].is_pretended:
+                await asyncio.to_thread(upgrade.check_additions)
             await load.progress()
         assert not load.violations(upgrade.client)
         wait_for_equal_state(cluster.servers)
