@@ -17,7 +17,6 @@ from registry.features.queries.state import ExecuteQuery
 from registry.hooks import KvValidator, KvWrite, hookimpl
 from registry.server.access import authorizer
 from registry.server.digests import calls as digests
-from registry.server.digests.findings import Findings
 from registry.server.peers import calls
 from registry.server.reading import long_reads
 from registry.state.access import any_token
@@ -160,7 +159,7 @@ async def test_the_server_port_needs_a_token_too(server: Guarded) -> None:
                 digests.CompareCall(hop),
                 digests.ReportCall(),
                 digests.DigestCall(own_id, ""),
-                digests.FindingsCall(own_id, Findings()),
+                digests.FindingsCall(own_id),
                 calls.KeysCall(KeyOperation.LIST),
                 calls.FireCall("deploy", b""),
                 calls.RelayCall("dc2", "raft.peers", b"", repeatable=True),

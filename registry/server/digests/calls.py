@@ -67,10 +67,14 @@ class DigestCall(Call[DigestAnswer], frozen=True, array_like=True):
 
 
 class FindingsCall(Call[Findings], frozen=True, array_like=True):
-    """Gives a server the caller's findings, and returns them merged with its own."""
+    """Asks a server for its findings. It first fetches those of the server `source_id`, if any.
+
+    The call carries no findings: without access control anybody can send it. So a server believes
+    only the answers of the servers in its configuration.
+    """
 
     method = "raft.findings"
     authorize = needs("acl", "write")
 
     server_id: str
-    findings: Findings
+    source_id: str = ""

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -106,6 +107,9 @@ class Comparer:
     def _server_ids(self) -> list[str]:
         return [server.id for server in self.consensus.configuration.servers]
 
+    def _other_ids(self) -> list[str]:
+        return [each for each in self._server_ids() if each != self.consensus.server_id]
+
     # Requests of operators
 
     async def _answer_report(self, call: ReportCall) -> ComparisonReport:
@@ -159,7 +163,7 @@ class Comparer:
         await self._exchange()  # this leader may have missed a comparison
         comparison = Comparison(max(index, self._known.last.number + 1), run.id, index, at_ms)
         self._learn(judge(self._known, comparison, dict(zip(servers, answers, strict=True))))
-        await self._exchange()
+        await self._exchange(self.consensus.server_id)
 
     async def _fetch(self, server_id: str, run: _Run) -> Digests | str:
         """Return a server's digests, or why it has given none."""
@@ -197,24 +201,25 @@ class Comparer:
 
     async def _answer_findings(self, call: FindingsCall) -> Findings:
         self._validate_addressee(call.server_id)
-        self._learn(call.findings)
+        if call.source_id in self._other_ids():
+            await self._exchanges.queued(
+                call.source_id, partial(self._ask_findings, call.source_id)
+            )
         return self._known
 
     def _validate_addressee(self, server_id: str) -> None:
         if server_id != self.consensus.server_id:
             raise Rejected("another server has its address now")
 
-    async def _exchange(self) -> None:
-        """Exchange findings with each server that answers in time."""
+    async def _exchange(self, source_id: str = "") -> None:
+        """Learn the findings of each server that answers in time (`FindingsCall`)."""
+        await asyncio.gather(*(self._ask_findings(each, source_id) for each in self._other_ids()))
 
-        async def exchange(server_id: str) -> None:
-            address, call = self.peers.address_of(server_id), FindingsCall(server_id, self._known)
-            with suppress(RegistryError, TimeoutError):
-                async with asyncio.timeout(_EXCHANGE_S):
-                    self._learn(await self.peers.ask_at(address, call, self.token))
-
-        others = (each for each in self._server_ids() if each != self.consensus.server_id)
-        await asyncio.gather(*map(exchange, others))
+    async def _ask_findings(self, server_id: str, source_id: str = "") -> None:
+        address, call = self.peers.address_of(server_id), FindingsCall(server_id, source_id)
+        with suppress(RegistryError, TimeoutError):
+            async with asyncio.timeout(_EXCHANGE_S):
+                self._learn(await self.peers.ask_at(address, call, self.token))
 
     def _learn(self, findings: Findings) -> None:
         """Merge findings with the known ones, store them, and log what is new."""

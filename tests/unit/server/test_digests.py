@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Callable
+from contextlib import suppress
 
 import pytest
 
+from registry.errors import RemoteProtocolError
 from registry.raft.messages import Entry, EntryKind
 from registry.server.digests import comparer
-from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
+from registry.server.digests.calls import CompareCall, ComparisonReport, FindingsCall, ReportCall
 from registry.server.digests.findings import Comparison, Findings, judge, merge, verdicts
+from registry.server.peers.calls import encode
 from registry.server.skipping import log_failure
 from registry.state import digest
 from registry.state.digest import MARK, NO_TABLE, StateDigest
@@ -250,6 +253,20 @@ async def test_a_difference_outlasts_its_leader_restarts_and_silence() -> None:
         report = await compare(absent)
         assert different(report) == expected
         assert [each.reason for each in report.servers if each.reason] == ["does not answer"]
+
+
+async def test_a_caller_cannot_erase_a_difference() -> None:
+    """Without access control, each client agent can send the calls of servers."""
+    async with cluster_of(3) as cluster:
+        leader = await cluster.leader()
+        await plant(cluster, victim := await cluster.follower())
+        await compare(leader)
+        answers: dict[str, dict[str, bytes] | str] = {each.id: {} for each in cluster.members}
+        forged = judge(Findings(), Comparison(2**63, "forged"), answers)
+        for content in (forged, "stranger", leader.id, victim.id):
+            with suppress(RemoteProtocolError):
+                await leader.server.ask(FindingsCall.from_body(encode([leader.id, content])))
+        assert different(await leader.server.ask(ReportCall())) == {victim.id: ("kv",)}
 
 
 async def test_the_leader_compares_without_a_request(monkeypatch: pytest.MonkeyPatch) -> None:
