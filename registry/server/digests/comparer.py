@@ -70,6 +70,8 @@ class _Run:
     #: The rows that each unfinished server has read.
     rows: dict[str, int] = field(default_factory=dict)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
+    #: Why it could not start.
+    error: Unavailable | None = None
 
 
 @dataclass(eq=False, kw_only=True)
@@ -124,7 +126,9 @@ class Comparer:
             self._is_requested.set()
             await is_set_within(run.ended, WAIT_S)
             self._validate_leader()
-            if self._known.last.id != run.id:  # also if it has failed: the next call starts another
+            if run.error is not None:
+                raise run.error
+            if self._known.last.id != run.id:
                 running = Progress(run.id, min(run.rows.values(), default=0))
         return ComparisonReport(self._known.last, self.verdicts(), running)
 
@@ -144,7 +148,7 @@ class Comparer:
                     await self._compare(run)
             except Unavailable as error:  # it must not restart the other tasks of the leader
                 logger.info("could not start to compare the servers' states: error=%s", error)
-                await asyncio.sleep(WAIT_S)
+                run.error = error
             finally:
                 self._run = None
                 self._is_requested.clear()

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from registry.errors import RemoteProtocolError
+from registry.errors import EngineUnavailable, RemoteProtocolError
 from registry.raft.messages import Entry, EntryKind
 from registry.server.digests import comparer
 from registry.server.digests.calls import CompareCall, ComparisonReport, FindingsCall, ReportCall
@@ -267,6 +267,19 @@ async def test_a_caller_cannot_erase_a_difference() -> None:
             with suppress(RemoteProtocolError):
                 await leader.server.ask(FindingsCall.from_body(encode([leader.id, content])))
         assert different(await leader.server.ask(ReportCall())) == {victim.id: ("kv",)}
+
+
+async def test_a_comparison_that_cannot_start_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse(data: bytes) -> None:
+        raise EngineUnavailable("one", "it is down")
+
+    async with cluster_of(3) as cluster:
+        leader = await cluster.leader()
+        with monkeypatch.context() as patch:
+            patch.setattr(leader.driver, "mark", refuse)
+            with pytest.raises(EngineUnavailable, match="it is down"):
+                await leader.server.ask(CompareCall())
+        assert {each.status for each in (await compare(leader)).servers} == {"equal"}
 
 
 async def test_the_leader_compares_without_a_request(monkeypatch: pytest.MonkeyPatch) -> None:
