@@ -62,6 +62,8 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
                 for name, request in requests:
                     with pytest.raises(ApiError, match=f"server server[23] is too old for {name}"):
                         send(agent, request)
+        for agent in (first, others[0]):  # beside an older leader, and at an older agent
+            assert "without digests; upgrade it" in agent.run("operator", "compare", status=1)
         client.client.put("/v1/agent/service/register", json_body={"Name": "web", "Keeper": "bob"})
         client.client.put("/v1/agent/service/register", json_body={"Name": "plain"})
         assert "sync blocked by an older server: service=web" in client.log_path.read_text()
