@@ -41,7 +41,7 @@
     {/if}
     <div class="side">
       {#if !isEmpty}<Recent />{/if}
-      {#if now.servers}<Servers servers={now.servers} log={now.log} />{/if}
+      {#if now.servers}<Servers servers={now.servers} log={now.log} differing={now.differing} />{/if}
     </div>
     {#if router.place.datacenter === agent.datacenter}
       <div class="panels"><Panels page="overview" /></div>

@@ -2,16 +2,19 @@
   import { logText, type LogStatus } from "../../lib/log";
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
-  import type { Server, Servers } from "./state.svelte";
+  import type { Differing, Server, Servers } from "./state.svelte";
   import { t } from "./words";
 
-  const { servers, log }: { servers: Servers; log: LogStatus | null | undefined } = $props();
+  const { servers, log, differing }: { servers: Servers; log: LogStatus | null | undefined; differing: Differing[] } = $props();
 
   const list = $derived(Object.values(servers.Servers).sort((a, b) => collator.compare(a.Name, b.Name)));
+
+  const differs = (server: Server) => differing.some((each) => each.ID === server.ID);
 
   function role(server: Server): string {
     if (server.LogEngine?.Problem) return logText("without");
     if (!server.Healthy) return t("unhealthy");
+    if (differs(server)) return t("otherState");
     return t(server.Status === "leader" ? "leader" : server.Status === "voter" ? "follower" : "nonvoter");
   }
 </script>
@@ -23,10 +26,11 @@
   </header>
   <ul>
     {#each list as server (server.ID)}
+      {@const isBad = !server.Healthy || differs(server)}
       <li>
-        <i class:bad={!server.Healthy} aria-hidden="true"></i>
+        <i class:bad={isBad} aria-hidden="true"></i>
         <span class="cut">{server.Name}</span>
-        <span class={["role", !server.Healthy && "unhealthy"]}>{role(server)}</span>
+        <span class={["role", isBad && "unhealthy"]}>{role(server)}</span>
       </li>
     {/each}
     {#if log}

@@ -14,6 +14,9 @@ export type Summary = Api["TotalsObject"];
 export type Server = Api["AutopilotServerObject"];
 export type Servers = Api["AutopilotStateObject"];
 
+/** A server whose state is known to differ from that of others. */
+export type Differing = Api["ComparedServerObject"];
+
 /** Settings that need a restart. */
 export type Noticed = Api["OverviewObject"];
 
@@ -23,11 +26,15 @@ export type Expiry = Api["ExpiryObject"];
 /** The minimum interval between requests for the totals. */
 const PAUSE_MS = 2000;
 
+/** The stream does not report a comparison of the servers, so a quiet page asks this often. */
+const COMPARISON_MS = 60_000;
+
 export class Now {
   readonly triage = new Reloaded(() => get<Triage>("/v1/internal/ui/health/triage"));
   areServersHidden = $state(false);
   summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
+  differing = $state.raw<Differing[]>([]);
   noticed = $state.raw<Noticed | null>(null);
   expiries = $state.raw<Expiry[]>([]);
   /** Undefined on Raft, and null if unknown. */
@@ -37,6 +44,7 @@ export class Now {
 
   #isOpen = true;
   #timer: ReturnType<typeof setTimeout> | undefined;
+  #comparisonTimer: ReturnType<typeof setTimeout> | undefined;
 
   constructor() {
     followWithTimeline(
@@ -62,11 +70,24 @@ export class Now {
     $effect(() => () => {
       this.#isOpen = false;
       clearTimeout(this.#timer);
+      clearTimeout(this.#comparisonTimer);
     });
   }
 
   get isReady(): boolean {
     return this.triage.value !== undefined;
+  }
+
+  /** A known difference stays if the request fails. */
+  async #readComparison(): Promise<void> {
+    if (Object.keys(this.servers?.Servers ?? {}).length < 2) {
+      this.differing = [];
+      return;
+    }
+    const report = await get<Api["ComparisonObject"]>("/v1/operator/compare").catch(() => null);
+    if (report) this.differing = report.value.Servers.filter((each) => each.Status === "different");
+    clearTimeout(this.#comparisonTimer);
+    if (this.#isOpen) this.#comparisonTimer = setTimeout(() => void this.#readComparison(), COMPARISON_MS);
   }
 
   async #count(): Promise<void> {
@@ -97,6 +118,7 @@ export class Now {
       this.log ??= null;
       this.log = await askEngine().catch(() => null);
     }
+    if (!this.outage) void this.#readComparison();
     // The stream does not report the end of a failure that the leader has survived.
     const isRepeated = this.log?.Available === false && this.#isOpen;
     if (isRepeated) clearTimeout(this.#timer);

@@ -36,6 +36,7 @@ export function troubles(now: Now): Trouble[] {
   return [
     ...expiries.filter((each) => each.tone === "critical"),
     ...servers,
+    ...differences(now),
     ...failing.filter((each) => each.tone === "critical"),
     ...(servers.length ? [] : unknownHealth(now)),
     ...failing.filter((each) => each.tone !== "critical").map((each): Trouble => ({ ...each, tone: "warning" })),
@@ -79,6 +80,18 @@ function fromServers({ servers, outage, log }: Now): Trouble[] {
       about: server.LogEngine?.Problem ? logText("without") : t("server"),
       lines: [plainLine(server.LogEngine?.Problem || contact(server.LastContact))],
     }));
+}
+
+function differences({ differing }: Now): Trouble[] {
+  return differing.map((server) => ({
+    id: `differs:${server.ID}`,
+    tone: "critical",
+    icon: "cluster",
+    title: server.Name,
+    about: t(server.HasMajority ? "outvoted" : "differs"),
+    address: router.to("cluster"),
+    lines: [t("differsIn", { n: server.Tables.length, tables: server.Tables.join(", ") }), t("differsAbout")].map(plainLine),
+  }));
 }
 
 function unsafeEngine({ servers, log }: Now): Trouble[] {

@@ -1,0 +1,41 @@
+"""The overview is not green while the states of the servers are known to differ."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from playwright.sync_api import Page, expect
+
+from cluster.test_differing_servers import change_password
+from registry.testing.agent_cluster import AgentCluster
+from registry.testing.process import wait_until
+
+
+def test_an_open_overview_names_a_server_that_differs(
+    open_window: Callable[..., Page], take_picture: Callable[[Page, str], None], tmp_path: Path
+) -> None:
+    with AgentCluster(tmp_path, config={"ui": True}) as cluster:
+        leader, victim = cluster.leader(), cluster.followers()[0]
+        leader.run("kv", "put", "db/password", "hunter2")
+        leader.run("operator", "compare")
+        victim.stop()
+        change_password(victim)
+        victim.start()
+        health = "/v1/operator/autopilot/state"
+        wait_until(lambda: leader.client.get(health).json()["Healthy"], "healthy servers")
+        page = open_window(leader)
+        page.clock.install()
+        with page.expect_response("**/v1/operator/compare*"):
+            page.goto("overview")
+        main = page.get_by_role("main")
+        expect(main).to_contain_text("All is well")
+
+        leader.run("operator", "compare", status=2)
+        page.clock.fast_forward("01:00")
+        expect(main).to_contain_text(f"{victim.name} Its state differs from the majority")
+        expect(main).to_contain_text("In the table kv")
+        expect(main).to_contain_text(f"{victim.name} State differs")
+        expect(main).not_to_contain_text("All is well")
+        take_picture(page, "servers-differ")
+        page.close()
