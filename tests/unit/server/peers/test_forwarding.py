@@ -18,6 +18,7 @@ from registry.errors import (
     OutcomeUnknown,
     RegistryError,
     Rejected,
+    TooLarge,
     Unavailable,
 )
 from registry.raft.membership import AddLearner, ChangePending, ConfigChange
@@ -35,6 +36,7 @@ from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionInfo, SessionRenew
 from registry.values.recorder import NullRecorder
+from registry.values.value_room import HOW_TO_RAISE
 from support.campaign import assert_in_time
 from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
 from support.waiting import until
@@ -130,6 +132,16 @@ async def test_errors_of_the_leader_keep_their_type(cluster: LocalCluster) -> No
     assert type(there) is type(here)
     assert str(there) == str(here)
     assert "over the limit" in str(there)
+
+
+async def test_a_command_too_large_to_forward_is_refused_with_the_same_advice(
+    cluster: LocalCluster,
+) -> None:
+    leader, follower = await cluster.leader(), await cluster.follower()
+    for member in (leader, follower):
+        with pytest.raises(TooLarge, match=f"over the limit of [0-9]+; {HOW_TO_RAISE}"):
+            await member.server.write(KvSet(key=b"a", value=bytes(2 << 20)))
+        assert await member.server.write(KvSet(key=b"a"))
 
 
 async def test_the_leader_stamps_ids_and_runs_the_timers(cluster: LocalCluster) -> None:
