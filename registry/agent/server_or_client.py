@@ -69,6 +69,7 @@ from registry.server.recovery import recover_from_file
 from registry.server.secrets.keeper import SecretSettings
 from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure, read_skipped
+from registry.server.writing.missing_validators import VALIDATORS_TAG, validators_tag
 from registry.state import cluster
 from registry.state.level import announced_level, validate_state_level
 from registry.state.machine import StateMachine
@@ -361,9 +362,15 @@ class ServerRole(AgentRole):
         self.server.machine.topics.listen(enter_cluster)
         for member in self.pools.members():
             self.server.member_changed(member)
+        self._announce_validators(self._plugins)
 
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(_server_plugins(self._config, plugins))
+        if self.pools.has_started:
+            self._announce_validators(plugins)
+
+    def _announce_validators(self, plugins: Plugins) -> None:
+        self.pools.announce(VALIDATORS_TAG, validators_tag(plugins.kv_validators()))
 
     def backend_of_requests(self, config: AgentConfig) -> Backend:
         limit = RateLimit(config.limits.rpc_rate, config.limits.rpc_max_burst, time.monotonic)

@@ -60,6 +60,11 @@ WRITE_RULES = {
         [(MissingSteps.refusing, "need.name not in names", "False")],
         "features/appconfig/test_disabled_leader.py",
     ),
+    "missing-validator": Rule(
+        "a leader accepts a write that needs a validator which only other servers have",
+        [(Validation.run, "self.missing.announced", "False")],
+        "server/writing/test_missing_validators.py",
+    ),
     "former-leader": Rule(
         "a leader of 1.0 does not validate what a newer server forwards",
         [(_sends_as_client, "bool(core.plugins.validators)", "False")],

@@ -101,10 +101,16 @@ class Pools:
 
     def announce_outdated(self, is_outdated: bool) -> None:
         """Tell the leader whether the catalog may show failed checks of this node as healthy."""
-        tags = {**self.lan.local_member().tags, OUTDATED_TAG: "1"}
-        if not is_outdated:
-            del tags[OUTDATED_TAG]
-        self.lan.set_tags(tags)
+        self.announce(OUTDATED_TAG, "1" if is_outdated else "")
+
+    def announce(self, tag: str, value: str) -> None:
+        """Set one tag of this agent in its datacenter. An empty value removes it."""
+        own = self.lan.local_member().tags
+        if own.get(tag, "") != value:
+            tags = {**own, tag: value}
+            if not value:
+                del tags[tag]
+            self.lan.set_tags(tags)
 
     def announce_expiries(self, tags: Mapping[str, str]) -> None:
         """Replace the tags that warn of this agent's certificates."""

@@ -11,8 +11,10 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from registry.errors import Rejected
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
 from registry.server.reading.long_reads import read_on_snapshot
+from registry.server.writing.missing_validators import MissingValidators
 from registry.server.writing.steps import Proceed, Write
 from registry.state import base
 from registry.state.base import Command, Refused
@@ -39,6 +41,7 @@ class Validation:
     machine: StateMachine
     #: A reload of plugins may change them.
     validators: Callable[[], Sequence[KvValidator]]
+    missing: MissingValidators
     #: As in `registry.server.extensions.ServerParts`.
     secret_keys: Callable[[Command], Collection[bytes]]
     has_secret_prefix: Callable[[bytes], bool]
@@ -46,7 +49,9 @@ class Validation:
     authorize: Callable[[Write], Awaitable[Write]] | None
 
     def run(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
-        return self._validate(write, proceed) if self.validators() else proceed(write)
+        if self.validators() or self.missing.announced:
+            return self._validate(write, proceed)
+        return proceed(write)
 
     async def _validate(self, write: Write, proceed: Proceed) -> Any:
         command = write.command
@@ -66,6 +71,12 @@ class Validation:
             writes, shown = await read_on_snapshot(self.machine.snapshot(), read)
         else:
             writes, shown = read(self.machine.reader)
+        for lacking in self.missing.refusing(self.validators()):
+            if any(_concerns(each, lacking.prefix) for each in shown):
+                raise Rejected(
+                    f"the server {lacking.server} has a validator for this write that the leader, "
+                    f"{self.missing.node_name}, lacks: install its plugin on every server"
+                )
         if writes not in write.validated:
             if refused := await plugin_refusal(self.validators(), shown):
                 return refused
