@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -88,7 +88,7 @@ from registry.server.writing.missing import MissingSteps
 from registry.server.writing.missing_validators import MissingValidators
 from registry.server.writing.proposals import Proposer
 from registry.server.writing.retries import retry_step
-from registry.server.writing.steps import Write, WriteStep, WriteSteps, preparation
+from registry.server.writing.steps import WriteStep, WriteSteps, preparation
 from registry.server.writing.validation import Validation
 from registry.state.backup.restore import SwitchState
 from registry.state.base import AgentRequest, Command
@@ -265,7 +265,7 @@ def _write_steps(
         missing=core.missing_validators,
         secret_keys=parts.secret_keys,
         has_secret_prefix=parts.has_secret_prefix,
-        authorize=access.authorize_again,
+        authorize=access.first_step,
     )
     return [
         retry_step(SCHEMA.commands),
@@ -422,7 +422,6 @@ class _Access:
     state: ReplicatedState
     #: Decides whether the client may write.
     first_step: WriteStep
-    authorize_again: Callable[[Write], Awaitable[Write]] | None
     encryption: Sequence[WriteStep]
     local_reads: LocalReads
     #: Makes the check of calls, once their table is complete.
@@ -441,7 +440,6 @@ def _unchecked_access(core: _Core) -> _Access:
         reads=reads,
         state=state,
         first_step=WriteStep("admit", (Command,), partial(admit_without_token, others)),
-        authorize_again=None,
         encryption=(),
         local_reads=reads,
         local_calls=lambda handlers, _: UncheckedCalls(others, handlers),
@@ -480,7 +478,6 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
         reads=reads,
         state=state,
         first_step=WriteStep("authorize", (Command,), authorization.run),
-        authorize_again=authorization.again,
         encryption=[WriteStep("encrypt", (KeyCommand,), partial(encrypt, authorizer.secrets))],
         local_reads=(
             SecondaryReads(reads, authorizer, secondary.grants, secondary.primary)

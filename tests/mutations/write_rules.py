@@ -22,12 +22,12 @@ def _moved(step: str, *, before: str) -> list[tuple[Any, str, str]]:
 WRITE_RULES = {
     "authorize-first": Rule(
         "a plugin sees a write that the token does not allow",
-        _moved(_VALIDATE, before="access.first_step,"),
+        _moved(_VALIDATE, before="retry_step("),
         _ORDER + "test_no_plugin_sees_a_denied_write",
     ),
     "authorize-again": Rule(
         "a token that was deleted while a validator worked still writes",
-        [(Validation._validate, "if self.authorize else", "if False else")],
+        [(Validation._validate, "self.authorize.run(write, proceed)", "proceed(write)")],
         _ORDER + "test_a_token_that_ends_while_a_validator_works_writes_nothing",
     ),
     "validate-before-guards": Rule(

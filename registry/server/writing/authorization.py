@@ -55,12 +55,6 @@ class Authorization:
             return await authorizer.secrets.revealed_outcome(result, write.permissions)
         return result
 
-    async def again(self, write: Write) -> Write:
-        """Authorize a write once more after it has waited: its token may have lost permissions."""
-        if not self.consensus.try_lease_read():
-            await self.state.admit(ReadOptions())
-        return self._authorized(write)
-
     def _authorized(self, write: Write) -> Write:
         resolved = self.authorizer.resolved(write.token, write.command.ignores_token)
         permissions, command = resolved.permissions, _with_origin(write.command, resolved)

@@ -15,7 +15,7 @@ from registry.errors import Rejected
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
 from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.writing.missing_validators import MissingValidators
-from registry.server.writing.steps import Proceed, Write
+from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state import base
 from registry.state.base import Command, Refused
 from registry.state.kv import (
@@ -45,8 +45,8 @@ class Validation:
     #: As in `registry.server.extensions.ServerParts`.
     secret_keys: Callable[[Command], Collection[bytes]]
     has_secret_prefix: Callable[[bytes], bool]
-    #: Checks the token again after the wait. None without access control.
-    authorize: Callable[[Write], Awaitable[Write]] | None
+    #: The step that admitted the write. It runs again: the token may lose permissions meanwhile.
+    authorize: WriteStep
 
     def run(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
         if self.validators() or self.missing.announced:
@@ -81,7 +81,7 @@ class Validation:
             if refused := await plugin_refusal(self.validators(), shown):
                 return refused
             write.validated.append(writes)
-        return await proceed(await self.authorize(write) if self.authorize else write)
+        return await self.authorize.run(write, proceed)
 
 
 async def plugin_refusal(

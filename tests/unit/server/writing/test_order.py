@@ -300,3 +300,22 @@ async def test_the_life_of_a_write_names_each_object_on_the_way(
     objects = {re.sub(r"(::\w+).*", r"\1", each) for each in names}
     assert "registry/server/writing/validation.py::Validation" in objects
     assert not [each for each in objects if each not in section]
+
+
+async def test_a_token_sees_no_result_that_it_lost_while_a_validator_worked(
+    agent: Guarded, witness: Witness
+) -> None:
+    await agent.ok("PUT kv/hidden", body=TEXT)
+    issued = await agent.issue('key "a" { policy = "write" }')
+    held = (await agent.ok(f"GET acl/token/{issued.accessor}"))["Policies"]
+    rules = {"Name": "more", "Rules": 'key "hidden" { policy = "read" }'}
+    more = {"ID": (await agent.ok("PUT acl/policy", body=rules))["ID"]}
+    await agent.ok(f"PUT acl/token/{issued.accessor}", body={"Policies": [*held, more]})
+    body = [operation("a", "slow"), {"KV": {"Verb": "get", "Key": "hidden"}}]
+    witness.seen.clear()
+    async with asyncio.TaskGroup() as group:
+        waiting = group.create_task(agent.ok("PUT txn", issued.secret, body))
+        await until(lambda: bool(witness.seen))
+        await agent.ok(f"DELETE acl/policy/{more['ID']}")
+        witness.may_answer.set()
+    assert [each["KV"]["Key"] for each in waiting.result()["Results"]] == ["a"]
