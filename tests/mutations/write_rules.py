@@ -58,7 +58,8 @@ WRITE_RULES = {
     "missing-step": Rule(
         "a leader without the config server accepts a layer that breaks its schema",
         [(MissingSteps.refusing, "need.name not in names", "False")],
-        "features/appconfig/test_disabled_leader.py",
+        "features/appconfig/test_disabled_leader.py"
+        "::test_a_write_is_refused_while_the_state_has_a_schema_for_it",
     ),
     "missing-validator": Rule(
         "a leader accepts a write that needs a validator which only other servers have",

@@ -23,6 +23,7 @@ from registry.features.queries import execution
 from registry.raft import messages
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, SnapshotMeta
 from registry.rpc.stream import PREFACE, AnyFrame, Hello, Side, Stream, StreamPhase
+from registry.server.digests import calls as digest_calls
 from registry.server.peers import calls
 from registry.server.peers.endpoint import ServerCalls
 from registry.server.peers.raft_transport import encode_message
@@ -164,7 +165,7 @@ def raft_messages(who: Mapping[str, Any]) -> Iterator[messages.AnyMessage]:
 
 def server_methods() -> list[str]:
     """The RPC methods of a server's endpoint."""
-    modules = (calls, plugin_calls, acl_calls, usage, execution)
+    modules = (calls, digest_calls, plugin_calls, acl_calls, usage, execution)
     values = [value for module in modules for value in vars(module).values()]
     kinds = [each for each in values if isinstance(each, type) and hasattr(each, "method")]
     sent = [each for each in kinds if issubclass(each, calls.Call)]

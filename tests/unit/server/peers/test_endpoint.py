@@ -13,6 +13,7 @@ import pytest
 from registry.errors import RegistryError
 from registry.rpc.connection import Connection, dial
 from registry.rpc.stream import Hello
+from registry.server.digests.calls import CompareCall, DigestCall, FindingsCall
 from registry.server.peers import calls, peer_authenticator
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import encode_command, encode_query
@@ -33,7 +34,7 @@ GARBAGE = (
 )
 
 
-def bodies(method: str) -> Iterator[Any]:
+def bodies(method: str, server_id: str) -> Iterator[Any]:
     """Message bodies with the right structure, but with extreme values."""
     command, query = encode_command(KvSet(key=b"k", value=b"v")), encode_query(KvGet(key=b"k"))
     match method:
@@ -53,6 +54,10 @@ def bodies(method: str) -> Iterator[Any]:
         case calls.RelayCall.method:
             yield from ([text, text, b"", True, 2**63] for text in TEXTS)
             yield from (["dc2", calls.READ, b"", True, number] for number in EXTREMES)
+        case CompareCall.method:
+            yield from ([hop, text] for hop in (0, 1, -1) for text in TEXTS)
+        case DigestCall.method | FindingsCall.method:
+            yield from ([own, text] for own in (server_id, "") for text in (*TEXTS, server_id))
         case calls.FireCall.method:
             yield from ([text, text.encode()] for text in TEXTS)
         case calls.KeysCall.method:
@@ -99,7 +104,7 @@ async def test_garbage_from_an_unknown_caller_does_not_harm_the_cluster(
             server.address, Hello("dc1", "stranger", servers[0].id, "10.0.0.1:1")
         )
         for method in methods:
-            sent = [*GARBAGE, *(msgspec.msgpack.encode(body) for body in bodies(method))]
+            sent = [*GARBAGE, *map(msgspec.msgpack.encode, bodies(method, server.id))]
             errors = await asyncio.gather(*(ask(connection, method, body) for body in sent))
             bad += [
                 f"{method} {body[:60]!r}: {error}"
