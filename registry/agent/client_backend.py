@@ -22,6 +22,10 @@ from typing import Any, TypeVar
 
 from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit
+from registry.calls.base import Call, validate_receiver, with_token
+from registry.calls.credentials import KeysCall
+from registry.calls.datacenters import DatacentersCall, DatacenterServers
+from registry.calls.state import CommandCall, QueryCall
 from registry.errors import (
     ConnectionLost,
     LeaderRateLimited,
@@ -40,16 +44,6 @@ from registry.runtime.shares import CallBudget
 from registry.server.access.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
 from registry.server.peers.call_timeouts import CallTimeouts
-from registry.server.peers.calls import (
-    Call,
-    CommandCall,
-    DatacentersCall,
-    DatacenterServers,
-    KeysCall,
-    QueryCall,
-    validate_receiver,
-    with_token,
-)
 from registry.server.peers.connection_rules import KEYS_NEED_KEY
 from registry.server.peers.fair_calls import FairTarget
 from registry.server.peers.forwarding import Hold

@@ -14,12 +14,12 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.agent.api.actor import plugin_token_denial
 from registry.agent.facade import AgentFacade
+from registry.calls.base import Call, LeaderCall
 from registry.errors import NotFound, PermissionDenied
 from registry.hooks import CallHandler, RequiredPermission
 from registry.plugins import Plugins
 from registry.plugins.calls import ANSWER_LIMIT_S
 from registry.server.host import CallTable, ReplicatedState
-from registry.server.peers.calls import Call, LeaderCall
 from registry.state.base import ReadOptions
 from registry.storage.store import Reader
 

@@ -7,7 +7,8 @@ from contextlib import AbstractContextManager
 from typing import Any, Protocol, TypeVar
 
 from registry.acl.permissions import Permissions
-from registry.server.peers.calls import Call, DatacenterServers
+from registry.calls.base import Call
+from registry.calls.datacenters import DatacenterServers
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys

@@ -9,9 +9,9 @@ import logging
 from collections.abc import Callable
 from typing import NamedTuple
 
+from registry.calls.base import Call
 from registry.config.values import RequestLimitsConfig
 from registry.errors import LeaderRateLimited, Overloaded, RateLimited
-from registry.server.peers.calls import Call
 from registry.state.base import Command, Query
 from registry.values.recorder import Recorder
 

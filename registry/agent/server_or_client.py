@@ -34,6 +34,8 @@ from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.views.local import LocalViews
 from registry.agent.views.remote import RemoteViews
 from registry.agent.views.view import Views
+from registry.calls.base import WITH_TOKEN
+from registry.calls.credentials import CertificateCall
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError, Rejected
 from registry.hooks import ExternalLog
@@ -62,7 +64,6 @@ from registry.server.consensus import log_status
 from registry.server.extensions import server_hook
 from registry.server.host import Host, ServerPlugins
 from registry.server.members import server_of, servers_of
-from registry.server.peers.calls import WITH_TOKEN, CertificateCall
 from registry.server.peers.network import NetworkSettings
 from registry.server.reconcile import LocalServerFacts
 from registry.server.recovery import recover_from_file

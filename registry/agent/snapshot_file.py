@@ -22,11 +22,12 @@ from typing import IO, Any
 import msgspec
 
 from registry.agent.protocols import Backend
+from registry.calls.cluster import FactsCall
+from registry.calls.dumps import DumpCall
 from registry.errors import Corrupt
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle, file_in_background
 from registry.runtime.tar_files import TAR_ERRORS, open_tar
-from registry.server.peers.calls import DumpCall, FactsCall
 from registry.state.backup.dump import StateDump, read_dump
 from registry.state.backup.rows import RowReader
 from registry.state.machine import SCHEMA

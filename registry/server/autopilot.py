@@ -28,11 +28,12 @@ from dataclasses import dataclass
 
 import msgspec
 
+from registry.calls.cluster import AutopilotReport, ReplicationSample, ServerHealth
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.raft.membership import Promote, Remove, voter_ids
 from registry.raft.messages import Configuration, EngineCondition, Peer, VotingRole
 from registry.raft.quorum import majority
-from registry.raft.shell.reports import FollowerView, LogStatus
+from registry.raft.shell.reports import FollowerView
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.members import MemberPool, ServerMember, servers_of
@@ -64,55 +65,6 @@ DEFAULT_SETTINGS = AutopilotSettings(
     max_trailing_logs=250,
     server_stabilization_time_ns=10 * SECOND,
 )
-
-
-class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
-    """The health of one server. `stable_since_ms` is in milliseconds since 1970."""
-
-    id: str
-    name: str
-    address: str
-    serf_status: str
-    version: str
-    leader: bool
-    last_contact_ms: int  # -1: no contact yet
-    last_term: int
-    last_index: int
-    healthy: bool
-    voter: bool
-    stable_since_ms: int
-    condition: EngineCondition = EngineCondition()
-
-
-class Readiness(msgspec.Struct, frozen=True):
-    """Whether the cluster could rely on a server just now. See `registry.server.readiness`."""
-
-    error: str = ""  # completes a sentence that starts with the server's name
-    #: The ids of the voters that it cannot reach.
-    unreached: tuple[str, ...] = ()
-
-
-class AutopilotReport(msgspec.Struct, frozen=True):
-    """The health of all servers, in the order of the Raft configuration (R-64)."""
-
-    healthy: bool
-    failure_tolerance: int
-    servers: tuple[ServerHealth, ...]
-    #: Of the leader.
-    term: int = 0
-    commit_index: int = 0
-    log: LogStatus = LogStatus()
-    #: Of each voter by id, if the caller has asked for it.
-    readiness: dict[str, Readiness] = {}
-
-
-class ReplicationSample(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The progress of the log `age_ms` ago. An age is right even if the clocks differ."""
-
-    age_ms: int
-    commit_index: int
-    #: The number of committed entries that each follower lacks, by server id.
-    lag_entries: dict[str, int]
 
 
 class HealthChange(msgspec.Struct, frozen=True):

@@ -34,8 +34,9 @@ from typing import Any
 
 import msgspec
 
+from registry.calls.cluster import PeersAnswer
 from registry.errors import RegistryError, Rejected, Unavailable
-from registry.raft.messages import Configuration, LogPosition, Peer, Segment, VotingRole
+from registry.raft.messages import Configuration, Peer, Segment, VotingRole
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.members import ServerMember
@@ -54,32 +55,6 @@ STAGGER_S = 0.3
 
 #: How many times a server of a new cluster campaigns before its election timeout is over.
 CAMPAIGNS = 4
-
-
-class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
-    """The answer of a server to the question `raft.peers`."""
-
-    server_id: str
-    cluster_id: str
-    is_blank: bool  # has no log, no snapshot and no vote
-    peers: tuple[Peer, ...]
-    #: The servers that this server would create a cluster with.
-    candidates: tuple[Peer, ...]
-    node: str = ""
-    #: Identifies this run of the process.
-    run_id: str = ""
-    #: The `run_id`s of the blank servers that this server created its cluster with.
-    founders: tuple[str, ...] = ()
-    term: int = 0
-    #: The last log position on its disk, or the commit position if `leads`.
-    position: LogPosition = LogPosition()
-    #: Whether it leads, confirmed by a majority after the question arrived.
-    leads: bool = False
-    #: The log index of the configuration in `peers`, and whether it is known to be committed.
-    peers_index: int = 0
-    peers_settled: bool = False
-    #: The log engine that this server would create a cluster on; "": Raft.
-    engine: str = ""
 
 
 class Wait(msgspec.Struct, frozen=True):

@@ -19,6 +19,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from registry.calls.base import CallHandlers
+from registry.calls.cluster import LeavingCall, PeersCall
+from registry.calls.credentials import ServerTokenCall
+from registry.calls.log_engines import MigrateCall, MovedCall, SealCall
 from registry.membership.addresses import format_address
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
@@ -45,15 +49,6 @@ from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
 from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks, Task
 from registry.server.members import Members
 from registry.server.migration import Migrations
-from registry.server.peers.calls import (
-    CallHandlers,
-    LeavingCall,
-    MigrateCall,
-    MovedCall,
-    PeersCall,
-    SealCall,
-    ServerTokenCall,
-)
 from registry.server.peers.endpoint import ServerCalls
 from registry.server.peers.forwarding import Forwarding
 from registry.server.peers.network import ServerNetwork

@@ -22,6 +22,9 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
+from registry.calls.base import Call, validate_receiver, with_token
+from registry.calls.datacenters import DatacenterServers, RelayCall
+from registry.calls.state import CommandCall, QueryCall
 from registry.errors import (
     ConnectionLost,
     NoPath,
@@ -35,15 +38,6 @@ from registry.rpc.stream import Hello
 from registry.runtime.shares import CallBudget
 from registry.server.access.bound import BoundBackend
 from registry.server.members import ServerMember, server_of
-from registry.server.peers.calls import (
-    Call,
-    CommandCall,
-    DatacenterServers,
-    QueryCall,
-    RelayCall,
-    validate_receiver,
-    with_token,
-)
 from registry.server.peers.fair_calls import FairTarget
 from registry.server.peers.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
@@ -199,7 +193,7 @@ def nearest_first(
 
 
 class _RelayTarget(msgspec.Struct, frozen=True):
-    """A `registry.server.peers.calls.CallTarget` that sends the messages of one call to a relay."""
+    """A `registry.calls.base.CallTarget` that sends the messages of one call to a relay."""
 
     datacenter: str
     relay: Callable[[RelayCall], Awaitable[bytes]]

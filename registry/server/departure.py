@@ -7,13 +7,10 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+from registry.calls.cluster import LeavingCall, RemoveCall
 from registry.errors import RegistryError
 from registry.server.bootstrap import ANSWER_TIMEOUT_S
 from registry.server.consensus import ClusterConsensus
-from registry.server.peers.calls import (
-    LeavingCall,
-    RemoveCall,
-)
 from registry.server.peers.peers import Peers
 
 logger = logging.getLogger("registry.server")

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 from registry.plugins.features import FeatureHook
 
 if TYPE_CHECKING:  # features import this module before the agent opens its ports
+    from registry.calls.base import CallHandlers
     from registry.server.access.observer import PermissionsObserver
     from registry.server.acl.secondary import SecondaryAcl
     from registry.server.consensus import ClusterConsensus
     from registry.server.host import ReplicatedState, ServerPlugins
     from registry.server.leader import Task
     from registry.server.members import Members
-    from registry.server.peers.calls import CallHandlers
     from registry.server.peers.peers import Peers
     from registry.server.settings import ServerSettings
     from registry.server.writing.steps import WriteStep

@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from registry.calls.base import Call
+from registry.calls.credentials import KeysCall
 from registry.hooks import ChangeSink, ExternalLog, KvValidator, LeaderTask, LoginType
 from registry.raft.messages import Configuration
 from registry.rpc.foreign import ForeignProtocol
@@ -14,7 +16,6 @@ from registry.server.access.observer import PermissionsObserver
 from registry.server.change_feed import RowView
 from registry.server.datacenters import DatacenterClients, WanPool
 from registry.server.members import MemberPool
-from registry.server.peers.calls import Call, KeysCall
 from registry.state.base import Command, ReadOptions
 from registry.state.machine import StateMachine
 from registry.values.gossip_keys import PoolKeys

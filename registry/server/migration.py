@@ -11,6 +11,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from registry.calls.base import Call
+from registry.calls.log_engines import MigrateCall, MigrationReport, MovedCall, SealCall
 from registry.errors import (
     PermissionDenied,
     RegistryError,
@@ -22,7 +24,6 @@ from registry.raft.membership import ChangePending, Seal
 from registry.raft.messages import Segment
 from registry.server.consensus import ClusterConsensus
 from registry.server.members import Members
-from registry.server.peers.calls import Call, MigrateCall, MigrationReport, MovedCall, SealCall
 from registry.server.peers.peer_verifier import is_responding
 from registry.server.peers.peers import Peers
 

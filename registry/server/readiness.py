@@ -13,12 +13,17 @@ from dataclasses import dataclass
 
 import msgspec
 
+from registry.calls.cluster import (
+    AutopilotReport,
+    PeersCall,
+    Readiness,
+    ReadinessCall,
+    ServerHealth,
+)
 from registry.errors import NotLeader, RegistryError
 from registry.raft.membership import voter_ids
 from registry.raft.quorum import majority
-from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
 from registry.server.consensus import ClusterConsensus, log_status
-from registry.server.peers.calls import PeersCall, ReadinessCall
 from registry.server.peers.peers import Peers
 from registry.state.base import ReadOptions
 

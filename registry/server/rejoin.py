@@ -25,10 +25,11 @@ from dataclasses import dataclass
 
 import msgspec
 
+from registry.calls.cluster import PeersAnswer
 from registry.errors import DuplicateServer, Unavailable
 from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, LogPosition
-from registry.server.bootstrap import Inquiry, PeersAnswer
+from registry.server.bootstrap import Inquiry
 
 logger = logging.getLogger("registry.server.rejoin")
 

@@ -14,14 +14,10 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
+from registry.calls.base import Call, LeaderCall
+from registry.calls.state import CommandCall, QueryCall
 from registry.errors import NotLeader, OutcomeUnknown, TokenNotFound
 from registry.server.consensus import Consensus
-from registry.server.peers.calls import (
-    Call,
-    CommandCall,
-    LeaderCall,
-    QueryCall,
-)
 from registry.server.peers.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.writing.steps import WriteSteps
 from registry.state.base import (

@@ -1,4 +1,4 @@
-"""Answers the calls of `registry.server.peers.calls` on one server.
+"""Answers the calls of `registry.calls` on one server.
 
 `registry.server.routing.CallRouter` chooses the server. A handler of a `LeaderCall` raises
 `NotLeader` if this server does not lead.
@@ -14,17 +14,35 @@ from typing import Final, NoReturn
 
 import msgspec
 
+from registry.calls.base import CallHandlers
+from registry.calls.cluster import (
+    AutopilotCall,
+    AutopilotReport,
+    ClusterHealth,
+    FactsCall,
+    HealthCall,
+    PeersAnswer,
+    PeersCall,
+    ReadinessCall,
+    ReadyCall,
+    RemoveCall,
+    ReplicationHistoryCall,
+    ReplicationSample,
+    ServerFacts,
+    TransferCall,
+)
+from registry.calls.credentials import NO_ISSUER, AuthorityCall, CertificateCall, KeysCall
+from registry.calls.datacenters import DatacentersCall, FireCall, RelayCall
+from registry.calls.dumps import DumpCall
 from registry.errors import NotLeader, PermissionDenied, Rejected, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
-from registry.server.autopilot import Autopilot, AutopilotReport, ReplicationSample, min_quorum
-from registry.server.bootstrap import ANSWER_TIMEOUT_S, Bootstrap, PeersAnswer, peers_answer
+from registry.server.autopilot import Autopilot, min_quorum
+from registry.server.bootstrap import ANSWER_TIMEOUT_S, Bootstrap, peers_answer
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
 from registry.server.host import Gossip, ReplicatedState
 from registry.server.members import Members
-from registry.server.peers import calls
-from registry.server.peers.calls import CallHandlers
 from registry.server.peers.peers import Peers
 from registry.server.readiness import ReadinessProbe, public_problem
 from registry.state.backup.dump import StateDump
@@ -50,22 +68,22 @@ class ClusterHandlers:
 
     def handlers(self) -> CallHandlers:
         return {
-            calls.FactsCall: self.facts,
-            calls.RemoveCall: self.remove_server,
-            calls.TransferCall: self.transfer_leader,
-            calls.AutopilotCall: self.autopilot_health,
-            calls.ReadyCall: self.why_not_ready,
-            calls.ReplicationHistoryCall: self.replication_history,
-            calls.HealthCall: self.cluster_health,
-            calls.ReadinessCall: self.readiness.own_readiness,
-            calls.DumpCall: self.open_dump,
-            calls.PeersCall: self.peers_answer,
+            FactsCall: self.facts,
+            RemoveCall: self.remove_server,
+            TransferCall: self.transfer_leader,
+            AutopilotCall: self.autopilot_health,
+            ReadyCall: self.why_not_ready,
+            ReplicationHistoryCall: self.replication_history,
+            HealthCall: self.cluster_health,
+            ReadinessCall: self.readiness.own_readiness,
+            DumpCall: self.open_dump,
+            PeersCall: self.peers_answer,
         }
 
-    async def facts(self, call: calls.FactsCall) -> calls.ServerFacts:
+    async def facts(self, call: FactsCall) -> ServerFacts:
         driver, names = self.consensus, self.members.server_names()
         configuration = driver.configuration
-        return calls.ServerFacts(
+        return ServerFacts(
             leader_address=self.peers.address_of(driver.leader_id),
             peer_addresses=[self.peers.address_of(each.id) for each in configuration.servers],
             configuration_index=configuration.servers_index,
@@ -85,7 +103,7 @@ class ClusterHandlers:
             default_min_quorum=min_quorum(0, configuration, self.members.cached_servers()),
         )
 
-    async def remove_server(self, call: calls.RemoveCall) -> None:
+    async def remove_server(self, call: RemoveCall) -> None:
         driver = self.consensus
         while True:
             index = driver.configuration.index
@@ -100,10 +118,10 @@ class ClusterHandlers:
                     self.request_pass()
                 return
 
-    async def transfer_leader(self, call: calls.TransferCall) -> None:
+    async def transfer_leader(self, call: TransferCall) -> None:
         await self.consensus.transfer(call.server_id or None)
 
-    async def autopilot_health(self, call: calls.AutopilotCall) -> AutopilotReport:
+    async def autopilot_health(self, call: AutopilotCall) -> AutopilotReport:
         driver = self.consensus
         if not driver.is_leader:
             raise NotLeader(driver.leader_id)
@@ -116,7 +134,7 @@ class ClusterHandlers:
             log=log_status(self.consensus),
         )
 
-    async def why_not_ready(self, call: calls.ReadyCall) -> str:
+    async def why_not_ready(self, call: ReadyCall) -> str:
         if not self.consensus.is_leader:
             raise NotLeader(self.consensus.leader_id)
         found = await self.readiness.ask_voters(only=call.server_id)
@@ -125,26 +143,24 @@ class ClusterHandlers:
         report = msgspec.structs.replace(self.autopilot.report(), readiness=found)
         return public_problem(report, call.server_id)
 
-    async def replication_history(
-        self, call: calls.ReplicationHistoryCall
-    ) -> list[ReplicationSample]:
+    async def replication_history(self, call: ReplicationHistoryCall) -> list[ReplicationSample]:
         if not self.consensus.is_leader:
             raise NotLeader(self.consensus.leader_id)
         return self.autopilot.replication_history()
 
-    async def cluster_health(self, call: calls.HealthCall) -> calls.ClusterHealth:
+    async def cluster_health(self, call: HealthCall) -> ClusterHealth:
         if not self.consensus.is_leader:
             raise NotLeader(self.consensus.leader_id)
         report = self.autopilot.report()
-        return calls.ClusterHealth(report.healthy, report.failure_tolerance)
+        return ClusterHealth(report.healthy, report.failure_tolerance)
 
-    async def open_dump(self, call: calls.DumpCall) -> StateDump:
+    async def open_dump(self, call: DumpCall) -> StateDump:
         await self.state.admit(ReadOptions())
         machine = self.state.machine
         snapshot = machine.snapshot()
         return StateDump(machine.index, self.consensus.term, machine.dump(snapshot), snapshot.close)
 
-    async def peers_answer(self, call: calls.PeersCall) -> PeersAnswer:
+    async def peers_answer(self, call: PeersCall) -> PeersAnswer:
         driver = self.consensus
         leads = call.confirmed and await self._confirm_leadership()
         return peers_answer(
@@ -179,19 +195,19 @@ class DatacenterHandlers:
 
     def handlers(self) -> CallHandlers:
         return {
-            calls.RelayCall: self.relay,
-            calls.DatacentersCall: lambda call: self.datacenters.known(),
-            calls.FireCall: self.fire,
-            calls.KeysCall: self.gossip.change_keys,
+            RelayCall: self.relay,
+            DatacentersCall: lambda call: self.datacenters.known(),
+            FireCall: self.fire,
+            KeysCall: self.gossip.change_keys,
         }
 
-    async def relay(self, call: calls.RelayCall) -> bytes:
+    async def relay(self, call: RelayCall) -> bytes:
         # The other side sees this server's certificate, so only calls that check a token may pass.
         if call.relayed.startswith("raft"):
             raise PermissionDenied
         return await self.datacenters.relay(call)
 
-    async def fire(self, call: calls.FireCall) -> None:
+    async def fire(self, call: FireCall) -> None:
         self.gossip.fire(call.name, call.payload)
 
 
@@ -201,6 +217,6 @@ async def _reject(reason: str, call: object) -> NoReturn:
 
 #: The answers of a server that issues no certificates.
 DISABLED: Final[CallHandlers] = {
-    calls.CertificateCall: partial(_reject, calls.NO_ISSUER),
-    calls.AuthorityCall: partial(_reject, calls.NO_ISSUER),
+    CertificateCall: partial(_reject, NO_ISSUER),
+    AuthorityCall: partial(_reject, NO_ISSUER),
 }

@@ -4,7 +4,7 @@ A command in the log must keep its meaning; otherwise servers of different versi
 states. So each new command, query, call and field declares the level that introduced it
 (`registry.values.levels`), and each server announces the level of its version. The leader proposes
 a command only if all servers have the level that it needs (`registry.server.writing.levels`). An
-agent sends a request only to a server that has its level (`registry.server.peers.calls.Call.need`).
+agent sends a request only to a server that has its level (`registry.calls.base.Call.need`).
 
 The state has a level too, which the leader raises when all servers have a higher one, at the latest
 before the first command that needs it. So it covers all that the state contains. A function that

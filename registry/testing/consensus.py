@@ -8,16 +8,10 @@ import time
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from registry.errors import Rejected
-from registry.raft.messages import Entry, EntryKind
-from registry.raft.ready import RaftRole, RoleChange
-from registry.server.autopilot import AutopilotReport
-from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
-from registry.server.digests.findings import Comparison
-from registry.server.peers.calls import (
+from registry.calls.base import Call
+from registry.calls.cluster import (
     AutopilotCall,
-    Call,
-    DumpCall,
+    AutopilotReport,
     FactsCall,
     ReadyCall,
     RemoveCall,
@@ -25,6 +19,12 @@ from registry.server.peers.calls import (
     ServerFacts,
     TransferCall,
 )
+from registry.calls.dumps import DumpCall
+from registry.errors import Rejected
+from registry.raft.messages import Entry, EntryKind
+from registry.raft.ready import RaftRole, RoleChange
+from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
+from registry.server.digests.findings import Comparison
 from registry.server.reading.reads import Reads
 from registry.server.skipping import log_failure
 from registry.state.backup.dump import StateDump

@@ -12,6 +12,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress
 from registry.agent.protocols import Backend
 from registry.agent.views.view import Views
+from registry.calls.datacenters import DatacenterServers
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.errors import NotFound, Unavailable
@@ -20,7 +21,6 @@ from registry.http.pipeline import RequestPipeline
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
-from registry.server.peers.calls import DatacenterServers
 from registry.testing.consensus import InstantBackend
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys

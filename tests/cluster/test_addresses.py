@@ -23,6 +23,7 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
+from registry.calls.cluster import PeersCall
 from registry.client import AgentUnreachable, ApiError
 from registry.errors import Unreachable
 from registry.raft.messages import (
@@ -35,7 +36,6 @@ from registry.raft.messages import (
 from registry.rpc.connection import dial
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
-from registry.server.peers import calls
 from registry.server.peers.raft_transport import encode_message
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
@@ -280,7 +280,7 @@ async def test_connections_with_false_server_names_have_no_effect(steady: AgentC
             hello = Hello("dc1", other.name, ids[other.name], elsewhere)
             listener.hello = hello
             connection = await dial(rpc_address(server), hello)
-            cluster_id = (await calls.PeersCall().send(connection)).cluster_id
+            cluster_id = (await PeersCall().send(connection)).cluster_id
             assert cluster_id
             messages = forged_messages(ids[other.name], ids[server.name], cluster_id)
             connection.notify("raft", messages)

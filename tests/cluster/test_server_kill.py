@@ -21,10 +21,10 @@ import pytest
 import support
 from registry.agent.client_backend import ClientBackend
 from registry.agent.telemetry.metrics import Metrics
+from registry.calls.cluster import FactsCall
 from registry.errors import NoLeader, OutcomeUnknown, RegistryError
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.peers.calls import FactsCall
 from registry.state.base import ReadOptions
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet

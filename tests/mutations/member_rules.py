@@ -2,11 +2,11 @@
 
 from mutations.rule import Rule, Seed
 from registry.agent.gossip.joining import retry_pauses, stay_joined
+from registry.calls.base import validate_receiver
 from registry.raft.membership import next_configuration
 from registry.server.autopilot import min_quorum, next_removal
 from registry.server.members import validate_level
 from registry.server.peers.addresses import AddressBook
-from registry.server.peers.calls import validate_receiver
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peer_verifier import PeerVerifier
 from registry.server.peers.raft_transport import RpcTransport

@@ -12,12 +12,24 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from registry.calls.base import Call, with_token
+from registry.calls.cluster import (
+    AutopilotCall,
+    FactsCall,
+    RemoveCall,
+    ReplicationHistoryCall,
+    TransferCall,
+)
+from registry.calls.credentials import KeysCall
+from registry.calls.datacenters import FireCall, RelayCall
+from registry.calls.dumps import DumpCall
+from registry.calls.log_engines import MigrateCall
+from registry.calls.state import CommandCall, QueryCall
 from registry.errors import PermissionDenied
 from registry.features.queries.state import ExecuteQuery
 from registry.hooks import KvValidator, KvWrite, hookimpl
 from registry.server.access import authorizer
 from registry.server.digests import calls as digests
-from registry.server.peers import calls
 from registry.server.reading import long_reads
 from registry.state.access import any_token
 from registry.state.access.rechecked import Rechecked
@@ -62,7 +74,7 @@ async def test_a_type_without_a_declaration_does_not_import() -> None:
     for base, members in (
         (Command, {"apply": print}),
         (Query, {"run": print, "authorize": any_token}),
-        (calls.Call, {"method": "new"}),
+        (Call, {"method": "new"}),
     ):
         with pytest.raises(TypeError, match="New must declare"):
             type(base)("New", (base,), members)
@@ -131,11 +143,11 @@ async def test_an_id_cannot_be_taken_over_between_check_and_apply(server: Guarde
     tokens = {name: await server.token(service=f"{name}:write") for name in ("first", "second")}
     async with server.rpc() as rpc:
         sent = [
-            calls.CommandCall(
+            CommandCall(
                 command=Register(
                     node="raced", skip_node_update=True, service=Service(id="x", name=name)
                 )
-            ).send(calls.with_token(rpc, token))
+            ).send(with_token(rpc, token))
             for name, token in tokens.items()
         ]
         first, second = await asyncio.gather(*sent, return_exceptions=True)
@@ -148,25 +160,25 @@ async def test_the_server_port_needs_a_token_too(server: Guarded) -> None:
     async with server.rpc() as rpc:
         for hop in (0, 1):
             for call in (
-                calls.CommandCall(hop=hop, command=KvSet(key=b"a")),
-                calls.QueryCall(hop=hop, query=KvGet(key=b"a"), options=ReadOptions(mode="stale")),
-                calls.DumpCall(hop),
-                calls.RemoveCall(hop, own_id, comes_back=True),
-                calls.TransferCall(hop),
-                calls.MigrateCall(hop, "raft"),
-                calls.AutopilotCall(hop),
-                calls.ReplicationHistoryCall(hop),
+                CommandCall(hop=hop, command=KvSet(key=b"a")),
+                QueryCall(hop=hop, query=KvGet(key=b"a"), options=ReadOptions(mode="stale")),
+                DumpCall(hop),
+                RemoveCall(hop, own_id, comes_back=True),
+                TransferCall(hop),
+                MigrateCall(hop, "raft"),
+                AutopilotCall(hop),
+                ReplicationHistoryCall(hop),
                 digests.CompareCall(hop),
                 digests.ReportCall(),
                 digests.DigestCall(own_id, ""),
                 digests.FindingsCall(own_id),
-                calls.KeysCall(KeyOperation.LIST),
-                calls.FireCall("deploy", b""),
-                calls.RelayCall("dc2", "raft.peers", b"", repeatable=True),
+                KeysCall(KeyOperation.LIST),
+                FireCall("deploy", b""),
+                RelayCall("dc2", "raft.peers", b"", repeatable=True),
             ):
                 with pytest.raises(PermissionDenied):
                     await call.send(rpc)
-        assert (await calls.FactsCall().send(rpc)).configuration == []
+        assert (await FactsCall().send(rpc)).configuration == []
 
 
 async def test_no_token_can_propose_internal_commands(server: Guarded) -> None:
@@ -174,7 +186,7 @@ async def test_no_token_can_propose_internal_commands(server: Guarded) -> None:
     async with server.rpc() as rpc:
         for command in (KvReap(), KvRelease(), RaiseLevel(to=4), forged):
             with pytest.raises(PermissionDenied):
-                await calls.CommandCall(hop=1, command=command).send(calls.with_token(rpc, ROOT))
+                await CommandCall(hop=1, command=command).send(with_token(rpc, ROOT))
 
 
 async def test_validators_see_only_allowed_writes_with_the_true_accessor(server: Guarded) -> None:
@@ -182,7 +194,7 @@ async def test_validators_see_only_allowed_writes_with_the_true_accessor(server:
     assert (await server.send("PUT kv/validated/denied", "")).status_code == 403
     command = KvSet(key=b"validated/a", origin=WriteOrigin(accessor="forged"))
     async with server.rpc() as rpc:
-        await calls.CommandCall(hop=1, command=command).send(calls.with_token(rpc, issued.secret))
+        await CommandCall(hop=1, command=command).send(with_token(rpc, issued.secret))
     assert [each.origin and each.origin.accessor for each in validated] == [issued.accessor]
 
 
@@ -191,7 +203,7 @@ async def test_a_captured_token_never_leaves_the_server(server: Guarded) -> None
     body = {"Name": "captured", "Token": token, "Service": {"Service": "open-web"}}
     await server.ok("POST query", body=body)
     async with server.rpc() as rpc:
-        call = calls.QueryCall(query=ExecuteQuery(name="captured"), options=ReadOptions())
+        call = QueryCall(query=ExecuteQuery(name="captured"), options=ReadOptions())
         found = (await call.send(rpc)).value
     assert [each.node.node for each in found.instances] == ["open-node"]
     assert token not in repr(found)

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from registry.calls.cluster import RemoveCall
 from registry.errors import PermissionDenied
 from registry.features.queries.execution import FailoverCall
 from registry.features.queries.state import ExecuteQuery
-from registry.server.peers.calls import RemoveCall
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
 from support.guarded import ROOT, Guarded, guarded_agent

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from registry.calls.base import with_token
+from registry.calls.state import CommandCall
 from registry.errors import PermissionDenied
-from registry.server.peers.calls import CommandCall, with_token
 from registry.state.catalog.commands import Deregister, Register
 from support.guarded import ROOT, Guarded, guarded_agent
 from support.waiting import until

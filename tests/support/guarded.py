@@ -21,10 +21,10 @@ from typing import Any, NamedTuple
 
 import httpx
 
+from registry.calls.base import CallTarget
 from registry.cli.main import main
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.peers.calls import CallTarget
 from registry.testing.agent_thread import agent_thread
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.testing.process import wait_until

@@ -13,6 +13,7 @@ import msgspec
 from registry.agent.extensions import agent_hook
 from registry.agent.gossip.consul_servers import CONSUL_SERVERS
 from registry.agent.plugin_calls import plugin_call_table
+from registry.calls.credentials import KeysCall
 from registry.config.values import AgentConfig
 from registry.hooks import ExternalLog
 from registry.rpc.pool import RpcPoolSettings
@@ -20,7 +21,6 @@ from registry.server.build import build_server
 from registry.server.extensions import server_hook
 from registry.server.host import Host, ServerPlugins
 from registry.server.members import MemberPool
-from registry.server.peers.calls import KeysCall
 from registry.server.peers.network import NetworkSettings
 from registry.server.reconcile import LocalServerFacts
 from registry.server.server import Server

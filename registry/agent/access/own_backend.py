@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from registry.agent.access.tokens import AgentTokens
 from registry.agent.protocols import Backend
-from registry.server.peers.calls import Call
+from registry.calls.base import Call
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 
 T = TypeVar("T")

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from registry.agent.api.actor import Actor
+from registry.calls.credentials import AuthorityCall, CertificateCall, IssuedCertificate
 from registry.config.encryption import has_server_name
 from registry.config.tls import authority_files
 from registry.config.values import AgentConfig
 from registry.plugin_api import AgentCertificate, Read, Result
-from registry.server.peers.calls import AuthorityCall, CertificateCall, IssuedCertificate
 from registry.state.authority import GetAuthorityCertificate
 
 

@@ -17,6 +17,8 @@ from pathlib import Path
 
 from registry.agent.client_backend import ClientBackend
 from registry.agent.facade import AgentFacade
+from registry.calls.base import validate_receiver, with_token
+from registry.calls.credentials import CertificateCall, IssuedCertificate
 from registry.config.encryption import is_ip_address
 from registry.config.tls import issued_file
 from registry.errors import RegistryError
@@ -26,12 +28,6 @@ from registry.rpc.stream import Hello
 from registry.runtime.backoff import Backoff
 from registry.runtime.certificates import new_key, public_key
 from registry.runtime.private_files import make_private_directory, replace_private_file
-from registry.server.peers.calls import (
-    CertificateCall,
-    IssuedCertificate,
-    validate_receiver,
-    with_token,
-)
 
 logger = logging.getLogger("registry.agent")
 

@@ -10,12 +10,12 @@ import logging
 import ssl
 from datetime import timedelta
 
+from registry.calls.credentials import AuthorityCall, CertificateCall, IssuedCertificate
 from registry.config.tls import accepting_context
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Rejected, Unavailable
 from registry.runtime.certificates import new_authority, new_certificate, new_key
 from registry.server.host import CallTable, ReplicatedState
-from registry.server.peers.calls import AuthorityCall, CertificateCall, IssuedCertificate
 from registry.state.authority import AgentAuthority, CreateAuthority, stored_authority
 from registry.state.base import ReadOptions
 from registry.storage.store import Reader

@@ -22,8 +22,8 @@ from typing import Protocol
 import msgspec
 
 from registry.agent.protocols import Backend
+from registry.calls.datacenters import FireCall
 from registry.errors import Rejected, TooLarge
-from registry.server.peers.calls import FireCall
 from registry.state.regexp import PatternError, compile_pattern
 
 logger = logging.getLogger("registry.agent")

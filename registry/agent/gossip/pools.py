@@ -16,13 +16,13 @@ import msgspec
 
 from registry.agent.gossip.events import NEW_LEADER
 from registry.agent.gossip.missing_servers import MissingServers
+from registry.calls.credentials import KeysCall
 from registry.errors import NotFound, RegistryError, Rejected, Unavailable
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import OUTDATED_TAG, read_server
 from registry.membership.serf.key_queries import PLAIN_TEXT
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
 from registry.membership.shell.pool import GossipPool
-from registry.server.peers.calls import KeysCall
 from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys

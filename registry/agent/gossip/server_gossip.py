@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from registry.agent.gossip.events import PREFIX, SYNC
 from registry.agent.gossip.pools import Pools
+from registry.calls.credentials import KeysCall
 from registry.errors import TooLarge
 from registry.server.datacenters import WanPool
-from registry.server.peers.calls import KeysCall
 from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
 

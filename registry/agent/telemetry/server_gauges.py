@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.slow_collector import WAIT_S, SlowCollector
+from registry.calls.cluster import ClusterHealth, HealthCall
 from registry.errors import RegistryError, StorageError
 from registry.server.consensus import log_status
 from registry.server.members import server_of
-from registry.server.peers.calls import ClusterHealth, HealthCall
 from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.server import Server
 from registry.state.catalog.queries import CountUsage

@@ -9,19 +9,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from registry.calls.base import decode, encode
+from registry.calls.state import FOLLOW, NEXT
 from registry.errors import NoLeader, RateLimited
 from registry.rpc.connection import LONG_POLL_PING_S, Connection
 from registry.runtime.tasks import task_group
-from registry.server.peers.calls import decode, encode
-from registry.server.views.messages import (
-    FOLLOW,
-    FOLLOWS_MAX,
-    HEARTBEAT_S,
-    NEXT,
-    Follow,
-    FollowCall,
-    Updates,
-)
+from registry.server.views.messages import FOLLOWS_MAX, HEARTBEAT_S, Follow, FollowCall, Updates
 from registry.state.base import Query
 from registry.values.levels import need_of
 

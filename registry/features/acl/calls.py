@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.server.peers.calls import LeaderCall
+from registry.calls.base import LeaderCall
 from registry.state.access import any_token
 from registry.values.acl import AclReplicationStatus, Token
 

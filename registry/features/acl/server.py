@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import NoReturn
 
+from registry.calls.base import CallHandlers
 from registry.errors import NotLeader, Rejected
 from registry.features.acl.bootstrap import AclBootstrap, bootstrap_in_primary
 from registry.features.acl.calls import (
@@ -18,7 +19,6 @@ from registry.features.acl.expiry import reap_tokens
 from registry.features.acl.logins import Logins
 from registry.features.acl.usage import UsageHandlers
 from registry.server.extensions import ServerExtension, ServerParts
-from registry.server.peers.calls import CallHandlers
 from registry.values.acl import AclReplicationStatus
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TypedDict
 
+from registry.calls.credentials import NO_ISSUER, AuthorityCall
 from registry.http.api import ApiRequest, ApiResponse, Parts, Routes, index_headers
 from registry.http.operations import OPEN, TEXT, ErrorResponse, QueryFlag, indexed, rejections
 from registry.http.params import READ
 from registry.http.reads import ask, read_response
-from registry.server.peers.calls import NO_ISSUER, AuthorityCall
 from registry.state.authority import GetAuthorityCertificate
 
 routes = Routes()

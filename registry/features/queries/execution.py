@@ -19,12 +19,12 @@ from registry.acl.filtering import Filtered, is_anonymous
 from registry.agent import reading
 from registry.agent.facade import AgentFacade
 from registry.agent.protocols import Backend
+from registry.calls.base import LeaderCall
 from registry.errors import NoPath, PermissionDenied, RegistryError
 from registry.features.queries.access import HIDDEN_TOKEN, without_token
 from registry.features.queries.definitions import Failover, PreparedQuery
 from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, resolve
 from registry.server.host import ReplicatedState
-from registry.server.peers.calls import LeaderCall
 from registry.state.access import any_token
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import FindAddress

@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.agent.autopilot import configured_autopilot
+from registry.calls.cluster import AutopilotCall, FactsCall, ServerHealth
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.bodies import json_body, read_json
 from registry.http.operations import ErrorResponse, SuccessResponse
@@ -23,8 +24,6 @@ from registry.http.schemas.log_status import (
 )
 from registry.http.schemas.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
-from registry.server.autopilot import ServerHealth
-from registry.server.peers.calls import AutopilotCall, FactsCall
 from registry.state.operator import (
     NO_MIN_QUORUM,
     UNSET_INDEX,

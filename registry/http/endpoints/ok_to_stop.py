@@ -5,14 +5,13 @@ from __future__ import annotations
 import time
 from typing import TypedDict
 
+from registry.calls.cluster import AutopilotCall, AutopilotReport
 from registry.errors import NoPath, Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.operations import ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import DATACENTER
 from registry.http.targets import validate_datacenter
-from registry.server.autopilot import AutopilotReport
 from registry.server.members import server_of
-from registry.server.peers.calls import AutopilotCall
 from registry.server.readiness import Verdict, judge
 from registry.values.certificate_expiry import announced_expiries
 from registry.values.members import Member

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, TypedDict
 
+from registry.calls.cluster import FactsCall, RemoveCall, TransferCall
+from registry.calls.log_engines import MigrateCall
 from registry.errors import NotFound, PermissionDenied, Rejected
 from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes
 from registry.http.operations import BOOLEAN, ErrorResponse, Parameter, SuccessResponse
@@ -11,7 +13,6 @@ from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import LogStatusObject
 from registry.http.targets import denial_first
-from registry.server.peers.calls import FactsCall, MigrateCall, RemoveCall, TransferCall
 from registry.state.catalog.queries import CountUsage, Usage
 
 routes = Routes()

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from registry.calls.cluster import FactsCall, ReadyCall
 from registry.errors import Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
 from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, SuccessResponse
 from registry.http.params import READ
-from registry.server.peers.calls import FactsCall, ReadyCall
 
 routes = Routes()
 

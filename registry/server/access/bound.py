@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, TypeVar
 
-from registry.server.peers.calls import Call
+from registry.calls.base import Call
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 
 T = TypeVar("T")

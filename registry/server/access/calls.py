@@ -7,17 +7,12 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
+from registry.calls.base import Call, CallHandlers, LeaderCall
+from registry.calls.cluster import FactsCall, RemoveCall
 from registry.errors import NoLeader, NotLeader, TokenNotFound
 from registry.server.access.authorizer import Authorizer
 from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState
-from registry.server.peers.calls import (
-    Call,
-    CallHandlers,
-    FactsCall,
-    LeaderCall,
-    RemoveCall,
-)
 from registry.state.acl.grants import ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
 

@@ -17,11 +17,11 @@ import secrets
 from functools import partial
 from typing import Final
 
+from registry.calls.credentials import ServerTokenCall
 from registry.errors import RegistryError, Unavailable
 from registry.runtime.single_flight import SingleFlight
 from registry.server.bootstrap import ANSWER_TIMEOUT_S
 from registry.server.consensus import ClusterConsensus
-from registry.server.peers.calls import ServerTokenCall
 from registry.server.peers.peers import Peers
 
 _PREFIX: Final = "server:"

@@ -9,11 +9,8 @@ from collections.abc import Awaitable
 from dataclasses import dataclass
 from typing import TypeVar
 
+from registry.calls.base import Call, CallHandlers
 from registry.server.access.mixed import AclModeCheck
-from registry.server.peers.calls import (
-    Call,
-    CallHandlers,
-)
 
 T = TypeVar("T")
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from registry.calls.datacenters import RelayCall
 from registry.errors import Overloaded, RegistryError, Rejected, Unavailable
 from registry.server.access.authorizer import Authorizer
 from registry.server.acl.primary_grants import TIMEOUT_S, PrimaryGrants
@@ -21,7 +22,6 @@ from registry.server.acl.primary_identity import PrimaryIdentity
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
-from registry.server.peers.calls import RelayCall
 from registry.server.reading.long_reads import answer_on_snapshot
 from registry.server.reading.reads import Reads
 from registry.server.restores import WriteCommand

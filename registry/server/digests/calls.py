@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
+from registry.calls.base import Call, LeaderCall
 from registry.server.digests.findings import Comparison, Findings, ServerVerdict
-from registry.server.peers.calls import Call, LeaderCall
 from registry.state.access import needs
 
 #: How long a call waits for long work before it answers with the progress.

@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from registry.calls.base import CallHandlers
 from registry.errors import NotLeader, RegistryError, Rejected, StorageError, Unavailable
 from registry.runtime.single_flight import SingleFlight
 from registry.runtime.tasks import is_set_within
@@ -38,7 +39,6 @@ from registry.server.digests.findings import (
     verdicts,
 )
 from registry.server.digests.local import LocalDigests
-from registry.server.peers.calls import CallHandlers
 from registry.server.peers.peers import Peers
 from registry.state.digest import MARK
 from registry.storage.keys import AGENT, encode_parts

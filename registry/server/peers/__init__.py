@@ -1,4 +1,4 @@
-"""How servers and client agents talk: which addresses, which calls, who may answer.
+"""How servers and client agents talk: which addresses, which connections, who may answer.
 
-`registry.rpc` carries the bytes; this package gives them their meaning.
+`registry.rpc` carries the bytes, and `registry.calls` says what they mean.
 """

@@ -10,15 +10,28 @@ from typing import Any
 import msgpack  # type: ignore[import-untyped]
 import msgspec
 
+from registry.calls.base import WITH_TOKEN, Call, TokenEnvelope, decode, encode, encode_answer
+from registry.calls.datacenters import RelayCall
+from registry.calls.dumps import DUMP_CLOSE, DUMP_NEXT, DumpCall, DumpHandle, DumpOpened
+from registry.calls.state import (
+    FOLLOW,
+    NEXT,
+    READ,
+    READ_ON,
+    WRITE,
+    ReadAnswer,
+    ReadCall,
+    ReadOnCall,
+    WriteCall,
+)
 from registry.errors import Corrupt, NotFound, Overloaded, RemoteProtocolError
 from registry.rpc.server import Caller, RpcHandler, RpcServer
 from registry.runtime.pacing.step_queue import take_turn
 from registry.runtime.tasks import shielded
-from registry.server.peers import calls
 from registry.server.peers.connection_rules import validate_caller
 from registry.server.peers.result_cursors import ResultCursors, new_handle
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
-from registry.server.views.messages import FOLLOW, NEXT, FollowCall
+from registry.server.views.messages import FollowCall
 from registry.server.views.subscriptions import Subscriptions
 from registry.state.backup.dump import StateDump
 from registry.state.machine import decode_command, decode_query
@@ -99,7 +112,7 @@ class ServerCalls:
         write_router: WriteRouter,
         read_router: ReadRouter,
         call_router: CallRouter,
-        kinds: Iterable[type[calls.Call[Any]]],
+        kinds: Iterable[type[Call[Any]]],
         subscriptions: Subscriptions,
     ) -> None:
         """`admit` applies the rate limits. `kinds` are the types that `call_router` answers."""
@@ -110,38 +123,38 @@ class ServerCalls:
         self._subscriptions = subscriptions
         self._handlers: dict[str, Callable[..., Awaitable[bytes]]] = {
             **{kind.method: partial(self._answer, kind) for kind in kinds},
-            calls.WRITE: self.write,
-            calls.READ: self.read,
-            calls.READ_ON: self.read_on,
+            WRITE: self.write,
+            READ: self.read,
+            READ_ON: self.read_on,
             FOLLOW: self.follow_views,
             NEXT: self.next_updates,
-            calls.DumpCall.method: self.open_dump,
-            calls.DUMP_NEXT: self.next_of_dump,
-            calls.DUMP_CLOSE: self.close_dump,
+            DumpCall.method: self.open_dump,
+            DUMP_NEXT: self.next_of_dump,
+            DUMP_CLOSE: self.close_dump,
         }
 
     def handlers(self) -> Mapping[str, RpcHandler]:
-        return {**self._handlers, calls.WITH_TOKEN: self._open_envelope}
+        return {**self._handlers, WITH_TOKEN: self._open_envelope}
 
     async def _open_envelope(self, caller: Caller, body: bytes) -> bytes:
-        sent = calls.decode(body, calls.TokenEnvelope)
+        sent = decode(body, TokenEnvelope)
         # A relay in an envelope could pass from datacenter to datacenter without end.
-        if sent.method not in self._handlers or sent.method == calls.RelayCall.method:
+        if sent.method not in self._handlers or sent.method == RelayCall.method:
             raise self._rpc.unknown_method(sent.method)
         self._rpc.validate_method(caller, sent.method)
         return await self._handlers[sent.method](caller, sent.body, sent.token)
 
     async def _answer(
-        self, kind: type[calls.Call[Any]], caller: Caller, body: bytes, token: str = ""
+        self, kind: type[Call[Any]], caller: Caller, body: bytes, token: str = ""
     ) -> bytes:
-        await _validate_content(body, may_write=kind is calls.RelayCall)
+        await _validate_content(body, may_write=kind is RelayCall)
         call = kind.from_body(body)
         validate_caller(caller, call, self._rpc.security.rules)
         self._admit(call, "")
-        return calls.encode_answer(await self._ask(call, token))
+        return encode_answer(await self._ask(call, token))
 
     async def write(self, caller: Caller, body: bytes, token: str = "") -> bytes:
-        call = calls.decode(body, calls.WriteCall)
+        call = decode(body, WriteCall)
         if call.hop:
             caller.validate_server()
         else:
@@ -156,7 +169,7 @@ class ServerCalls:
         return encode_result(await carry_out(command, token))
 
     async def read(self, caller: Caller, body: bytes, token: str = "") -> bytes:
-        call = calls.decode(body, calls.ReadCall)
+        call = decode(body, ReadCall)
         if call.hop:
             caller.validate_server()
         else:
@@ -173,8 +186,8 @@ class ServerCalls:
             value = encode_result(result.value)
         else:
             handle = self._cursors.open(caller, result.value)
-        return calls.encode(
-            calls.ReadAnswer(
+        return encode(
+            ReadAnswer(
                 result.index,
                 result.known_leader,
                 result.last_contact_ms,
@@ -187,20 +200,18 @@ class ServerCalls:
 
     async def read_on(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         """The next pages of a long answer; empty at the end."""
-        return calls.encode(
-            self._cursors.fetch(caller, calls.decode(body, calls.ReadOnCall).handle)
-        )
+        return encode(self._cursors.fetch(caller, decode(body, ReadOnCall).handle))
 
     async def follow_views(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         await _validate_content(body)
-        added = await self._subscriptions.follow(caller, calls.decode(body, FollowCall))
-        return calls.encode(added)
+        added = await self._subscriptions.follow(caller, decode(body, FollowCall))
+        return encode(added)
 
     async def next_updates(self, caller: Caller, body: bytes, token: str = "") -> bytes:
-        return calls.encode(await self._subscriptions.next(caller))
+        return encode(await self._subscriptions.next(caller))
 
     async def open_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
-        call = calls.DumpCall.from_body(body)
+        call = DumpCall.from_body(body)
         if call.hop:
             caller.validate_server()
         if len(self._dumps.get(caller, ())) >= DUMPS_MAX:
@@ -211,17 +222,17 @@ class ServerCalls:
             caller.on_end.append(lambda: self._forget(caller))
         handle = new_handle()
         self._dumps[caller][handle] = _OpenDump(dump)
-        return calls.encode(calls.DumpOpened(handle, dump.index, dump.term))
+        return encode(DumpOpened(handle, dump.index, dump.term))
 
     async def next_of_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         """The next piece of a state dump; empty at the end."""
-        dump = self._dumps.get(caller, {}).get(calls.decode(body, calls.DumpHandle).handle)
+        dump = self._dumps.get(caller, {}).get(decode(body, DumpHandle).handle)
         if dump is None:
             raise NotFound("this snapshot is not open any more")
         return await dump.next()
 
     async def close_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
-        handle = calls.decode(body, calls.DumpHandle).handle
+        handle = decode(body, DumpHandle).handle
         dump = self._dumps.get(caller, {}).pop(handle, None)
         if dump is not None:
             dump.close()

@@ -9,17 +9,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import partial
 
+from registry.calls.base import WITH_TOKEN, CallTarget, TokenEnvelope, decode
+from registry.calls.datacenters import RelayCall
+from registry.calls.state import NEXT, READ, ReadCall
 from registry.errors import RemoteProtocolError
 from registry.runtime.shares import CallBudget
-from registry.server.peers import calls
-from registry.server.views.messages import NEXT
 
 
 @dataclass(slots=True)
 class FairTarget:
     """A `CallTarget` whose calls count in a budget. They raise `Overloaded` beyond it."""
 
-    target: calls.CallTarget
+    target: CallTarget
     budget: CallBudget
 
     async def call(self, method: str, body: bytes) -> bytes:
@@ -30,14 +31,14 @@ class FairTarget:
 def is_blocking(method: str, body: bytes) -> bool:
     """Return whether a message is a blocking read, perhaps with a token or for a relay."""
     try:
-        if method == calls.RelayCall.method:
-            relay = calls.RelayCall.from_body(body)
+        if method == RelayCall.method:
+            relay = RelayCall.from_body(body)
             method, body = relay.relayed, relay.content
-        if method == calls.WITH_TOKEN:
-            envelope = calls.decode(body, calls.TokenEnvelope)
+        if method == WITH_TOKEN:
+            envelope = decode(body, TokenEnvelope)
             method, body = envelope.method, envelope.body
         if method == NEXT:
             return True
-        return method == calls.READ and calls.decode(body, calls.ReadCall).options.min_index != 0
+        return method == READ and decode(body, ReadCall).options.min_index != 0
     except RemoteProtocolError:
         return False  # its handler reports the error

@@ -21,6 +21,7 @@ from typing import TypeVar
 
 import msgspec
 
+from registry.calls.base import LeaderCall, validate_receiver, with_token
 from registry.errors import (
     ConnectionLost,
     NoLeader,
@@ -36,7 +37,6 @@ from registry.rpc.pool import Pool
 from registry.runtime.shares import CallBudget
 from registry.server.consensus import Consensus
 from registry.server.peers.call_timeouts import CallTimeouts
-from registry.server.peers.calls import LeaderCall, validate_receiver, with_token
 from registry.server.peers.fair_calls import FairTarget
 
 T = TypeVar("T")

@@ -25,13 +25,13 @@ from contextlib import suppress
 
 import msgspec
 
+from registry.calls.base import decode
 from registry.errors import RegistryError
 from registry.rpc.pool import Pool
 from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
 from registry.runtime.log_limiter import LogLimiter
 from registry.server.peers.addresses import AddressBook
-from registry.server.peers.calls import decode
 
 logger = logging.getLogger("registry.server.raft")
 

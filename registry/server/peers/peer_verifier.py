@@ -18,6 +18,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
+from registry.calls.cluster import PeersAnswer
 from registry.errors import RegistryError
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange
 from registry.raft.messages import VotingRole
@@ -26,7 +27,6 @@ from registry.rpc.connection import dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
 from registry.runtime.tasks import task_group
-from registry.server.bootstrap import PeersAnswer
 from registry.server.consensus import ClusterConsensus
 from registry.values.bounded_dict import BoundedDict
 from registry.values.publisher import Publisher

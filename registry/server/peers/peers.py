@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TypeVar
 
+from registry.calls.base import Call, validate_receiver, with_token
 from registry.rpc.pool import Pool
 from registry.server.peers.addresses import AddressBook
-from registry.server.peers.calls import Call, validate_receiver, with_token
 
 T = TypeVar("T")
 

@@ -15,8 +15,6 @@ import msgspec
 from registry.rpc.faults import Fault
 from registry.server.views.rows import Edit, Version
 
-FOLLOW, NEXT = "views-follow", "views-next"
-
 #: Views of one agent, whatever its memory allows. A server accepts no more in one subscription.
 VIEWS_MAX: Final = 8192
 #: Views that one call may add.

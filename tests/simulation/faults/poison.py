@@ -8,9 +8,10 @@ from collections.abc import Iterable
 from contextlib import closing, suppress
 
 from registry.builtins import register_state
+from registry.calls.base import encode
+from registry.calls.state import WRITE, WriteCall
 from registry.errors import RegistryError
 from registry.rpc.stream import RpcResponse, Side, Stream, StreamPhase
-from registry.server.peers import calls
 from registry.state.backup.restore import StagePiece, SwitchState, chained
 from registry.state.base import Refused
 from registry.state.machine import SCHEMA, encode_command
@@ -80,7 +81,7 @@ async def _write(cluster: Cluster, commands: Iterable[bytes]) -> list[bytes | No
             with closing(writer):
                 await exchange()
                 for command in commands:
-                    stream.request(calls.WRITE, calls.encode(calls.WriteCall(0, command)))
+                    stream.request(WRITE, encode(WriteCall(0, command)))
                     results.append(await exchange())
     return results
 

@@ -9,13 +9,22 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from itertools import permutations
+from pkgutil import iter_modules
 from typing import Any
 from unittest.mock import Mock
 
 import msgspec
 
+from registry import calls
 from registry.agent import plugin_calls
+from registry.calls.base import Call, encode
+from registry.calls.cluster import AutopilotCall, FactsCall, RemoveCall
+from registry.calls.credentials import KeysCall
+from registry.calls.datacenters import FireCall, RelayCall
+from registry.calls.dumps import DUMP_NEXT, DumpCall, DumpHandle
+from registry.calls.state import READ, WRITE, ReadCall, WriteCall
 from registry.errors import RegistryError
 from registry.features.acl import calls as acl_calls
 from registry.features.acl import usage
@@ -24,7 +33,6 @@ from registry.raft import messages
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, SnapshotMeta
 from registry.rpc.stream import PREFACE, AnyFrame, Hello, Side, Stream, StreamPhase
 from registry.server.digests import calls as digest_calls
-from registry.server.peers import calls
 from registry.server.peers.endpoint import ServerCalls
 from registry.server.peers.raft_transport import encode_message
 from registry.state.base import ReadOptions
@@ -165,10 +173,11 @@ def raft_messages(who: Mapping[str, Any]) -> Iterator[messages.AnyMessage]:
 
 def server_methods() -> list[str]:
     """The RPC methods of a server's endpoint."""
-    modules = (calls, digest_calls, plugin_calls, acl_calls, usage, execution)
+    core = [import_module(each.name) for each in iter_modules(calls.__path__, "registry.calls.")]
+    modules = (*core, digest_calls, plugin_calls, acl_calls, usage, execution)
     values = [value for module in modules for value in vars(module).values()]
     kinds = [each for each in values if isinstance(each, type) and hasattr(each, "method")]
-    sent = [each for each in kinds if issubclass(each, calls.Call)]
+    sent = [each for each in kinds if issubclass(each, Call)]
     return list(ServerCalls(Mock(), Mock(), Mock(), Mock(), Mock(), sent, Mock()).handlers())
 
 
@@ -191,24 +200,20 @@ def calls_with_garbage(target: Target) -> None:
 
 def calls_with_extremes(target: Target) -> None:
     """Call methods with bodies of the right form but extreme values."""
-    sent: list[calls.Call[Any]] = [
-        calls.RemoveCall(hop, text) for hop in INTEGERS for text in TEXTS
-    ]
-    sent += [calls.AutopilotCall(hop) for hop in INTEGERS]
-    sent += [calls.DumpCall(0) for _ in range(20)]
+    sent: list[Call[Any]] = [RemoveCall(hop, text) for hop in INTEGERS for text in TEXTS]
+    sent += [AutopilotCall(hop) for hop in INTEGERS]
+    sent += [DumpCall(0) for _ in range(20)]
     sent += [
-        calls.RelayCall(text, text, b"\xc1" * 100, True, number)
-        for text in TEXTS
-        for number in INTEGERS
+        RelayCall(text, text, b"\xc1" * 100, True, number) for text in TEXTS for number in INTEGERS
     ]
-    sent += [calls.FireCall(text, b"x" * 5000) for text in TEXTS]
-    sent += [calls.KeysCall(KeyOperation.REMOVE, b"x" * size) for size in (0, 1, 16)]
+    sent += [FireCall(text, b"x" * 5000) for text in TEXTS]
+    sent += [KeysCall(KeyOperation.REMOVE, b"x" * size) for size in (0, 1, 16)]
     bodies: list[tuple[str, msgspec.Struct]] = [(call.method, call) for call in sent]
-    bodies += [(calls.DUMP_NEXT, calls.DumpHandle(handle)) for handle in INTEGERS]
+    bodies += [(DUMP_NEXT, DumpHandle(handle)) for handle in INTEGERS]
     for server in target.servers:
         with suppress(*ENDED), Caller(server, client()) as caller:
             for method, body in bodies:
-                caller.ask(method, calls.encode(body))
+                caller.ask(method, encode(body))
             caller.answers(seconds=2)
 
 
@@ -217,7 +222,7 @@ def writes_extremes(target: Target) -> None:
     with suppress(*ENDED), Caller(target.any_server(), client()) as caller:
         for kind in SCHEMA.commands:
             for _ in range(6):
-                caller.ask(calls.WRITE, calls.encode(calls.WriteCall(0, extreme(target.rng, kind))))
+                caller.ask(WRITE, encode(WriteCall(0, extreme(target.rng, kind))))
         caller.answers(seconds=5)
 
 
@@ -227,9 +232,9 @@ def reads_extremes(target: Target) -> None:
         for kind in SCHEMA.queries:
             for number in (0, 2**63 - 1, -1):
                 options = ReadOptions(min_index=number, wait_ms=number)
-                call = calls.ReadCall(0, extreme(target.rng, kind), options)
+                call = ReadCall(0, extreme(target.rng, kind), options)
                 with suppress(OverflowError):
-                    caller.ask(calls.READ, calls.encode(call))
+                    caller.ask(READ, encode(call))
         caller.answers(seconds=0.5)
 
 
@@ -310,7 +315,7 @@ def never_reads(target: Target) -> None:
         caller.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         caller.socket.settimeout(0.2)
         for _ in range(2000):
-            caller.ask(calls.FactsCall.method, b"")
+            caller.ask(FactsCall.method, b"")
         time.sleep(HOLD_S)
 
 

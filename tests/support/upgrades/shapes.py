@@ -22,13 +22,15 @@ import msgspec
 from msgspec.structs import FieldInfo
 
 from registry.builtins import register_state
+from registry.calls.base import Call, TokenEnvelope, _answer_type
+from registry.calls.dumps import DumpCall, DumpHandle, DumpOpened
+from registry.calls.state import CommandCall, QueryCall, ReadAnswer, ReadCall, ReadOnCall, WriteCall
 from registry.features.appconfig.releases.trees import Tree
 from registry.features.appconfig.versions.storage import Head, TreeDeletion, Version
 from registry.features.console.state.times import Last
 from registry.features.timeline import storage as timeline
 from registry.raft.messages import AnyMessage
 from registry.rpc.stream import AnyFrame
-from registry.server.peers import calls
 from registry.server.secrets import encryption
 from registry.server.views.messages import FollowCall, Updates
 from registry.state import kv, results
@@ -63,10 +65,10 @@ OTHER_ROOTS: dict[str, Any] = {
     "bytes of a secret": encryption._Envelope,
     "bytes of a frame": AnyFrame,
     "bytes of consensus": AnyMessage,
-    "envelope of a token": calls.TokenEnvelope,
-    "envelope of a write": calls.WriteCall,
-    "envelope of a read": tuple[calls.ReadCall, calls.ReadAnswer, calls.ReadOnCall],
-    "envelope of a dump": tuple[calls.DumpOpened, calls.DumpHandle],
+    "envelope of a token": TokenEnvelope,
+    "envelope of a write": WriteCall,
+    "envelope of a read": tuple[ReadCall, ReadAnswer, ReadOnCall],
+    "envelope of a dump": tuple[DumpOpened, DumpHandle],
     "envelope of views": tuple[FollowCall, Updates],
     "envelope of a result": tuple[results._Envelope, results._Outcome],
     "envelope of transaction rows": tuple.__class_getitem__(results._ROW_KINDS),
@@ -208,7 +210,8 @@ def _default(info: FieldInfo) -> str:
 
 
 def _definitions() -> Iterator[Any]:
-    for package in map(import_module, ("registry.state", "registry.server", "registry.features")):
+    for name in ("state", "calls", "server", "features"):
+        package = import_module(f"registry.{name}")
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             yield from list(vars(import_module(found.name)).values())
 
@@ -224,10 +227,10 @@ def present() -> Shapes:
             roots[_table_root(each.prefix)] = each.decode.__self__.type  # type: ignore[attr-defined]
         elif isinstance(each, PlainRows):  # their structs are in `OTHER_ROOTS`
             roots |= dict.fromkeys(map(_table_root, each.readers), bytes)
-        elif each is calls.DumpCall:
+        elif each is DumpCall:
             roots[f"call {each.method}"] = each
         elif _is_call(each):
-            roots[f"call {each.method}"] = _with_result(each, calls._answer_type(each))
+            roots[f"call {each.method}"] = _with_result(each, _answer_type(each))
     return Shapes.of(roots, FEATURE_LEVEL)
 
 
@@ -240,8 +243,8 @@ def _with_result(kind: Any, result: Any) -> Any:
 
 
 def _is_call(kind: Any) -> bool:
-    is_call = _is_struct(kind) and issubclass(kind, calls.Call) and "method" in vars(kind)
-    return is_call and kind not in (calls.CommandCall, calls.QueryCall)  # these send envelopes
+    is_call = _is_struct(kind) and issubclass(kind, Call) and "method" in vars(kind)
+    return is_call and kind not in (CommandCall, QueryCall)  # these send envelopes
 
 
 def differences(old: Shapes, new: Shapes) -> dict[str, str]:

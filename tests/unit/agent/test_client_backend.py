@@ -14,6 +14,9 @@ from registry.agent.client_backend import ClientBackend
 from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit
 from registry.agent.telemetry.metrics import Metrics
+from registry.calls.cluster import FactsCall, RemoveCall
+from registry.calls.dumps import DumpCall
+from registry.calls.state import WRITE
 from registry.errors import (
     NoLeader,
     OutcomeUnknown,
@@ -22,7 +25,6 @@ from registry.errors import (
 )
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.peers import calls
 from registry.server.peers.server_list import ServerList
 from registry.state.base import ReadOptions, Refused
 from registry.state.key_listings import KvList
@@ -91,7 +93,7 @@ async def test_all_requests_go_to_a_server(cluster: LocalCluster, used: int) -> 
         for mode in ("default", "consistent"):
             here = await leader.server.read(KvGet(key=b"a"), ReadOptions(mode=mode))
             assert await client.read(KvGet(key=b"a"), ReadOptions(mode=mode)) == here
-        facts = await client.ask(calls.FactsCall())
+        facts = await client.ask(FactsCall())
         assert facts.leader_address == leader.address
         assert sorted(facts.peer_addresses) == sorted(cluster.addresses)
         assert len(facts.configuration) == 3
@@ -119,8 +121,8 @@ async def test_a_client_receives_a_dump_of_the_state(cluster: LocalCluster) -> N
         is_compared = False
         while not is_compared:
             with (
-                await client.ask(calls.DumpCall()) as there,
-                await leader.server.ask(calls.DumpCall()) as here,
+                await client.ask(DumpCall()) as there,
+                await leader.server.ask(DumpCall()) as here,
             ):
                 is_same = b"".join(there.chunks) == await asyncio.to_thread(b"".join, here.chunks)
                 # The leader also writes by itself, so only dumps with the same index are
@@ -131,8 +133,8 @@ async def test_a_client_receives_a_dump_of_the_state(cluster: LocalCluster) -> N
 
 async def test_a_server_can_be_removed(cluster: LocalCluster, client: ClientBackend) -> None:
     follower = await cluster.follower()
-    await client.ask(calls.RemoveCall(server_id=follower.id))
-    facts = await client.ask(calls.FactsCall())
+    await client.ask(RemoveCall(server_id=follower.id))
+    facts = await client.ask(FactsCall())
     assert follower.id not in [server["ID"] for server in facts.configuration]
 
 
@@ -235,7 +237,7 @@ async def test_a_write_whose_answer_was_lost_is_not_repeated(
         raise AssertionError
 
     for member in cluster.members:
-        member.network.rpc.handlers[calls.WRITE] = die
+        member.network.rpc.handlers[WRITE] = die
     result = await outcome(client.write(KvSet(key=b"a", value=b"")))
     assert isinstance(result, OutcomeUnknown)
     assert asked == 1
@@ -274,7 +276,7 @@ async def test_without_servers_requests_fail_after_the_hold_time(known: int) -> 
         results = await asyncio.gather(
             outcome(client.write(KvSet(key=b"a", value=b""))),
             outcome(client.read(KvGet(key=b"a"), ReadOptions(mode="stale"))),
-            outcome(client.ask(calls.FactsCall())),
+            outcome(client.ask(FactsCall())),
         )
         assert [type(result) for result in results] == [NoLeader] * 3
         assert loop.time() - began >= HOLD_S * 0.9
@@ -300,17 +302,17 @@ async def test_a_connected_server_is_used_even_if_gossip_omits_it(
     assert await client.write(KvSet(key=b"a", value=b"")) is True
     (answering,) = set(client.servers.servers).intersection(cluster.addresses)
     await cluster.kill(next(each for each in cluster.alive if each.address == answering))
-    assert type(await outcome(client.ask(calls.FactsCall()))) is NoLeader
+    assert type(await outcome(client.ask(FactsCall()))) is NoLeader
     assert client.servers.servers == (f"127.0.0.1:{unused}",)
 
 
 async def test_the_request_rate_can_be_limited(cluster: LocalCluster) -> None:
     counted: list[str] = []
     async with client_of(cluster.addresses, rate=0.0, burst=2, count=counted.append) as client:
-        await client.ask(calls.FactsCall())
-        await client.ask(calls.FactsCall())
+        await client.ask(FactsCall())
+        await client.ask(FactsCall())
         with pytest.raises(Overloaded, match="rpc rate limit exceeded"):
-            await client.ask(calls.FactsCall())
+            await client.ask(FactsCall())
     assert counted == ["client.rpc"] * 3 + ["client.rpc.exceeded"]
 
 

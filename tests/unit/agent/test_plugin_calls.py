@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from registry.agent.plugin_calls import PluginCall, PluginLeaderCall, PluginMessage
+from registry.calls.base import with_token
 from registry.errors import (
     NotFound,
     NotLeader,
@@ -22,7 +23,6 @@ from registry.errors import (
 )
 from registry.hooks import CallHandler, PluginContext, hookimpl
 from registry.plugins import calls
-from registry.server.peers.calls import with_token
 from registry.testing.in_process import agent_in_process
 from support.guarded import ACL, ROOT, guarded_agent
 from support.waiting import until

@@ -8,9 +8,10 @@ import pytest
 
 from registry.agent.rate_limit import RequestLimits
 from registry.agent.telemetry.metrics import Metrics
+from registry.calls.cluster import FactsCall
+from registry.calls.datacenters import DatacentersCall
 from registry.config.values import RequestLimitsConfig
 from registry.errors import LeaderRateLimited, RateLimited
-from registry.server.peers.calls import DatacentersCall, FactsCall
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.in_process import InProcessAgent, agent_in_process

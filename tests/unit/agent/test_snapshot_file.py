@@ -7,8 +7,8 @@ import threading
 from unittest.mock import Mock
 
 from registry.agent.snapshot_file import save_archive
+from registry.calls.dumps import DumpCall
 from registry.runtime.background import WORKERS, in_background
-from registry.server.peers.calls import DumpCall
 from registry.state.backup.dump import StateDump
 from registry.testing.consensus import InstantBackend
 from support.waiting import until

@@ -21,13 +21,13 @@ from registry.agent.process import logs, main
 from registry.agent.process.listening import ListenAddress, open_socket
 from registry.agent.server_or_client import ClientRole, ServerRole
 from registry.agent.telemetry.metrics import Metrics
+from registry.calls.cluster import FactsCall
 from registry.config.values import AgentConfig, LimitsConfig, Performance, Telemetry, UnixSockets
 from registry.errors import NoLeader, Overloaded
 from registry.http.api import ApiRequest
 from registry.http.query_string import Parameters
 from registry.http.targets import parse_options
 from registry.rpc.server import RpcServer
-from registry.server.peers.calls import FactsCall
 from registry.testing.serving import make_facade
 
 

@@ -6,10 +6,10 @@ import dns.asyncquery
 import dns.message
 import dns.rcode
 
+from registry.calls.state import CommandCall
 from registry.features.mesh.entries import SetConfigEntry
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.features.queries.state import CreateQuery
-from registry.server.peers.calls import CommandCall
 from registry.state.base import Command
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.guarded import Guarded

@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from registry.agent.protocols import Backend
+from registry.calls.base import Call
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import Acl, AgentConfig, HttpConfig
 from registry.errors import NoLeader, NoPath, Overloaded
@@ -18,7 +19,6 @@ from registry.http.formatting import COMPRESSED_BYTES_MIN, compress
 from registry.http.params import DATACENTER
 from registry.http.pipeline import ERROR_LINES_MAX, RequestPipeline
 from registry.http.routing import Router
-from registry.server.peers.calls import Call
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 import msgspec
 import pytest
 
+from registry.calls.cluster import ReplicationSample
 from registry.errors import NotLeader, Unavailable
 from registry.raft.membership import ConfigChange, Promote, Remove, next_configuration
 from registry.raft.messages import Configuration, Peer, Segment, VotingRole
@@ -18,7 +19,6 @@ from registry.server.autopilot import (
     DEFAULT_SETTINGS,
     Autopilot,
     AutopilotInput,
-    ReplicationSample,
     failure_tolerance,
     is_healthy,
     min_quorum,

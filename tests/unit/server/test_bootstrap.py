@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 import pytest
 from msgspec.structs import replace
 
+from registry.calls.cluster import PeersAnswer
 from registry.errors import Rejected, Unreachable
 from registry.raft.membership import AddLearner
 from registry.raft.messages import Configuration, Peer, VotingRole
@@ -23,7 +24,6 @@ from registry.server.bootstrap import (
     Conflict,
     Create,
     Join,
-    PeersAnswer,
     Wait,
     candidates,
     decide,

@@ -7,10 +7,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from registry.calls.cluster import FactsCall
+from registry.calls.datacenters import DatacenterServers, RelayCall
+from registry.calls.dumps import DumpCall
+from registry.calls.state import READ, WRITE
 from registry.errors import NoPath, OutcomeUnknown, ServerTooOld, Unavailable
 from registry.rpc.server import Caller
 from registry.server.datacenters import DatacenterClients, nearest_first
-from registry.server.peers import calls
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.state.kv import KvGet, KvSet
@@ -67,10 +70,10 @@ async def test_reads_and_writes_in_another_datacenter() -> None:
         found = await there.read(KvGet(key=b"a"), ReadOptions(mode="consistent"))
         assert found.value.value == b"1"
         leader = await cluster.leader()
-        facts = await there.ask(calls.FactsCall())
+        facts = await there.ask(FactsCall())
         assert facts.leader_address == leader.address
         assert sorted(facts.peer_addresses) == sorted(cluster.addresses)
-        dump = await there.ask(calls.DumpCall())
+        dump = await there.ask(DumpCall())
         assert b"".join(dump.chunks)
         dump.close()
 
@@ -96,7 +99,7 @@ async def test_a_write_whose_answer_is_lost_is_not_repeated() -> None:
             leader.network.rpc.close_all()
             return b""
 
-        leader.network.rpc.handlers.update({calls.WRITE: vanish, calls.READ: vanish})
+        leader.network.rpc.handlers.update({WRITE: vanish, READ: vanish})
         there = datacenters.path(DATACENTER)
         assert there is not None
         with pytest.raises(OutcomeUnknown):
@@ -112,14 +115,14 @@ async def test_calls_to_unknown_datacenters_are_refused() -> None:
         for name in (HERE, "dc2", "dc3"):
             assert datacenters.path(name) is None
             with pytest.raises(NoPath):
-                await datacenters.relay(calls.RelayCall(name, calls.FactsCall.method, b"", True))
+                await datacenters.relay(RelayCall(name, FactsCall.method, b"", True))
         assert datacenters.count == 1
 
 
 async def test_calls_are_not_relayed_twice() -> None:
     async with ways(wan_member("s1", "dc2")) as datacenters:
         with pytest.raises(NoPath):
-            await datacenters.relay(calls.RelayCall("dc2", calls.RelayCall.method, b"", True))
+            await datacenters.relay(RelayCall("dc2", RelayCall.method, b"", True))
 
 
 async def test_known_datacenters_have_their_servers_and_coordinates() -> None:
@@ -144,9 +147,9 @@ async def test_known_datacenters_have_their_servers_and_coordinates() -> None:
 
 
 def test_datacenters_are_sorted_by_their_median_distance() -> None:
-    def area(name: str, *places: float) -> calls.DatacenterServers:
+    def area(name: str, *places: float) -> DatacenterServers:
         coordinates = (Coordinate(vec=(place, *([0.0] * 7))) for place in places)
-        return calls.DatacenterServers(
+        return DatacenterServers(
             name, tuple(NodeCoordinate(node="n", coord=each) for each in coordinates)
         )
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from registry.calls.cluster import AutopilotCall
 from registry.errors import NotServing
 from registry.hooks import EngineDescription
 from registry.raft.membership import ChangeRejected
 from registry.raft.messages import AppendRequest, HeartbeatRequest
 from registry.server.consensus import log_status
-from registry.server.peers.calls import AutopilotCall
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.memory_engine import LogInMemory, MemoryEngine

@@ -15,6 +15,7 @@ from unittest.mock import Mock, patch
 import msgspec
 import pytest
 
+from registry.calls.log_engines import MigrateCall
 from registry.errors import EngineUnavailable, TimedOut
 from registry.hooks import ExternalLog, Item
 from registry.raft.shell.driver import RaftDriver
@@ -23,7 +24,6 @@ from registry.raft.shell.engine.snapshots import trimming
 from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY, PIECES, Manifest
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.raft.shell.settings import RaftSettings
-from registry.server.peers.calls import MigrateCall
 from registry.server.restores import replace_state
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import StateMachine

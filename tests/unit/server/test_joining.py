@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.calls.cluster import AutopilotCall, FactsCall, PeersCall
 from registry.errors import Rejected
 from registry.hooks import ExternalLog
 from registry.raft.messages import VotingRole
@@ -21,7 +22,6 @@ from registry.raft.ready import RaftRole
 from registry.raft.shell.settings import RaftSettings
 from registry.server import autopilot
 from registry.server.autopilot import DEFAULT_SETTINGS
-from registry.server.peers import calls
 from registry.server.peers.network import ServerNetwork
 from registry.server.server import Server
 from registry.state.base import ReadOptions
@@ -176,7 +176,7 @@ async def test_three_servers_create_a_cluster_and_register(cluster: Cluster) -> 
         return [node.node for node in nodes]
 
     await until(lambda: registered() == ["a", "b", "c"])
-    facts = await leader.server.ask(calls.FactsCall())
+    facts = await leader.server.ask(FactsCall())
     assert [server["Node"] for server in facts.configuration] == ["a", "b", "c"]
 
 
@@ -312,7 +312,7 @@ async def test_every_server_returns_the_autopilot_report_of_the_leader(cluster: 
 
     await until(lambda: leader.server.autopilot.report().healthy)
     for machine in cluster.machines.values():
-        report = await machine.server.ask(calls.AutopilotCall())
+        report = await machine.server.ask(AutopilotCall())
         assert report.failure_tolerance == 1
         assert [server.id for server in report.servers if server.leader] == [leader.id]
         assert [server.name for server in report.servers] == ["a", "b", "c"]
@@ -361,7 +361,7 @@ async def test_servers_with_expect_0_wait() -> None:
         a, b = cluster.start("a"), cluster.start("b")
         for asking, asked in ((a, b), (b, a)):
             connection = await network_of(asking).pool.connect(asked.address)
-            answer = await calls.PeersCall().send(connection)
+            answer = await PeersCall().send(connection)
             assert (answer.server_id, answer.is_blank, answer.peers) == (asked.id, True, ())
             assert [server.id for server in answer.candidates] == [a.id, b.id]
         assert not await a.server.bootstrap.round()

@@ -10,12 +10,13 @@ from typing import Any
 
 import pytest
 
+from registry.calls.cluster import AutopilotCall, FactsCall, PeersCall
+from registry.calls.dumps import DumpCall
 from registry.errors import RegistryError, ServerTooOld, StorageError
 from registry.raft.messages import Configuration, VotingRole
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.settings import RaftSettings
-from registry.server.peers.calls import AutopilotCall, DumpCall, FactsCall, PeersCall
 from registry.server.server import Server
 from registry.state.base import ReadOptions, Refused
 from registry.state.catalog.commands import Register

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from registry.calls.cluster import AutopilotCall
 from registry.errors import ServerTooOld
 from registry.membership.agent_tags import AgentTags
 from registry.raft.messages import Peer as RaftServer
 from registry.server.members import servers_of, validate_level
-from registry.server.peers import calls
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet
 from registry.state.level import FEATURE_LEVEL
@@ -69,10 +69,10 @@ async def test_no_agent_sends_a_request_to_a_server_without_its_level(
     """The servers could execute these, so only the sender can have refused."""
     async with cluster_of(3) as cluster, client_of(cluster.addresses) as client:
         follower = (await cluster.follower()).server
-        for kind in (KvGet, calls.AutopilotCall):
+        for kind in (KvGet, AutopilotCall):
             monkeypatch.setattr(kind, "level", FEATURE_LEVEL + 1)
         for sender in (client, follower, client.path("dc2")):
             with pytest.raises(ServerTooOld, match=r"server s. is too old for KvGet"):
                 await sender.read(KvGet(key=b"a"), ReadOptions())
             with pytest.raises(ServerTooOld, match=r"server s. is too old for AutopilotCall"):
-                await sender.ask(calls.AutopilotCall())
+                await sender.ask(AutopilotCall())

@@ -9,10 +9,11 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from registry.acl.permissions import NO_PERMISSIONS
+from registry.calls.cluster import FactsCall
+from registry.calls.log_engines import MigrateCall, MovedCall, SealCall
 from registry.errors import EngineUnavailable, PermissionDenied, RegistryError, Rejected, TimedOut
 from registry.raft.membership import Seal
 from registry.raft.shell.reports import FollowerView, LogStatus
-from registry.server.peers.calls import FactsCall, MigrateCall, MovedCall, SealCall
 from registry.testing.memory_engine import MemoryEngine
 from support.servers import LocalCluster, cluster_of
 from support.waiting import until

@@ -5,11 +5,16 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from registry.calls.cluster import (
+    AutopilotCall,
+    AutopilotReport,
+    Readiness,
+    ReadinessCall,
+    ServerHealth,
+)
 from registry.errors import EngineUnavailable
 from registry.raft.messages import EngineCondition
 from registry.raft.shell.reports import LogStatus
-from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
-from registry.server.peers.calls import AutopilotCall, ReadinessCall
 from registry.server.readiness import judge, public_problem
 from support.servers import cluster_of
 

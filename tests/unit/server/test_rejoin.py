@@ -8,11 +8,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
+from registry.calls.cluster import PeersAnswer, PeersCall
 from registry.errors import DuplicateServer, Unavailable
 from registry.raft.messages import Configuration, LogPosition, Peer
 from registry.raft.shell.settings import RaftSettings
-from registry.server.bootstrap import PeersAnswer, is_former
-from registry.server.peers.calls import PeersCall
+from registry.server.bootstrap import is_former
 from registry.server.rejoin import Promised, Rejoin, promised
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet

@@ -6,8 +6,8 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
+from registry.calls.credentials import ServerTokenCall
 from registry.server.access.server_tokens import ServerTokens
-from registry.server.peers.calls import ServerTokenCall
 
 
 class TwoServers:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Literal, cast
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
+from registry.calls.cluster import FactsCall
 from registry.errors import NoLeader, NotLeader, TokenNotFound
 from registry.http import subjects
 from registry.http.api import ApiRequest, Routes
@@ -13,7 +14,6 @@ from registry.http.params import CONSISTENCY, DATACENTER
 from registry.http.schemas.views import View
 from registry.membership.addresses import format_address
 from registry.raft.shell.reports import NEVER_MS, LogStatus
-from registry.server.peers.calls import FactsCall
 from registry.state.base import ReadOptions
 from registry.state.recent_queries import ChangedAfter
 from registry.values.members import Member, MemberStatus

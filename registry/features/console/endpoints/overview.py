@@ -8,6 +8,12 @@ import msgspec
 from msgspec import UnsetType
 
 from registry import __version__
+from registry.calls.cluster import (
+    AutopilotCall,
+    AutopilotReport,
+    ReplicationHistoryCall,
+    ServerHealth,
+)
 from registry.features.console.state.overview import COUNTED_MAX, KvCount, LockWaits
 from registry.features.console.state.times import ChangeTimes
 from registry.http import subjects
@@ -25,9 +31,7 @@ from registry.http.params import CONSISTENCY, DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
 from registry.http.schemas.views import View
-from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.members import server_of
-from registry.server.peers.calls import AutopilotCall, ReplicationHistoryCall
 from registry.state.catalog.queries import CountUsage
 from registry.state.level import HISTORY_LEVEL
 from registry.values.certificate_expiry import announced_expiries

@@ -12,9 +12,9 @@ from typing import IO, Any
 from registry.agent.consul_import import SnapshotRefused
 from registry.agent.facade import AgentFacade
 from registry.agent.snapshot_file import STATE_BYTES_MAX, ConvertState, spool
+from registry.calls.dumps import DumpCall
 from registry.errors import Corrupt
 from registry.runtime.background import Throttle
-from registry.server.peers.calls import DumpCall
 from registry.state.authority import AUTHORITY_KEY
 from registry.state.backup.consul.importer import Destination
 from registry.state.backup.dump import Pair, StateDump, read_dump, write_dump

@@ -12,11 +12,13 @@ from typing import Any
 import pytest
 
 from registry.agent.encryption import auto_encrypt, issuer
+from registry.calls.base import with_token
+from registry.calls.cluster import FactsCall, PeersCall
+from registry.calls.credentials import CertificateCall
 from registry.config.tls import server_context
 from registry.errors import PermissionDenied, Rejected, Unreachable
 from registry.rpc.security import RpcSecurity, TlsPurpose
 from registry.runtime.certificates import new_key, public_key
-from registry.server.peers.calls import CertificateCall, FactsCall, PeersCall, with_token
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES

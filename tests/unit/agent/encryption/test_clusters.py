@@ -14,8 +14,13 @@ import httpx
 import pytest
 
 from registry.agent.server_or_client import AgentRole
+from registry.calls.base import Call, with_token
+from registry.calls.cluster import AutopilotCall, FactsCall, PeersCall, RemoveCall
+from registry.calls.credentials import KeysCall
+from registry.calls.datacenters import RelayCall
+from registry.calls.dumps import DumpCall
+from registry.calls.state import CommandCall, QueryCall
 from registry.errors import Rejected, Unreachable
-from registry.server.peers import calls
 from registry.state.base import ReadOptions
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
 from registry.testing.agent_cluster import loopback_address
@@ -80,20 +85,20 @@ async def test_a_relay_between_three_servers_sees_a_value_only_without_encryptio
 async def test_only_the_certificate_of_a_server_allows_the_calls_of_servers(
     authority: FileAuthority,
 ) -> None:
-    of_servers: list[calls.Call[Any]] = [
-        calls.PeersCall(),
-        calls.AutopilotCall(hop=1),
-        calls.QueryCall(hop=1, query=GetAutopilot(), options=ReadOptions()),
-        calls.CommandCall(hop=1, command=SetAutopilot(settings=AutopilotSettings())),
+    of_servers: list[Call[Any]] = [
+        PeersCall(),
+        AutopilotCall(hop=1),
+        QueryCall(hop=1, query=GetAutopilot(), options=ReadOptions()),
+        CommandCall(hop=1, command=SetAutopilot(settings=AutopilotSettings())),
     ]
     async with agent_in_process(config=authority.issue() | {"verify_incoming": True}) as server:
         for name in ("client.dc1.consul", "server.dc2.consul", "*.dc2.consul", "*.consul"):
             other = security_of(authority.issue(name))
             async with connected(server, other) as connection:
-                await calls.AutopilotCall().send(connection)
-                for call in (*of_servers, calls.DumpCall(1), calls.RemoveCall(0, "id", True)):
+                await AutopilotCall().send(connection)
+                for call in (*of_servers, DumpCall(1), RemoveCall(0, "id", True)):
                     with pytest.raises(Rejected, match="certificate of a server"):
-                        await call.send(calls.with_token(connection, "token"))
+                        await call.send(with_token(connection, "token"))
             with pytest.raises(Unreachable, match="certificate of a server"):
                 await connected(server, other, nonce="for raft").__aenter__()
         for name in ("server.dc1.consul", "*.dc1.consul"):
@@ -111,7 +116,7 @@ async def test_a_server_with_a_wildcard_tells_servers_from_clients(
         connected(server, security_of(authority.issue("client.dc1.consul"))) as connection,
     ):
         with pytest.raises(Rejected, match="certificate of a server"):
-            await calls.PeersCall().send(connection)
+            await PeersCall().send(connection)
 
 
 async def test_a_reload_replaces_certificate_and_authority(
@@ -124,7 +129,7 @@ async def test_a_reload_replaces_certificate_and_authority(
             shutil.copy(new[key], files[key])
         (await server.http.put("/v1/agent/reload")).raise_for_status()
         async with connected(server, security_of(new | VERIFY)) as connection:
-            await calls.FactsCall().send(connection)
+            await FactsCall().send(connection)
         with pytest.raises(Unreachable, match="TLS failed"):
             await connected(server, old).__aenter__()
 
@@ -147,7 +152,7 @@ async def test_a_reload_turns_verification_on_and_off(authority: FileAuthority) 
         (await server.http.put("/v1/agent/reload")).raise_for_status()
         (await anonymous.get(url)).raise_for_status()
         async with connected(server, security_of({})) as connection:
-            await calls.FactsCall().send(connection)
+            await FactsCall().send(connection)
 
 
 @pytest.mark.parametrize("key", ["verify_outgoing", "verify_server_hostname"])
@@ -161,7 +166,7 @@ async def test_a_reload_makes_an_agent_refuse_a_server_without_tls(
         (await agent.http.put("/v1/agent/reload")).raise_for_status()
         security = roles[-1].security
         async with connected(plain, security) as connection:
-            await calls.FactsCall().send(connection)
+            await FactsCall().send(connection)
         agent.write_config("verify.json", {key: True})
         (await agent.http.put("/v1/agent/reload")).raise_for_status()
         with pytest.raises(Unreachable):
@@ -194,10 +199,10 @@ async def test_datacenters_reach_each_other_after_a_key_rotation(
 
 async def test_gossip_keys_never_cross_in_plain_text(tmp_path: Path) -> None:
     lenient = ENCRYPT | {"encrypt_verify_incoming": False, "encrypt_verify_outgoing": False}
-    listing = calls.KeysCall(KeyOperation.LIST)
+    listing = KeysCall(KeyOperation.LIST)
     async with agent_in_process(config=lenient) as server:
         async with connected(server, security_of({})) as connection:
-            for call in (listing, calls.RelayCall("dc2", listing.method, listing.body(), True)):
+            for call in (listing, RelayCall("dc2", listing.method, listing.body(), True)):
                 with pytest.raises(Rejected, match="gossip keys are"):
                     await call.send(connection)
         assert "in plain text" in (await server.http.get("/v1/operator/keyring")).text

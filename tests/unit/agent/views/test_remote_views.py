@@ -21,6 +21,8 @@ from registry.agent.views import cache
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.subscription import Subscription
 from registry.agent.views.view import Views
+from registry.calls.base import CallTarget, decode, encode
+from registry.calls.state import FOLLOW, NEXT
 from registry.config.values import Acl, AgentConfig, Performance
 from registry.errors import NotFound, RateLimited, ServerTooOld, TokenNotFound, Unavailable
 from registry.rpc.connection import Connection, dial
@@ -28,13 +30,10 @@ from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.server.access.authorizer import Authorizer
 from registry.server.acl.stored_grants import StoredGrants
-from registry.server.peers.calls import CallTarget, decode, encode
 from registry.server.reading.reads import Reads
 from registry.server.server import Server
 from registry.server.views import subscriptions
 from registry.server.views.messages import (
-    FOLLOW,
-    NEXT,
     Current,
     Ended,
     Follow,

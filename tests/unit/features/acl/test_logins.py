@@ -14,6 +14,8 @@ import httpx
 import pytest
 import pytest_asyncio
 
+from registry.calls.base import CallTarget, with_token
+from registry.calls.state import CommandCall
 from registry.errors import Overloaded, PermissionDenied
 from registry.features.acl import logins
 from registry.features.acl.calls import LoginCall
@@ -21,7 +23,6 @@ from registry.features.acl.state.login import GROUP_MAX, CompleteLogin, Logout
 from registry.hooks import LoginClaims, LoginType, hookimpl
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.peers.calls import CallTarget, CommandCall, with_token
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.acl import ServiceIdentity, Token
 from support.issuer import Issuer

@@ -11,13 +11,14 @@ from typing import Any
 
 import pytest
 
+from registry.calls.base import with_token
+from registry.calls.state import CommandCall, QueryCall
 from registry.config.loading import load_config
 from registry.errors import Rejected
 from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import GetAuthMethod, SetAuthMethod
 from registry.http.errors import to_response
 from registry.server.access import authorizer
-from registry.server.peers.calls import CommandCall, QueryCall, with_token
 from registry.state.acl.replicas import ListAclVersions
 from registry.state.base import Query, ReadOptions
 from support.guarded import ACL, ROOT, Guarded, guarded_agent, rules

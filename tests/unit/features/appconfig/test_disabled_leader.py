@@ -7,10 +7,11 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from registry.calls.base import with_token
+from registry.calls.state import CommandCall
 from registry.errors import Rejected
 from registry.features.appconfig.canaries.commands import PromoteCanary
 from registry.features.appconfig.releases.applying import ApplyRelease
-from registry.server.peers.calls import CommandCall, with_token
 from support.guarded import ROOT, Guarded, guarded_agent
 
 OFF = "is off on the leader, test-node: remove appconfig from plugins.disable there"

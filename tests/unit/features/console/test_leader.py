@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from registry.calls.cluster import FactsCall, ServerFacts
 from registry.errors import NoLeader
 from registry.raft.shell.reports import LogStatus
-from registry.server.peers.calls import FactsCall, ServerFacts
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
 

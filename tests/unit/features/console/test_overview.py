@@ -6,9 +6,13 @@ import asyncio
 import time
 from typing import Any
 
+from registry.calls.cluster import (
+    AutopilotCall,
+    AutopilotReport,
+    ReplicationHistoryCall,
+    ServerHealth,
+)
 from registry.http.server import HttpServer
-from registry.server.autopilot import AutopilotReport, ServerHealth
-from registry.server.peers.calls import AutopilotCall, ReplicationHistoryCall
 from registry.state.topics import kv_topic
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client

@@ -15,6 +15,8 @@ import httpx
 import pytest
 import pytest_asyncio
 
+from registry.calls.base import with_token
+from registry.calls.state import QueryCall
 from registry.features.acl.state.login import ListAuthMethods
 from registry.features.jwt import key_sets, oidc_client, oidc_state
 from registry.features.jwt.login import JwtLogin
@@ -22,7 +24,6 @@ from registry.features.jwt.oidc import OidcLogin
 from registry.features.jwt.oidc_settings import read_oidc_settings
 from registry.hooks import LoginRefused
 from registry.plugins.browser_login import LoginCallback, LoginStart
-from registry.server.peers.calls import QueryCall, with_token
 from registry.state.base import ReadOptions
 from registry.testing.command_line import Stub
 from registry.testing.in_process import InProcessAgent, agent_in_process

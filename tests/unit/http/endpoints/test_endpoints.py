@@ -17,6 +17,13 @@ import pytest
 from registry import builtins
 from registry.agent.gossip.events import AgentEvent
 from registry.agent.result_cache import ResultCache
+from registry.calls.cluster import (
+    AutopilotCall,
+    AutopilotReport,
+    FactsCall,
+    ServerFacts,
+    ServerHealth,
+)
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import (
     Acl,
@@ -34,8 +41,6 @@ from registry.http.schemas.debug_config import render_config
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
-from registry.server.autopilot import AutopilotReport, ServerHealth
-from registry.server.peers.calls import AutopilotCall, FactsCall, ServerFacts
 from registry.state import kv
 from registry.storage.store import Batch
 from registry.testing.consensus import InstantBackend

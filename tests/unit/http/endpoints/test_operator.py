@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
+from registry.calls.cluster import FactsCall, ServerFacts
 from registry.http.endpoints import autopilot, operator
-from registry.server.peers.calls import FactsCall, ServerFacts
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade

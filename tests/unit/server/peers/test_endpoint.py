@@ -10,11 +10,16 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.calls import dumps, state
+from registry.calls.cluster import AutopilotCall, RemoveCall
+from registry.calls.credentials import KeysCall, ServerTokenCall
+from registry.calls.datacenters import FireCall, RelayCall
+from registry.calls.dumps import DumpCall
 from registry.errors import RegistryError
 from registry.rpc.connection import Connection, dial
 from registry.rpc.stream import Hello
 from registry.server.digests.calls import CompareCall, DigestCall, FindingsCall
-from registry.server.peers import calls, peer_authenticator
+from registry.server.peers import peer_authenticator
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import encode_command, encode_query
 from support.servers import LocalCluster, cluster_of
@@ -38,10 +43,10 @@ def bodies(method: str, server_id: str) -> Iterator[Any]:
     """Message bodies with the right structure, but with extreme values."""
     command, query = encode_command(KvSet(key=b"k", value=b"v")), encode_query(KvGet(key=b"k"))
     match method:
-        case calls.WRITE:
+        case state.WRITE:
             yield from ([number, command] for number in EXTREMES)
             yield from ([hop, raw] for hop in (0, 1) for raw in GARBAGE)
-        case calls.READ:
+        case state.READ:
             yield from ([hop, raw, {}] for hop in (0, 1) for raw in GARBAGE)
             for number in EXTREMES:
                 yield [number, query, {}]
@@ -49,22 +54,20 @@ def bodies(method: str, server_id: str) -> Iterator[Any]:
                 yield [1, query, {"min_index": number}]
                 yield [0, query, {"mode": "stale", "max_stale_ms": number}]
             yield from ([1, query, {"mode": text, "datacenter": text}] for text in TEXTS)
-        case calls.RemoveCall.method:
+        case RemoveCall.method:
             yield from ([hop, text] for hop in (0, 1, -1) for text in TEXTS)
-        case calls.RelayCall.method:
+        case RelayCall.method:
             yield from ([text, text, b"", True, 2**63] for text in TEXTS)
-            yield from (["dc2", calls.READ, b"", True, number] for number in EXTREMES)
+            yield from (["dc2", state.READ, b"", True, number] for number in EXTREMES)
         case CompareCall.method:
             yield from ([hop, text] for hop in (0, 1, -1) for text in TEXTS)
         case DigestCall.method | FindingsCall.method:
             yield from ([own, text] for own in (server_id, "") for text in (*TEXTS, server_id))
-        case calls.FireCall.method:
+        case FireCall.method:
             yield from ([text, text.encode()] for text in TEXTS)
-        case calls.KeysCall.method:
+        case KeysCall.method:
             yield from (["remove", raw, number] for raw in GARBAGE for number in EXTREMES)
-        case (
-            calls.DumpCall.method | calls.AutopilotCall.method | calls.DUMP_NEXT | calls.DUMP_CLOSE
-        ):
+        case DumpCall.method | AutopilotCall.method | dumps.DUMP_NEXT | dumps.DUMP_CLOSE:
             yield from ([number] for number in EXTREMES)
 
 
@@ -95,7 +98,7 @@ async def test_garbage_from_an_unknown_caller_does_not_harm_the_cluster(
     cluster: LocalCluster, methods: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = await cluster.leader()
-    with_acl_only = {calls.ServerTokenCall.method}
+    with_acl_only = {ServerTokenCall.method}
     assert set(leader.network.rpc.handlers) == {*methods, peer_authenticator.METHOD} - with_acl_only
     term, servers = leader.driver.term, leader.driver.configuration.servers
     bad: list[str] = []

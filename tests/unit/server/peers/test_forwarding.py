@@ -10,6 +10,10 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
+from registry.calls.base import decode, encode
+from registry.calls.cluster import FactsCall, PeersCall, RemoveCall, TransferCall
+from registry.calls.dumps import DUMP_NEXT, DumpCall, DumpHandle, DumpOpened
+from registry.calls.state import READ, WRITE, CommandCall, QueryCall, ReadCall, WriteCall
 from registry.errors import (
     ConfigError,
     ConnectionLost,
@@ -26,8 +30,6 @@ from registry.raft.messages import HeartbeatRequest
 from registry.raft.shell.reports import NEVER_MS
 from registry.rpc.connection import dial
 from registry.rpc.stream import Hello
-from registry.server.peers import calls
-from registry.server.peers.calls import FactsCall
 from registry.server.peers.raft_transport import METHOD, encode_message
 from registry.state.base import ReadOptions, Refused
 from registry.state.catalog.queries import ListNodes
@@ -263,7 +265,7 @@ async def test_a_write_with_a_lost_answer_is_not_repeated(cluster: LocalCluster)
         await asyncio.get_running_loop().create_future()
         raise AssertionError
 
-    leader.network.rpc.handlers[calls.WRITE] = swallow
+    leader.network.rpc.handlers[WRITE] = swallow
     async with asyncio.TaskGroup() as group:
         writing = group.create_task(outcome(follower.server.write(KvSet(key=b"a", value=b""))))
         await until(lambda: sent == 1)
@@ -279,7 +281,7 @@ async def test_a_renewal_with_an_unknown_outcome_is_repeated(
     cluster: LocalCluster, error: RegistryError
 ) -> None:
     follower = await cluster.follower()
-    with patch.object(calls.CommandCall, "send", side_effect=[error, "renewed", error]):
+    with patch.object(CommandCall, "send", side_effect=[error, "renewed", error]):
         assert await follower.server.write(SessionRenew(id="any")) == "renewed"
         with pytest.raises(OutcomeUnknown):
             await follower.server.write(KvSet(key=b"a", value=b""))
@@ -307,7 +309,7 @@ async def test_requests_at_a_vanished_leader_end_when_another_leads(
         await asyncio.get_running_loop().create_future()
         raise AssertionError
 
-    leader.network.rpc.handlers.update({calls.READ: swallow, calls.WRITE: swallow})
+    leader.network.rpc.handlers.update({READ: swallow, WRITE: swallow})
     async with asyncio.TaskGroup() as group:
         reading = group.create_task(value_of(follower, b"a"))
         writing = group.create_task(outcome(follower.server.write(KvSet(key=b"b", value=b""))))
@@ -335,8 +337,8 @@ async def test_without_a_leader_requests_are_held_then_refused(cluster: LocalClu
         outcome(survivor.server.write(KvSet(key=b"a", value=b""))),
         outcome(survivor.server.read(KvGet(key=b"a"), ReadOptions())),
         outcome(survivor.server.read(KvGet(key=b"a"), ReadOptions(mode="consistent"))),
-        outcome(survivor.server.ask(calls.DumpCall())),
-        outcome(survivor.server.ask(calls.RemoveCall(server_id="s1"))),
+        outcome(survivor.server.ask(DumpCall())),
+        outcome(survivor.server.ask(RemoveCall(server_id="s1"))),
     )
     took = loop.time() - began
     assert [type(result) for result in results] == [NoLeader] * 5
@@ -363,15 +365,15 @@ async def test_a_request_is_forwarded_only_once(cluster: LocalCluster) -> None:
     connection = await dial(follower.address, Hello("dc1", "test"))
     command, query = KvSet(key=b"a", value=b""), KvGet(key=b"a")
     for call in (
-        calls.CommandCall(hop=1, command=command).send(connection),
-        calls.QueryCall(hop=1, query=query, options=ReadOptions()).send(connection),
-        calls.RemoveCall(1, "s1").send(connection),
-        calls.DumpCall(1).send(connection),
+        CommandCall(hop=1, command=command).send(connection),
+        QueryCall(hop=1, query=query, options=ReadOptions()).send(connection),
+        RemoveCall(1, "s1").send(connection),
+        DumpCall(1).send(connection),
     ):
         with pytest.raises(NotLeader) as caught:
             await call
         assert caught.value.leader_id in (leader.id, None)
-    assert await calls.CommandCall(hop=0, command=command).send(connection) is True
+    assert await CommandCall(hop=0, command=command).send(connection) is True
     connection.close()
 
 
@@ -399,8 +401,8 @@ async def test_a_follower_forwards_the_dump_of_the_whole_state(cluster: LocalClu
     for number in range(5):
         await leader.server.write(KvSet(key=b"%d" % number, value=bytes(300_000)))
     with (
-        await leader.server.ask(calls.DumpCall()) as here,
-        await follower.server.ask(calls.DumpCall()) as there,
+        await leader.server.ask(DumpCall()) as here,
+        await follower.server.ask(DumpCall()) as there,
     ):
         assert (there.index, there.term) == (here.index, here.term)
         expected, got = await asyncio.gather(
@@ -416,20 +418,20 @@ async def test_dumps_are_closed_with_their_connection(
     leader = await cluster.leader()
     connection = await dial(leader.address, Hello("dc1", "test"))
     opened = [
-        calls.decode(
-            await connection.call(calls.DumpCall.method, calls.encode(calls.DumpCall(1))),
-            calls.DumpOpened,
+        decode(
+            await connection.call(DumpCall.method, encode(DumpCall(1))),
+            DumpOpened,
         )
         for _ in range(4)
     ]
     with pytest.raises(Unavailable, match="too many snapshots"):
-        await calls.DumpCall(1).send(connection)
-    handle = calls.encode(calls.DumpHandle(opened[0].handle))
-    assert (await connection.call(calls.DUMP_NEXT, handle)).startswith(b"registry-state")
+        await DumpCall(1).send(connection)
+    handle = encode(DumpHandle(opened[0].handle))
+    assert (await connection.call(DUMP_NEXT, handle)).startswith(b"registry-state")
     connection.close()
     again = await dial(leader.address, Hello("dc1", "test"))
     with pytest.raises(Rejected, match="not open any more"):
-        await again.call(calls.DUMP_NEXT, handle)
+        await again.call(DUMP_NEXT, handle)
     again.close()
 
 
@@ -437,9 +439,9 @@ async def test_every_server_returns_the_same_facts(cluster: LocalCluster) -> Non
     leader = await cluster.leader()
     for member in cluster.members:
         connection = await dial(member.address, Hello("dc1", "test"))
-        facts = await calls.FactsCall().send(connection)
+        facts = await FactsCall().send(connection)
         connection.close()
-        assert facts == await member.server.ask(calls.FactsCall())
+        assert facts == await member.server.ask(FactsCall())
         assert facts.leader_address == leader.address
         assert sorted(facts.peer_addresses) == sorted(cluster.addresses)
         assert [each["ID"] for each in facts.configuration if each["Leader"]] == [leader.id]
@@ -447,16 +449,16 @@ async def test_every_server_returns_the_same_facts(cluster: LocalCluster) -> Non
 
 async def test_a_follower_forwards_a_leadership_transfer(cluster: LocalCluster) -> None:
     leader, follower = await cluster.leader(), await cluster.follower()
-    await follower.server.ask(calls.TransferCall(server_id=follower.id))
+    await follower.server.ask(TransferCall(server_id=follower.id))
     assert (await cluster.leader()).id == follower.id
     with pytest.raises(Rejected, match="it is not another voter of this cluster"):
-        await leader.server.ask(calls.TransferCall(server_id="nobody"))
+        await leader.server.ask(TransferCall(server_id="nobody"))
 
 
 async def test_a_follower_forwards_the_removal_of_a_server(cluster: LocalCluster) -> None:
     leader, follower = await cluster.leader(), await cluster.follower()
     third = next(each for each in cluster.members if each not in (leader, follower))
-    await follower.server.ask(calls.RemoveCall(server_id=third.id))
+    await follower.server.ask(RemoveCall(server_id=third.id))
     assert len(leader.driver.configuration.servers) == 2
     assert third.id not in [each.id for each in follower.driver.configuration.servers]
 
@@ -473,9 +475,9 @@ async def test_a_server_is_removed_during_other_configuration_changes(
         learner = AddLearner(id=f"l{number}", address=f"127.0.0.1:{number}", based_on=index)
         await leader.driver.change_configuration(learner)
     async with asyncio.TaskGroup() as group:
-        group.create_task(leader.server.ask(calls.RemoveCall(server_id="l0")))
-        group.create_task(leader.server.ask(calls.RemoveCall(server_id="l1")))
-        group.create_task(follower.server.ask(calls.RemoveCall(server_id=third.id)))
+        group.create_task(leader.server.ask(RemoveCall(server_id="l0")))
+        group.create_task(leader.server.ask(RemoveCall(server_id="l1")))
+        group.create_task(follower.server.ask(RemoveCall(server_id=third.id)))
     ids = {each.id for each in leader.driver.configuration.servers}
     assert ids == {leader.id, follower.id}
 
@@ -502,32 +504,32 @@ async def test_the_last_refusal_is_raised_after_the_hold_time() -> None:
         leader.driver.change_configuration = busy  # type: ignore[method-assign]
         for member in (leader, follower):
             with pytest.raises(ChangePending, match="another membership change"):
-                await member.server.ask(calls.RemoveCall(server_id="s1"))
+                await member.server.ask(RemoveCall(server_id="s1"))
 
 
 async def test_malformed_calls_are_rejected(cluster: LocalCluster) -> None:
     leader = await cluster.leader()
     connection = await dial(leader.address, Hello("dc1", "test"))
     for method in (
-        calls.WRITE,
-        calls.READ,
-        calls.RemoveCall.method,
-        calls.DumpCall.method,
-        calls.DUMP_NEXT,
+        WRITE,
+        READ,
+        RemoveCall.method,
+        DumpCall.method,
+        DUMP_NEXT,
     ):
         with pytest.raises(RegistryError, match=r"not a \w+"):
             await connection.call(method, b"\xc1")
-    bad = calls.encode(calls.WriteCall(1, b"\x81\xa4type\xa1x"))
+    bad = encode(WriteCall(1, b"\x81\xa4type\xa1x"))
     with pytest.raises(RegistryError, match="not a command that this version knows"):
-        await connection.call(calls.WRITE, bad)
-    bad = calls.encode(calls.ReadCall(1, b"\x81\xa4type\xa1x", ReadOptions()))
+        await connection.call(WRITE, bad)
+    bad = encode(ReadCall(1, b"\x81\xa4type\xa1x", ReadOptions()))
     with pytest.raises(RegistryError, match="not a query that this version knows"):
-        await connection.call(calls.READ, bad)
+        await connection.call(READ, bad)
     for nonsense in (b"", b"\xc1", b"\x81\xa4type\xa1\x80"):
         connection.notify(METHOD, [nonsense])
     foreign = HeartbeatRequest(sender="x", receiver="y", term=10**6, cluster_id="other")
     connection.notify(METHOD, [encode_message(foreign)])
-    assert (await calls.FactsCall().send(connection)).leader_address == leader.address
+    assert (await FactsCall().send(connection)).leader_address == leader.address
     # Raft does not even decode messages from an unidentified sender.
     assert leader.network.transport.statistics()["unidentified"] == 4
     connection.close()
@@ -545,7 +547,7 @@ async def test_a_read_with_a_lost_answer_is_repeated(cluster: LocalCluster) -> N
     """A read whose answer was lost is repeated as often as necessary."""
     leader, follower = await cluster.leader(), await cluster.follower()
     await leader.server.write(KvSet(key=b"a", value=b"1"))
-    answer = leader.network.rpc.handlers[calls.READ]
+    answer = leader.network.rpc.handlers[READ]
     lost = 0
 
     async def drop_twice(caller: Any, body: bytes) -> bytes:
@@ -556,7 +558,7 @@ async def test_a_read_with_a_lost_answer_is_repeated(cluster: LocalCluster) -> N
             raise ConnectionLost("x", "y")
         return await answer(caller, body)
 
-    leader.network.rpc.handlers[calls.READ] = drop_twice
+    leader.network.rpc.handlers[READ] = drop_twice
     assert await value_of(follower, b"a") == b"1"
     assert lost == 2
 
@@ -570,5 +572,5 @@ async def test_the_members_are_read_once_for_many_questions_about_the_leader() -
                 server.member_changed(server.settings.facts.as_member())
                 for _ in range(3):
                     await server.ask(FactsCall())
-                    await server.ask(calls.PeersCall())
+                    await server.ask(PeersCall())
                 assert members.call_count == count

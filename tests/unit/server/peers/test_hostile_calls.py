@@ -11,11 +11,12 @@ import msgspec
 import pytest
 from hypothesis import strategies as st
 
+from registry.calls.base import Call
+from registry.calls.state import READ, WRITE, CommandCall, QueryCall
 from registry.errors import RegistryError, TooLarge
 from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.peers import calls
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth
@@ -31,18 +32,16 @@ PATIENCE_S = 0.05
 
 _encode = msgspec.msgpack.Encoder().encode
 
-_writes = st.one_of(*map(extreme, SCHEMA.commands)).map(
-    lambda command: (calls.WRITE, [_encode(command)])
-)
+_writes = st.one_of(*map(extreme, SCHEMA.commands)).map(lambda command: (WRITE, [_encode(command)]))
 _reads = st.tuples(st.one_of(*map(extreme, SCHEMA.queries)), extreme(ReadOptions)).map(
-    lambda asked: (calls.READ, [_encode(asked[0]), asked[1]])
+    lambda asked: (READ, [_encode(asked[0]), asked[1]])
 )
 
 
 async def answer(connection: Connection, method: str, body: list[Any], hop: int) -> str:
     """The outcome of a call as a word for the statistics."""
     try:
-        async with asyncio.timeout(PATIENCE_S if method == calls.READ else 10):
+        async with asyncio.timeout(PATIENCE_S if method == READ else 10):
             await connection.call(method, _encode([hop, *body]))
     except RegistryError as error:
         return type(error).__name__
@@ -70,7 +69,7 @@ async def test_a_server_survives_all_calls(caplog: pytest.LogCaptureFixture) -> 
             connection = await pool.connect(server.address)
             outcomes[await answer(connection, method, body, at % 2)] += 1
         assert outcomes["answered"] > len(sent) / 2
-        assert not outcomes[f"{calls.WRITE} without an answer"]
+        assert not outcomes[f"{WRITE} without an answer"]
         await server.server.write(KvSet(key=b"kept", value=b"still here"))
         await cluster.kill(server)
         cluster.restart(server)
@@ -84,14 +83,14 @@ async def test_the_limits_hold_for_the_calls_of_agents() -> None:
     name, waits = "n" * (limits.NAME.maximum + 1), ReadOptions(min_index=1 << 40, wait_ms=1)
     checks = (Check(),) * (limits.LIST.maximum + 1)
     tags = ("t" * 1000,) * 100
-    refused: list[tuple[calls.Call[Any], str]] = [
-        (calls.CommandCall(command=KvSet(key=name.encode() * 16, value=b"")), "key"),
-        (calls.CommandCall(command=Register(node=name, address="a")), "name or id in node"),
-        (calls.CommandCall(command=Register(node="n", checks=checks)), "list or map in checks"),
-        (calls.CommandCall(command=Register(node="n", checks=checks * 40)), "content of a call"),
-        (calls.CommandCall(command=Register(node="n", checks=checks * 70)), "content of a call"),
-        (calls.QueryCall(query=ServiceHealth(name=name), options=waits), "name or id in name"),
-        (calls.QueryCall(query=ServiceHealth(name="a", tags=tags), options=waits), "blocking read"),
+    refused: list[tuple[Call[Any], str]] = [
+        (CommandCall(command=KvSet(key=name.encode() * 16, value=b"")), "key"),
+        (CommandCall(command=Register(node=name, address="a")), "name or id in node"),
+        (CommandCall(command=Register(node="n", checks=checks)), "list or map in checks"),
+        (CommandCall(command=Register(node="n", checks=checks * 40)), "content of a call"),
+        (CommandCall(command=Register(node="n", checks=checks * 70)), "content of a call"),
+        (QueryCall(query=ServiceHealth(name=name), options=waits), "name or id in name"),
+        (QueryCall(query=ServiceHealth(name="a", tags=tags), options=waits), "blocking read"),
     ]
     async with cluster_of(1) as cluster, asyncio.TaskGroup() as group:
         server = await cluster.leader()

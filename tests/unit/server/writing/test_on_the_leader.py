@@ -8,10 +8,12 @@ from typing import Any
 
 import pytest
 
+from registry.calls.base import decode
+from registry.calls.cluster import TransferCall
+from registry.calls.state import WRITE, WriteCall
 from registry.hooks import KvValidator, KvWrite, WriteRefused
 from registry.server import build
 from registry.server.host import ServerPlugins
-from registry.server.peers import calls
 from registry.state.base import ReadOptions, Refused, WriteOrigin
 from registry.state.kv import KvGet, KvSet
 from registry.state.sessions import SessionRenew
@@ -63,7 +65,7 @@ async def test_the_next_leader_validates_a_write_that_has_waited_at_the_former(
     async with asyncio.TaskGroup() as group:
         waiting = group.create_task(old.server.write(KvSet(key=b"slow")))
         await until(lambda: bool(validators.asked))
-        await old.server.ask(calls.TransferCall(server_id=new.id))
+        await old.server.ask(TransferCall(server_id=new.id))
         await until(lambda: new.driver.is_leader)
         validators.may_answer.set()
     assert (waiting.result(), validators.asked) == (
@@ -84,13 +86,13 @@ async def test_a_leader_of_1_0_gets_a_write_as_if_from_a_client(
     monkeypatch.setattr(build, "state_level", lambda reader: level)
     Validators(cluster)
     handlers, hops = leader.network.rpc.handlers, []
-    write = handlers[calls.WRITE]
+    write = handlers[WRITE]
 
     async def noted(caller: Any, body: bytes) -> bytes:
-        hops.append(calls.decode(body, calls.WriteCall).hop)
+        hops.append(decode(body, WriteCall).hop)
         return await write(caller, body)
 
-    handlers[calls.WRITE] = noted
+    handlers[WRITE] = noted
     await follower.server.write(KvSet(key=b"a"))
     assert hops == [hop]
 

@@ -1,0 +1,244 @@
+"""Calls about the servers of a cluster: who they are, how they are, and who leads."""
+
+from __future__ import annotations
+
+from typing import Any, Self
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.calls.base import Call, LeaderCall, decode, encode
+from registry.raft.messages import EngineCondition, LogPosition, Peer
+from registry.raft.shell.reports import LogStatus
+from registry.state.access import any_token, has_permission, needs
+from registry.state.operator import AutopilotSettings
+
+
+class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
+    """The health of one server. `stable_since_ms` is in milliseconds since 1970."""
+
+    id: str
+    name: str
+    address: str
+    serf_status: str
+    version: str
+    leader: bool
+    last_contact_ms: int  # -1: no contact yet
+    last_term: int
+    last_index: int
+    healthy: bool
+    voter: bool
+    stable_since_ms: int
+    condition: EngineCondition = EngineCondition()
+
+
+class Readiness(msgspec.Struct, frozen=True):
+    """Whether the cluster could rely on a server just now. See `registry.server.readiness`."""
+
+    error: str = ""  # completes a sentence that starts with the server's name
+    #: The ids of the voters that it cannot reach.
+    unreached: tuple[str, ...] = ()
+
+
+class AutopilotReport(msgspec.Struct, frozen=True):
+    """The health of all servers, in the order of the Raft configuration (R-64)."""
+
+    healthy: bool
+    failure_tolerance: int
+    servers: tuple[ServerHealth, ...]
+    #: Of the leader.
+    term: int = 0
+    commit_index: int = 0
+    log: LogStatus = LogStatus()
+    #: Of each voter by id, if the caller has asked for it.
+    readiness: dict[str, Readiness] = {}
+
+
+class ReplicationSample(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The progress of the log `age_ms` ago. An age is right even if the clocks differ."""
+
+    age_ms: int
+    commit_index: int
+    #: The number of committed entries that each follower lacks, by server id.
+    lag_entries: dict[str, int]
+
+
+class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
+    """The answer of a server to the question `raft.peers`."""
+
+    server_id: str
+    cluster_id: str
+    is_blank: bool  # has no log, no snapshot and no vote
+    peers: tuple[Peer, ...]
+    #: The servers that this server would create a cluster with.
+    candidates: tuple[Peer, ...]
+    node: str = ""
+    #: Identifies this run of the process.
+    run_id: str = ""
+    #: The `run_id`s of the blank servers that this server created its cluster with.
+    founders: tuple[str, ...] = ()
+    term: int = 0
+    #: The last log position on its disk, or the commit position if `leads`.
+    position: LogPosition = LogPosition()
+    #: Whether it leads, confirmed by a majority after the question arrived.
+    leads: bool = False
+    #: The log index of the configuration in `peers`, and whether it is known to be committed.
+    peers_index: int = 0
+    peers_settled: bool = False
+    #: The log engine that this server would create a cluster on; "": Raft.
+    engine: str = ""
+
+
+class ServerFacts(msgspec.Struct, frozen=True, array_like=True):
+    """What a server knows about its cluster.
+
+    Addresses are `ip:port` of RPC listeners; `leader_address` is "" if no leader is known. The
+    configuration has ID, Node, Address, Leader, ProtocolVersion and Voter of each server.
+    """
+
+    leader_address: str
+    peer_addresses: list[str]
+    configuration_index: int
+    configuration: list[dict[str, Any]]
+    log: LogStatus = LogStatus()
+    #: The autopilot settings of its files (None if hidden), and its default for `min_quorum`.
+    autopilot: AutopilotSettings | None = None
+    default_min_quorum: int = 0
+
+
+class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
+    """Asks any server about the cluster."""
+
+    method = "facts"
+    authorize = any_token
+    ignores_token = True
+
+    def visible(self, permissions: Permissions, value: ServerFacts) -> ServerFacts:
+        """The addresses are public. The configuration is for operators, and for snapshots."""
+        # Not recorded: most callers only want the addresses.
+        is_operator = permissions.observes or has_permission(permissions, "operator", "", "read")
+        if is_operator or has_permission(permissions, "acl", "", "write"):
+            return value
+        return ServerFacts(
+            value.leader_address,
+            value.peer_addresses,
+            value.configuration_index,
+            configuration=[],
+            log=value.log.public(),
+        )
+
+
+class RemoveCall(LeaderCall[None], frozen=True, array_like=True):
+    """Removes a server from the Raft configuration.
+
+    Raises `Rejected` for the last voter, and `ChangePending` if another change did not finish
+    within the hold time. `comes_back`: a new server with the same id is waiting to join.
+    """
+
+    method = "remove-server"
+    authorize = needs("operator", "write")
+    repeatable = False
+    fields_min = 2
+
+    server_id: str = ""
+    comes_back: bool = False
+
+
+class LeavingCall(Call[bool], frozen=True, array_like=True):
+    """Asks whether this is the server and it has requested its removal, which needs no token."""
+
+    method = "leaving"
+    authorize = any_token
+    ignores_token = True
+
+    server_id: str
+
+
+class TransferCall(LeaderCall[None], frozen=True, array_like=True):
+    """Makes the leader transfer leadership to a server; with "" it chooses the best candidate.
+
+    The answer comes after the old leader has stepped down. Raises `Rejected`, `TimedOut`.
+    """
+
+    method = "transfer-leader"
+    authorize = needs("operator", "write")
+    repeatable = False
+    fields_min = 2
+
+    server_id: str = ""
+
+
+class AutopilotCall(LeaderCall[AutopilotReport], frozen=True, array_like=True):
+    """Asks for the health of all servers as the leader sees it.
+
+    With `with_readiness`, the leader first asks each voter, which may take some seconds.
+    """
+
+    method = "autopilot"
+    authorize = needs("operator", "read")
+
+    with_readiness: bool = False
+
+
+class ReadyCall(LeaderCall[str], frozen=True, array_like=True):
+    """Asks why `ok-to-stop` would not count on a server; "" if it would.
+
+    Without an id, the leader only confirms that it leads. The answer names no host or user.
+    """
+
+    method = "ready"
+    authorize = any_token
+    ignores_token = True
+
+    server_id: str = ""
+
+
+class ReplicationHistoryCall(LeaderCall[list[ReplicationSample]], frozen=True, array_like=True):
+    """Asks how the log has advanced on each server in the last half hour of this leadership."""
+
+    method = "replication-history"
+    authorize = needs("operator", "read")
+
+
+class ClusterHealth(msgspec.Struct, frozen=True, array_like=True):
+    healthy: bool
+    failure_tolerance: int
+
+
+class HealthCall(Call[ClusterHealth], frozen=True, array_like=True):
+    """A follower asks its leader for the metrics of autopilot. Raises `NotLeader`."""
+
+    method = "raft.health"
+    authorize = any_token
+    ignores_token = True
+
+
+class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
+    """Asks the server with this id whether it has the entry at `index`, and whom it reaches."""
+
+    method = "raft.readiness"
+    authorize = any_token
+    ignores_token = True
+
+    server_id: str
+    index: int
+
+
+class PeersCall(Call[PeersAnswer], frozen=True, array_like=True):
+    """Asks a server whether it belongs to a cluster, and to which.
+
+    With `confirmed`, a leader first confirms with a majority that it still leads.
+    """
+
+    method = "raft.peers"
+    authorize = any_token
+    ignores_token = True
+
+    confirmed: bool = False
+
+    def body(self) -> bytes:
+        return encode(self.confirmed)
+
+    @classmethod
+    def from_body(cls, body: bytes) -> Self:
+        return cls(decode(body, bool))

@@ -1,0 +1,78 @@
+"""Calls about gossip keys, certificates and the servers' own tokens."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.calls.base import Call, LeaderCall
+from registry.state.access import any_token
+from registry.storage.store import Reader
+from registry.values.gossip_keys import KeyOperation, PoolKeys
+
+#: Time limit for the members of both gossip pools of a large datacenter to answer.
+KEYS_LIMIT_S: Final = 60.0
+
+
+class ServerTokenCall(Call[bytes], frozen=True, array_like=True):
+    """Asks a server for the digest of its own token (`registry.server.access.server_tokens`)."""
+
+    method = "server-token"
+    authorize = any_token
+    ignores_token = True
+
+
+class KeysCall(Call[list[PoolKeys]], frozen=True, array_like=True):
+    """An operation on a gossip key, for all gossip pools of a server. `key` is empty for a list.
+
+    The answer is empty if gossip is not encrypted.
+    """
+
+    method = "gossip-keys"
+    takes_s = KEYS_LIMIT_S
+
+    operation: KeyOperation
+    key: bytes = b""
+    relay_factor: int = 0
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate(
+            "keyring", "", "read" if self.operation is KeyOperation.LIST else "write"
+        )
+
+
+NO_ISSUER: Final = "the leader does not have auto_encrypt.allow_tls"
+
+
+class IssuedCertificate(msgspec.Struct, frozen=True, array_like=True):
+    """A certificate and that of its authority, as PEM text."""
+
+    certificate: str
+    authority: str
+    lifetime_s: float
+
+
+class CertificateCall(LeaderCall[IssuedCertificate], frozen=True, array_like=True):
+    """Asks for the certificate of a client agent (`auto_encrypt`). Raises `Rejected`."""
+
+    method = "certificate"
+
+    node: str = ""
+    public_key: str = ""
+    dns_names: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.enforced.validate(
+            "node", self.node, "write"
+        )  # a certificate outlasts observe mode
+
+
+class AuthorityCall(LeaderCall[str], frozen=True, array_like=True):
+    """Asks for the certificate of the authority of `auto_encrypt`, which is created if missing."""
+
+    method = "authority"
+    authorize = any_token
+    ignores_token = True

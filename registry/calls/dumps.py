@@ -1,0 +1,61 @@
+"""The calls that fetch a dump of the leader's state."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from contextlib import suppress
+from typing import IO, Final
+
+import msgspec
+
+from registry.calls.base import CallTarget, LeaderCall, decode, encode
+from registry.errors import RegistryError
+from registry.state.access import needs
+from registry.state.backup.dump import StateDump
+
+DUMP_NEXT, DUMP_CLOSE = "dump-next", "dump-close"
+
+#: Time limit for fetching the whole state from the leader.
+DUMP_LIMIT_S: Final = 600.0
+
+#: A state dump up to this size is kept in memory on its way, a larger one in a file.
+_SPOOL_BYTES_MAX = 8 << 20
+_PIECE_BYTES = 256 << 10
+
+
+class DumpOpened(msgspec.Struct, frozen=True, array_like=True):
+    handle: int
+    index: int
+    term: int
+
+
+class DumpHandle(msgspec.Struct, frozen=True, array_like=True):
+    handle: int
+
+
+class DumpCall(LeaderCall[StateDump], frozen=True, array_like=True):
+    """Asks for a dump of the leader's state, with all writes committed before the call."""
+
+    method = "dump-open"
+    authorize = needs("acl", "write")
+    takes_s = DUMP_LIMIT_S
+
+    async def send(self, target: CallTarget) -> StateDump:
+        """Fetch the whole dump. Returns when all of it has arrived."""
+        opened = decode(await target.call(self.method, self.body()), DumpOpened)
+        handle = encode(DumpHandle(opened.handle))
+        file: IO[bytes] = tempfile.SpooledTemporaryFile(_SPOOL_BYTES_MAX)  # noqa: SIM115
+        try:
+            try:
+                while piece := await target.call(DUMP_NEXT, handle):
+                    await asyncio.to_thread(file.write, piece)
+            finally:
+                with suppress(RegistryError):  # the server closes it with the connection anyway
+                    await target.call(DUMP_CLOSE, handle)
+        except BaseException:
+            file.close()
+            raise
+        file.seek(0)
+        pieces = iter(lambda: file.read(_PIECE_BYTES), b"")
+        return StateDump(opened.index, opened.term, pieces, file.close)

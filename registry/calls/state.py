@@ -1,0 +1,143 @@
+"""Reads and writes of the replicated state."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import msgspec
+
+from registry.acl.filtering import Filtered
+from registry.calls.base import CallTarget, LeaderCall, decode, encode
+from registry.runtime.background import in_background
+from registry.state.access import servers_only
+from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.kv import plain_value
+from registry.state.machine import encode_command, encode_query
+from registry.state.pages import Pages
+from registry.state.results import decode_result
+from registry.state.txn import value_writes
+
+WRITE, READ, READ_ON = "write", "read", "read-on"
+#: The calls of a subscription to views (`registry.server.views.messages`).
+FOLLOW, NEXT = "views-follow", "views-next"
+
+#: Values above this size take some milliseconds to decode, so they are decoded in the background.
+LONG_BYTES = 1 << 20
+
+#: Extra time for reads that accept pages: their answers may be very long.
+LONG_READ_S = 30.0
+
+
+class WriteCall(msgspec.Struct, frozen=True, array_like=True):
+    """The body of a `CommandCall`."""
+
+    hop: int
+    command: bytes
+
+
+class CommandCall(LeaderCall[Any], frozen=True, kw_only=True):
+    """Makes a server execute a command. The answer is the result of the command."""
+
+    method = WRITE
+    authorize = servers_only  # not used: the authorizer checks the command
+
+    command: Command
+
+    @property
+    def repeatable(self) -> bool:
+        return self.command.repeatable
+
+    @property
+    def takes_s(self) -> float:
+        """Large values get a second more for each MiB."""
+        size = sum([len(plain_value(each.value)) for each in value_writes(self.command)])
+        return self.command.takes_s + (size >> 20)
+
+    async def send(self, target: CallTarget) -> Any:
+        body = encode(WriteCall(self.hop, encode_command(self.command)))
+        return decode_result(type(self.command), await target.call(WRITE, body))
+
+
+class ReadCall(msgspec.Struct, frozen=True, array_like=True):
+    """The body of a `QueryCall`."""
+
+    hop: int
+    query: bytes
+    options: ReadOptions
+
+
+class ReadAnswer(msgspec.Struct, frozen=True, array_like=True):
+    """A `ReadResult` with its value encoded.
+
+    If `handle` is above 0, the value is long: the caller fetches its pages with `READ_ON`.
+    """
+
+    index: int
+    known_leader: bool
+    last_contact_ms: int
+    mode: str
+    value: bytes
+    handle: int = 0
+    filtered: Filtered = Filtered.NO
+
+
+class ReadOnCall(msgspec.Struct, frozen=True, array_like=True):
+    """Requests the next pages of a long answer. An empty answer marks the end."""
+
+    handle: int
+
+
+class QueryCall(LeaderCall[ReadResult], frozen=True, kw_only=True):
+    """Makes a server answer a query. A blocking query waits on that server.
+
+    If it has to be sent again, it waits only for the rest of its time.
+    """
+
+    method = READ
+    authorize = servers_only  # not used: the authorizer checks the query
+
+    query: Query
+    options: ReadOptions
+    asked_at_s: float = msgspec.field(default_factory=time.monotonic)
+
+    @property
+    def takes_s(self) -> float:
+        waits_s = self.options.wait_ms / 1000 if self.options.min_index else 0.0
+        return waits_s + (LONG_READ_S if self.options.takes_pages else 0.0)
+
+    def options_left(self) -> ReadOptions:
+        """The options with the rest of the waiting time."""
+        passed_ms = int((time.monotonic() - self.asked_at_s) * 1000)
+        return msgspec.structs.replace(
+            self.options, wait_ms=max(0, self.options.wait_ms - passed_ms)
+        )
+
+    async def send(self, target: CallTarget) -> ReadResult:
+        options = msgspec.structs.replace(self.options_left(), takes_pages=True)
+        body = encode(ReadCall(self.hop, encode_query(self.query), options))
+        answer = decode(await target.call(READ, body), ReadAnswer)
+        kind = type(self.query)
+        if answer.handle:
+            pages = Pages(kind, await _fetch_pages(target, answer.handle))
+            value = pages if self.options.takes_pages else await in_background(pages.read_all)
+        elif len(answer.value) > LONG_BYTES:
+            value = await in_background(lambda throttle: decode_result(kind, answer.value))
+        else:
+            value = decode_result(kind, answer.value)
+        return ReadResult(
+            index=answer.index,
+            value=value,
+            known_leader=answer.known_leader,
+            last_contact_ms=answer.last_contact_ms,
+            mode=answer.mode,
+            filtered=answer.filtered,
+        )
+
+
+async def _fetch_pages(target: CallTarget, handle: int) -> list[bytes]:
+    pieces: list[bytes] = []
+    call = encode(ReadOnCall(handle))
+    while part := decode(await target.call(READ_ON, call), list[bytes]):
+        pieces += part
+    return pieces
