@@ -65,11 +65,11 @@ class Entry(msgspec.Struct, Generic[K, V], eq=False, gc=False):
 class Renderings(Generic[K, V]):
     """Holds about `bytes_max` at most, and drops the least recently used rendering first.
 
-    One that takes more than a quarter of that is not kept.
+    One that takes more than `share_max` of that is not kept.
     """
 
-    def __init__(self, bytes_max: int) -> None:
-        self.bytes_max = bytes_max
+    def __init__(self, bytes_max: int, share_max: float = 0.25) -> None:
+        self.bytes_max, self._entry_bytes_max = bytes_max, bytes_max * share_max
         self.size_bytes = self.hits = 0
         self.by_key: OrderedDict[K, Entry[K, V]] = OrderedDict()
         #: For the topics of a server's own state. The owner of the store connects it.
@@ -119,7 +119,7 @@ class Renderings(Generic[K, V]):
         self, entry: Entry[K, V], value: V, source: Source | None, size_bytes: int
     ) -> None:
         """Give an entry its rendering, unless it was dropped meanwhile."""
-        if size_bytes > self.bytes_max // 4:
+        if size_bytes > self._entry_bytes_max:
             self.drop(entry)
         elif self.by_key.get(entry.key) is entry:
             entry.value, entry.source, entry.size_bytes = value, source, size_bytes

@@ -67,7 +67,10 @@ class Configurations:
     """The configurations that the clients of one agent read."""
 
     def __init__(self) -> None:
-        self._renderings = Renderings[Hashable, Rendering | _NeedsSecrets | None](CACHE_BYTES_MAX)
+        # The largest ones cost the most, and each blocking request needs the present rendering.
+        self._renderings = Renderings[Hashable, Rendering | _NeedsSecrets | None](
+            CACHE_BYTES_MAX, share_max=1
+        )
 
     async def current(
         self, request: ApiRequest, selection: Selection, style: Style, known_index: int

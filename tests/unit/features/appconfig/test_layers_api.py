@@ -107,6 +107,19 @@ async def test_the_configuration_of_an_application(agent: Guarded) -> None:
     assert one.text == "DB_HOST=db.one\nDB_URL=pg://db.one/shop\nLOG_LEVEL=info\n"
 
 
+async def test_a_rendering_may_take_most_of_the_budget(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise each request renders the largest configurations again, also each that waits."""
+    renderings, render = [], reading.render
+    monkeypatch.setattr(reading, "render", lambda *given: renderings.append(1) or render(*given))
+    await put(agent, "names/long", "x" * (reading.CACHE_BYTES_MAX // 100))
+    await write(agent, {f"config/web/default/k{at}": "${kv:names/long}" for at in range(30)})
+    for _ in range(2):
+        assert len((await get(agent, "web?format=env")).content) > reading.CACHE_BYTES_MAX // 4
+    assert len(renderings) == 1
+
+
 async def test_a_default_read_has_the_last_write_although_its_view_is_not_cached(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
