@@ -146,5 +146,5 @@ class AgentFacade:
     def through(self, name: str, backend: Backend) -> AgentFacade:
         """Return a facade for requests to the datacenter that has this backend."""
         events = EventsElsewhere(self.events, backend)
-        views = self.views if name == self.datacenter else Views(backend)
+        views = self.views if name == self.datacenter else Views(backend, self.views.calls)
         return replace(self, datacenter=name, backend=backend, views=views, events=events)

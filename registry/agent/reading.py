@@ -68,7 +68,7 @@ async def read_shared(
         if not _shares_calls(query, options):
             return Found(await agent.read(query, options))
         options = replace(options, min_index=0)
-        name = encode_query(query), agent.token, options
+        name = encode_query(query), agent.datacenter, agent.token, options
         return Found(await agent.views.calls.together(name, partial(agent.read, query, options)))
 
     return await answer(agent, query, options, is_cached, from_view, from_server)

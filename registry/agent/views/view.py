@@ -73,7 +73,8 @@ class View:
 class Views:
     """The views of one agent. Tokens must be "" while access control is off."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, calls: SingleFlight | None = None) -> None:
+        """Each request to another datacenter has new `Views`, so these get the agent's `calls`."""
         self.backend = backend
         #: The index of the last change of permissions that this agent has seen. No view is read
         #: from an older state.
@@ -81,7 +82,7 @@ class Views:
         #: Each token that a server has reported as deleted or changed.
         self.token_changes = Publisher[str]()
         #: The calls to a server that equal reads share (`registry.agent.reading`).
-        self.calls = SingleFlight()
+        self.calls = calls or SingleFlight()
 
     def covers(self, query: Query) -> bool:
         """Whether views of this query are cached. If not, an ordinary read is cheaper."""

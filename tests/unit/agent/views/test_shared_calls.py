@@ -1,0 +1,28 @@
+"""Equal reads of a configuration that begin together share one call to a server."""
+
+from __future__ import annotations
+
+import asyncio
+
+from registry.agent.reading import read
+from registry.features.appconfig.layers.state import ReadLayers
+from registry.state.base import Query, ReadOptions, ReadResult
+from registry.testing.consensus import InstantBackend
+from registry.testing.serving import make_facade
+
+
+class Counting(InstantBackend):
+    reads = 0
+
+    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+        self.reads += 1
+        return await super().read(query, options)
+
+
+async def test_each_datacenter_gets_one_call() -> None:
+    backends = {name: Counting() for name in ("dc1", "dc2", "dc3")}
+    home = make_facade(backend=backends["dc1"])
+    of_requests = [home.through(*each) for each in backends.items() for _ in range(5)]
+    query = ReadLayers(app=b"web")
+    await asyncio.gather(*(read(agent, query, ReadOptions()) for agent in of_requests))
+    assert [each.reads for each in backends.values()] == [1, 1, 1]
