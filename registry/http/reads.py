@@ -5,6 +5,7 @@
 
 Both take the token, `?dc=`, the mode, `?index=` and `?cached` from the request. `Query.kept`, and
 not the choice between them, decides whether a view may answer (`registry/agent/views/DESIGN.md`).
+A result that no single query gives has no view: `registry.http.caching` keeps it for `?cached`.
 """
 
 from __future__ import annotations
