@@ -107,6 +107,35 @@ async def test_the_configuration_of_an_application(agent: Guarded) -> None:
     assert one.text == "DB_HOST=db.one\nDB_URL=pg://db.one/shop\nLOG_LEVEL=info\n"
 
 
+async def test_a_group_outlasts_the_request_that_began_it(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    waiting: list[GroupWait] = []
+    join = GroupWait._join
+
+    async def noted(wait: GroupWait, *arguments: Any) -> Any:
+        waiting.append(wait)
+        try:
+            return await join(wait, *arguments)
+        finally:
+            waiting.remove(wait)
+
+    monkeypatch.setattr(GroupWait, "_join", noted)
+    target = f"web?{after(await get(agent, 'web'))}"
+    async with asyncio.TaskGroup() as group:
+        first = group.create_task(get(agent, target))
+        await until(lambda: len(waiting) == 1)
+        server = waiting[0]._request.agent.cache_validator
+        assert server is not None
+        second = group.create_task(get(agent, target))
+        await until(lambda: len(waiting) == server.reads.blocking == 2)
+        first.cancel()
+        await until(lambda: len(waiting) == server.reads.blocking == 1)
+        await write(agent, {"names/db": "store"})
+    assert second.result().json()["db"]["url"] == "pg://localhost/store"
+    await until(lambda: server.reads.blocking == 0)
+
+
 async def test_a_rendering_may_take_most_of_the_budget(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
