@@ -64,7 +64,8 @@ WRITE_RULES = {
     "missing-validator": Rule(
         "a leader accepts a write that needs a validator which only other servers have",
         [(Validation.run, "self.missing.announced", "False")],
-        "server/writing/test_missing_validators.py",
+        "server/writing/test_missing_validators.py"
+        "::test_writes_under_its_prefix_are_refused_until_the_leader_has_it",
     ),
     "former-leader": Rule(
         "a leader of 1.0 does not validate what a newer server forwards",
