@@ -113,7 +113,7 @@ def _reads_take_no_time(request: pytest.FixtureRequest, monkeypatch: pytest.Monk
     Otherwise a garbage collection moves the read to a thread, for which `settle` does not wait.
     """
     if hasattr(request.module, "ManualClock"):
-        monkeypatch.setattr("registry.server.reading.long_reads.FIRST_SLICE_S", math.inf)
+        monkeypatch.setattr("registry.server.long_reads.FIRST_SLICE_S", math.inf)
 
 
 def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:

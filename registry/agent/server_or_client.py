@@ -60,13 +60,13 @@ from registry.server.access.observer import PermissionsObserver
 from registry.server.acl.settings import AclSettings
 from registry.server.build import build_server
 from registry.server.change_feed import RowView
+from registry.server.cluster.reconcile import LocalServerFacts
+from registry.server.cluster.recovery import recover_from_file
 from registry.server.consensus import log_status
 from registry.server.extensions import server_hook
 from registry.server.host import Host, ServerPlugins
-from registry.server.members import server_of, servers_of
+from registry.server.peers.members import server_of, servers_of
 from registry.server.peers.network import NetworkSettings
-from registry.server.reconcile import LocalServerFacts
-from registry.server.recovery import recover_from_file
 from registry.server.secrets.keeper import SecretSettings
 from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure, read_skipped

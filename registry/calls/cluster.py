@@ -33,7 +33,8 @@ class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Readiness(msgspec.Struct, frozen=True):
-    """Whether the cluster could rely on a server just now. See `registry.server.readiness`."""
+    """Whether the cluster could rely on a server just now. See
+    `registry.server.cluster.readiness`."""
 
     error: str = ""  # completes a sentence that starts with the server's name
     #: The ids of the voters that it cannot reach.

@@ -36,30 +36,30 @@ from registry.server.access.unchecked import UncheckedCalls
 from registry.server.acl.secondary import SecondaryAcl, SecondaryReads
 from registry.server.acl.settings import AclSettings
 from registry.server.acl.stored_grants import StoredGrants
-from registry.server.autopilot import Autopilot
-from registry.server.bootstrap import Bootstrap
 from registry.server.change_feed import ChangeFeed
+from registry.server.cluster.autopilot import Autopilot
+from registry.server.cluster.bootstrap import Bootstrap
+from registry.server.cluster.departure import Departure
+from registry.server.cluster.peer_verifier import PeerVerifier
+from registry.server.cluster.readiness import ReadinessProbe
+from registry.server.cluster.reconcile import Reconciler
+from registry.server.cluster.rejoin import Rejoin
 from registry.server.datacenters import DatacenterClients
-from registry.server.departure import Departure
 from registry.server.digests.comparer import Comparer
 from registry.server.digests.local import LocalDigests
+from registry.server.endpoint import ServerCalls
 from registry.server.expiry import SessionExpiry
 from registry.server.extensions import Extender, ServerExtension, ServerParts
 from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
 from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks, Task
-from registry.server.members import Members
 from registry.server.migration import Migrations
-from registry.server.peers.endpoint import ServerCalls
 from registry.server.peers.forwarding import Forwarding
+from registry.server.peers.members import Members
 from registry.server.peers.network import ServerNetwork
-from registry.server.peers.peer_verifier import PeerVerifier
 from registry.server.peers.peers import Peers
-from registry.server.readiness import ReadinessProbe
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.query_cache import QueryCache
 from registry.server.reading.reads import Reads
-from registry.server.reconcile import Reconciler
-from registry.server.rejoin import Rejoin
 from registry.server.restores import drop_abandoned, prepare_restore
 from registry.server.routing import (
     CallRouter,

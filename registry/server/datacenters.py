@@ -37,8 +37,8 @@ from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.runtime.shares import CallBudget
 from registry.server.access.bound import BoundBackend
-from registry.server.members import ServerMember, server_of
 from registry.server.peers.fair_calls import FairTarget
+from registry.server.peers.members import ServerMember, server_of
 from registry.server.peers.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate

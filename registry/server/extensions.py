@@ -15,7 +15,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.server.consensus import ClusterConsensus
     from registry.server.host import ReplicatedState, ServerPlugins
     from registry.server.leader import Task
-    from registry.server.members import Members
+    from registry.server.peers.members import Members
     from registry.server.peers.peers import Peers
     from registry.server.settings import ServerSettings
     from registry.server.writing.steps import WriteStep

@@ -15,7 +15,7 @@ from registry.rpc.foreign import ForeignProtocol
 from registry.server.access.observer import PermissionsObserver
 from registry.server.change_feed import RowView
 from registry.server.datacenters import DatacenterClients, WanPool
-from registry.server.members import MemberPool
+from registry.server.peers.members import MemberPool
 from registry.state.base import Command, ReadOptions
 from registry.state.machine import StateMachine
 from registry.values.gossip_keys import PoolKeys

@@ -22,9 +22,9 @@ from registry.errors import (
 )
 from registry.raft.membership import ChangePending, Seal
 from registry.raft.messages import Segment
+from registry.server.cluster.peer_verifier import is_responding
 from registry.server.consensus import ClusterConsensus
-from registry.server.members import Members
-from registry.server.peers.peer_verifier import is_responding
+from registry.server.peers.members import Members
 from registry.server.peers.peers import Peers
 
 logger = logging.getLogger("registry.server")

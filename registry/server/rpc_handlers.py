@@ -37,14 +37,14 @@ from registry.calls.dumps import DumpCall
 from registry.errors import NotLeader, PermissionDenied, Rejected, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
-from registry.server.autopilot import Autopilot, min_quorum
-from registry.server.bootstrap import ANSWER_TIMEOUT_S, Bootstrap, peers_answer
+from registry.server.cluster.autopilot import Autopilot, min_quorum
+from registry.server.cluster.bootstrap import ANSWER_TIMEOUT_S, Bootstrap, peers_answer
+from registry.server.cluster.readiness import ReadinessProbe, public_problem
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
 from registry.server.host import Gossip, ReplicatedState
-from registry.server.members import Members
+from registry.server.peers.members import Members
 from registry.server.peers.peers import Peers
-from registry.server.readiness import ReadinessProbe, public_problem
 from registry.state.backup.dump import StateDump
 from registry.state.base import ReadOptions
 from registry.state.operator import AutopilotSettings

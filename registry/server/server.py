@@ -13,22 +13,22 @@ from typing import Any
 from registry.runtime.tasks import task_group
 from registry.server.access.authorizer import Authorizer
 from registry.server.access.bound import BoundBackend
-from registry.server.autopilot import Autopilot
-from registry.server.bootstrap import Bootstrap
+from registry.server.cluster.autopilot import Autopilot
+from registry.server.cluster.bootstrap import Bootstrap
+from registry.server.cluster.departure import Departure
+from registry.server.cluster.reconcile import Reconciler
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
-from registry.server.departure import Departure
 from registry.server.digests.comparer import Comparer
 from registry.server.expiry import SessionExpiry
 from registry.server.host import ServerPlugins
-from registry.server.members import (
+from registry.server.peers.members import (
     Members,
 )
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.reads import Reads
-from registry.server.reconcile import Reconciler
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions

@@ -8,9 +8,9 @@ from pathlib import Path
 from registry.membership.merge_rules import ForeignServers
 from registry.raft.shell.settings import RaftSettings
 from registry.server.acl.settings import AclSettings
-from registry.server.autopilot import DEFAULT_SETTINGS
+from registry.server.cluster.autopilot import DEFAULT_SETTINGS
+from registry.server.cluster.reconcile import LocalServerFacts
 from registry.server.peers.network import NetworkSettings
-from registry.server.reconcile import LocalServerFacts
 from registry.state.operator import AutopilotSettings
 
 

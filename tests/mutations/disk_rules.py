@@ -9,9 +9,9 @@ from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.raft.shell.startup import CoreStartup
 from registry.raft.shell.transitions import Transitions
+from registry.server.cluster.rejoin import Rejoin
 from registry.server.peers.addresses import AddressBook
 from registry.server.peers.network import ServerNetwork
-from registry.server.rejoin import Rejoin
 
 DISK_RULES = {
     "clone-greeting": Rule(
@@ -41,7 +41,7 @@ DISK_RULES = {
     "unreached-original": Rule(
         "a blank server removes a live original that it cannot reach",
         [(Rejoin.validate_only_instance, "if unreached:", "if False:")],
-        "server/test_rejoin.py"
+        "server/cluster/test_rejoin.py"
         "::test_a_blank_server_does_not_remove_an_original_that_it_cannot_reach",
     ),
     "torn-gossip-line": Rule(

@@ -4,14 +4,14 @@ from mutations.rule import Rule, Seed
 from registry.agent.gossip.joining import retry_pauses, stay_joined
 from registry.calls.base import validate_receiver
 from registry.raft.membership import next_configuration
-from registry.server.autopilot import min_quorum, next_removal
-from registry.server.members import validate_level
+from registry.server.cluster.autopilot import min_quorum, next_removal
+from registry.server.cluster.peer_verifier import PeerVerifier
+from registry.server.cluster.readiness import judge
+from registry.server.cluster.reconcile import Reconciler
 from registry.server.peers.addresses import AddressBook
+from registry.server.peers.members import validate_level
 from registry.server.peers.network import ServerNetwork
-from registry.server.peers.peer_verifier import PeerVerifier
 from registry.server.peers.raft_transport import RpcTransport
-from registry.server.readiness import judge
-from registry.server.reconcile import Reconciler
 from registry.server.writing.levels import FeatureLevels
 from registry.values.levels import need_of
 
@@ -19,7 +19,7 @@ MEMBER_RULES = {
     "old-joiner": Rule(
         "the leader adds a server that is too old for the state",
         [(Reconciler._keeps_out, "state_level(self.machine.reader)", "1")],
-        "server/test_joining.py::test_a_server_below_the_level_of_the_state_joins_after_its_upgrade",
+        "server/cluster/test_joining.py::test_a_server_below_the_level_of_the_state_joins_after_its_upgrade",
     ),
     "single-removal": Rule(
         "one change removes two voters",

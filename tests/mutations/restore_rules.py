@@ -1,7 +1,7 @@
 """Rules for restores, for harmful commands, and for the budget of the event loop."""
 
 from mutations.rule import Rule, Seed
-from registry.server.reading.long_reads import FirstSlice
+from registry.server.long_reads import FirstSlice
 from registry.server.restores import prepare_restore, replace_state
 from registry.state.backup.restore import Restores
 from registry.state.backup.rows import RowReader

@@ -100,7 +100,7 @@ STATE_RULES = {
     "wait-first-long": Rule(
         "a blocking read misses the changes that come while its long query runs",
         [(Reads.read, "has_slept = True", "has_slept = True; waiter.event.clear()")],
-        "server/reading/test_long_reads.py::test_a_change_during_a_long_read_wakes_it",
+        "server/test_long_reads.py::test_a_change_during_a_long_read_wakes_it",
     ),
     "tombstone": Rule(
         "deleting a key does not raise the index of a listing",

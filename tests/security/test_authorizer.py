@@ -28,9 +28,9 @@ from registry.calls.state import CommandCall, QueryCall
 from registry.errors import PermissionDenied
 from registry.features.queries.state import ExecuteQuery
 from registry.hooks import KvValidator, KvWrite, hookimpl
+from registry.server import long_reads
 from registry.server.access import authorizer
 from registry.server.digests import calls as digests
-from registry.server.reading import long_reads
 from registry.state.access import any_token
 from registry.state.access.rechecked import Rechecked
 from registry.state.base import Command, Query, ReadOptions, WriteOrigin

@@ -26,7 +26,7 @@ from registry.hooks import (
     WriteRefused,
     hookimpl,
 )
-from registry.server.reading import long_reads
+from registry.server import long_reads
 from registry.server.secrets.encryption import Encryptor
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until

@@ -18,11 +18,11 @@ from registry.config.values import AgentConfig
 from registry.hooks import ExternalLog
 from registry.rpc.pool import RpcPoolSettings
 from registry.server.build import build_server
+from registry.server.cluster.reconcile import LocalServerFacts
 from registry.server.extensions import server_hook
 from registry.server.host import Host, ServerPlugins
-from registry.server.members import MemberPool
+from registry.server.peers.members import MemberPool
 from registry.server.peers.network import NetworkSettings
-from registry.server.reconcile import LocalServerFacts
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure

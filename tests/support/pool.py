@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from registry.server.members import lone_server
+from registry.server.peers.members import lone_server
 from registry.values.members import Member, MemberStatus
 
 DATACENTER = "dc1"
@@ -60,7 +60,7 @@ def client_member(
 
 
 class FakePool:
-    """Implements `registry.server.members.MemberPool`."""
+    """Implements `registry.server.peers.members.MemberPool`."""
 
     def __init__(self, *members: Member) -> None:
         self.by_name = {member.name: member for member in members}

@@ -22,7 +22,7 @@ from registry.raft.shell.settings import RaftSettings
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
 from registry.server.host import RequestLimit
-from registry.server.members import ServerMember, lone_server, servers_of
+from registry.server.peers.members import ServerMember, lone_server, servers_of
 from registry.state.catalog.queries import ListNodes
 from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine

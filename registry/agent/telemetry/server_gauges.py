@@ -13,8 +13,8 @@ from registry.agent.telemetry.slow_collector import WAIT_S, SlowCollector
 from registry.calls.cluster import ClusterHealth, HealthCall
 from registry.errors import RegistryError, StorageError
 from registry.server.consensus import log_status
-from registry.server.members import server_of
-from registry.server.reading.long_reads import read_on_snapshot
+from registry.server.long_reads import read_on_snapshot
+from registry.server.peers.members import server_of
 from registry.server.server import Server
 from registry.state.catalog.queries import CountUsage
 from registry.state.kv import ENTRIES as KV_ENTRIES

@@ -17,7 +17,7 @@ from registry.calls.base import Call, CallHandlers
 from registry.errors import Permission, RegistryError, Rejected
 from registry.server.access.observer import PermissionsObserver
 from registry.server.consensus import ClusterConsensus
-from registry.server.members import Members
+from registry.server.peers.members import Members
 from registry.server.peers.peers import Peers
 from registry.state.access import needs
 from registry.storage.store import Reader

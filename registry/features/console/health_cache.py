@@ -15,7 +15,7 @@ import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.features.console.state.health import NodeStates, ServiceStates
-from registry.server.reading.long_reads import LongReader
+from registry.server.long_reads import LongReader
 from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
 from registry.state.access.catalog import reads_whole_catalog
 from registry.state.catalog.health import AllHealth

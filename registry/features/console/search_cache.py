@@ -16,7 +16,7 @@ from registry.features.console.state.search import (
     read_missing,
     search,
 )
-from registry.server.reading.long_reads import read_on_snapshot
+from registry.server.long_reads import read_on_snapshot
 from registry.server.reading.query_cache import QueryCache
 from registry.state.kv import table_index
 from registry.state.machine import StateMachine

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.server.reading.long_reads import LongReader
+from registry.server.long_reads import LongReader
 from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
 from registry.state.access.catalog import reads_whole_catalog
 from registry.state.catalog.health import AllHealth

@@ -11,8 +11,8 @@ from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.operations import ErrorResponse, Parameter, SuccessResponse
 from registry.http.params import DATACENTER
 from registry.http.targets import validate_datacenter
-from registry.server.members import server_of
-from registry.server.readiness import Verdict, judge
+from registry.server.cluster.readiness import Verdict, judge
+from registry.server.peers.members import server_of
 from registry.values.certificate_expiry import announced_expiries
 from registry.values.members import Member
 

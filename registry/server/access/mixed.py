@@ -7,7 +7,7 @@ all requests to the leader. As the leader it refuses them.
 from __future__ import annotations
 
 from registry.errors import PermissionDenied
-from registry.server.members import server_of
+from registry.server.peers.members import server_of
 from registry.state.acl.tables import acl_index
 from registry.storage.store import Reader
 from registry.values.members import Member

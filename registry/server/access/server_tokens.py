@@ -20,7 +20,7 @@ from typing import Final
 from registry.calls.credentials import ServerTokenCall
 from registry.errors import RegistryError, Unavailable
 from registry.runtime.single_flight import SingleFlight
-from registry.server.bootstrap import ANSWER_TIMEOUT_S
+from registry.server.cluster.bootstrap import ANSWER_TIMEOUT_S
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.peers import Peers
 

@@ -22,7 +22,7 @@ from registry.server.acl.primary_identity import PrimaryIdentity
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
-from registry.server.reading.long_reads import answer_on_snapshot
+from registry.server.long_reads import answer_on_snapshot
 from registry.server.reading.reads import Reads
 from registry.server.restores import WriteCommand
 from registry.state.acl.grants import Grant, ResolveToken

@@ -14,7 +14,7 @@ import logging
 from collections.abc import Callable, Sequence
 
 from registry.raft.messages import Configuration
-from registry.server.members import ServerMember, server_of
+from registry.server.peers.members import ServerMember, server_of
 from registry.values.members import Member, MemberStatus
 from registry.values.publisher import Publisher
 

@@ -14,10 +14,10 @@ from registry.rpc.foreign import FindProtocol
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
 from registry.rpc.server import RpcServer, RpcServerSettings
 from registry.rpc.stream import Hello
-from registry.server.members import server_of
 from registry.server.peers import peer_authenticator, raft_transport
 from registry.server.peers.addresses import AddressBook
 from registry.server.peers.fair_calls import is_blocking
+from registry.server.peers.members import server_of
 from registry.server.peers.peer_authenticator import PeerAuthenticator
 from registry.server.peers.raft_transport import RpcTransport, wrong_server
 from registry.state.level import announced_level

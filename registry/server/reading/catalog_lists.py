@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.server.reading.long_reads import LongReader
+from registry.server.long_reads import LongReader
 from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
 from registry.state.catalog.health import ChecksInState
 from registry.state.catalog.queries import ListNodes, ListServices, merged_tags, tagged_instances

@@ -24,7 +24,7 @@ from typing import Any, Final
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.server.reading.long_reads import FirstSlice
+from registry.server.long_reads import FirstSlice
 from registry.server.reading.query_cache import QueryCache
 from registry.state.base import Query
 from registry.state.catalog.health import ServiceHealth

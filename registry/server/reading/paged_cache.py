@@ -22,7 +22,7 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.server.reading.long_reads import (
+from registry.server.long_reads import (
     FirstSlice,
     LongReader,
     TakesLong,

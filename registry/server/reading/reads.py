@@ -23,9 +23,9 @@ from registry.server.access.authorizer import Authorizer, ResolvedToken
 from registry.server.access.filtering import filtered
 from registry.server.access.mixed import AclModeCheck
 from registry.server.consensus import Consensus
+from registry.server.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
 from registry.server.reading.list_cache import ListCache
-from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.query_cache import QueryCache
 from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult

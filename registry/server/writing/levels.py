@@ -6,12 +6,12 @@ from collections.abc import Awaitable, Callable
 
 from registry.errors import ServerTooOld
 from registry.raft.messages import Configuration
+from registry.server.cluster.reconcile import LocalServerFacts
 from registry.server.consensus import ClusterConsensus
-from registry.server.members import (
+from registry.server.peers.members import (
     Members,
     validate_level,
 )
-from registry.server.reconcile import LocalServerFacts
 from registry.state.base import Command
 from registry.state.level import RaiseLevel, needed_level, state_level
 from registry.storage.store import Reader

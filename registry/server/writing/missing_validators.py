@@ -15,7 +15,7 @@ from urllib.parse import quote, unquote
 
 from registry.hooks import KvValidator
 from registry.server.consensus import ClusterConsensus
-from registry.server.members import server_of
+from registry.server.peers.members import server_of
 from registry.values.members import Member
 
 logger = logging.getLogger("registry.server")

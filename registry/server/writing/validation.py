@@ -13,7 +13,7 @@ from typing import Any
 
 from registry.errors import Rejected
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
-from registry.server.reading.long_reads import read_on_snapshot
+from registry.server.long_reads import read_on_snapshot
 from registry.server.writing.missing_validators import MissingValidators
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state import base

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from registry.server.reading import long_reads
+from registry.server import long_reads
 from registry.storage.memory import _Pages
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.store import SimulatedStore

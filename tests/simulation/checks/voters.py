@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from registry.raft.membership import ConfigChange, Remove, Seal, decode_configuration, voter_ids
 from registry.raft.messages import Entry, EntryKind
-from registry.server.autopilot import min_quorum
+from registry.server.cluster.autopilot import min_quorum
 from simulation.checks.base import Check
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster

@@ -28,7 +28,7 @@ from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import AnyMessage, Entry, EntryKind, HardState
 from registry.raft.ready import RoleChange
 from registry.raft.shell.driver import RaftDriver
-from registry.server.autopilot import Removal
+from registry.server.cluster.autopilot import Removal
 from registry.server.rpc_handlers import ClusterHandlers
 from registry.server.server import Server
 from registry.testing.serving import builtin_plugins

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from registry.membership.serf import messages
 from registry.membership.swim.wire import Alive, Dead, Suspect, Versions, encode, encode_user
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, Seal
-from registry.server.peers.peer_verifier import is_responding
+from registry.server.cluster.peer_verifier import is_responding
 from simulation.checks.base import Check
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster

@@ -33,7 +33,7 @@ from registry.raft import messages
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, SnapshotMeta
 from registry.rpc.stream import PREFACE, AnyFrame, Hello, Side, Stream, StreamPhase
 from registry.server.digests import calls as digest_calls
-from registry.server.peers.endpoint import ServerCalls
+from registry.server.endpoint import ServerCalls
 from registry.server.peers.raft_transport import encode_message
 from registry.state.base import ReadOptions
 from registry.state.machine import SCHEMA

@@ -13,7 +13,7 @@ from registry.http.schemas import overviews
 from registry.http.schemas.overviews import summary_json
 from registry.http.server import HttpServer
 from registry.runtime.background import Throttle
-from registry.server.reading import long_reads
+from registry.server import long_reads
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.state.catalog.summaries import ServiceSummary

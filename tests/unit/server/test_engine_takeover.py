@@ -24,8 +24,8 @@ from registry.raft.shell.engine.connection import LogConnection
 from registry.raft.shell.engine.liveness.presence import Presence, announce, living_servers
 from registry.raft.shell.engine.ownership.bindings import Binding, Mismatch, mismatch
 from registry.raft.shell.engine.ownership.takeover import Takeover
+from registry.server.cluster.recovery import INFO_FILE, PEERS_FILE, recover_from_file
 from registry.server.consensus import log_status
-from registry.server.recovery import INFO_FILE, PEERS_FILE, recover_from_file
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.storage.memory import MemoryStore

@@ -9,7 +9,7 @@ from registry.calls.cluster import AutopilotCall
 from registry.errors import ServerTooOld
 from registry.membership.agent_tags import AgentTags
 from registry.raft.messages import Peer as RaftServer
-from registry.server.members import servers_of, validate_level
+from registry.server.peers.members import servers_of, validate_level
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet
 from registry.state.level import FEATURE_LEVEL

@@ -17,7 +17,7 @@ from registry.raft.messages import (
 )
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import DiskLog, ServerIdentity, bootstrap
-from registry.server.recovery import PEERS_FILE, recover_from_file
+from registry.server.cluster.recovery import PEERS_FILE, recover_from_file
 from registry.server.skipping import INFO_FILE, SKIP_FILE, log_failure, read_skipped
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import ApplyFailure, StateMachine, encode_command

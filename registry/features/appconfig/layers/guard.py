@@ -37,7 +37,7 @@ from registry.features.appconfig.layers.prefix_schemas import (
 from registry.features.appconfig.releases.storage import current_release
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
-from registry.server.reading.long_reads import read_on_snapshot
+from registry.server.long_reads import read_on_snapshot
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state.access.rechecked import OVERTAKEN
 from registry.state.base import Command, ReadOptions, Refused

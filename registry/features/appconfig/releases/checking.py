@@ -8,7 +8,7 @@ from typing import Any
 from registry.features.appconfig.layers.layout import as_text, folder_of
 from registry.features.appconfig.releases.applying import ApplyRelease
 from registry.server.extensions import ServerParts
-from registry.server.reading.long_reads import read_on_snapshot
+from registry.server.long_reads import read_on_snapshot
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state.base import WOULD_SUCCEED, Refused
 from registry.storage.throttled import ThrottledReader

@@ -31,7 +31,7 @@ from registry.http.params import CONSISTENCY, DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
 from registry.http.schemas.views import View
-from registry.server.members import server_of
+from registry.server.peers.members import server_of
 from registry.state.catalog.queries import CountUsage
 from registry.state.level import HISTORY_LEVEL
 from registry.values.certificate_expiry import announced_expiries

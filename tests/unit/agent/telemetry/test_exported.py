@@ -20,7 +20,7 @@ from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.shell.measuring import PoolMetrics
 from registry.raft.ready import RaftRole
 from registry.raft.shell.measuring import EntryTimes, RaftMetrics
-from registry.server.members import lone_server
+from registry.server.peers.members import lone_server
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.guarded import AS_ROOT, guarded_agent
 from support.waiting import until

@@ -14,9 +14,10 @@ from registry.acl.rules import AclRule
 from registry.http import long_responses
 from registry.http.api import empty_response, encode_json
 from registry.http.long_responses import set_list
-from registry.server.reading import list_cache, long_reads
+from registry.server import long_reads
+from registry.server.long_reads import FirstSlice, TakesLong
+from registry.server.reading import list_cache
 from registry.server.reading.list_cache import ListCache
-from registry.server.reading.long_reads import FirstSlice, TakesLong
 from registry.server.reading.reads import Reads
 from registry.state import kv, recent
 from registry.state.base import Query, ReadOptions

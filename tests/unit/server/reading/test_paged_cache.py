@@ -20,7 +20,8 @@ from registry.http.api import JSON_TYPE, ApiResponse
 from registry.http.formatting import format_body
 from registry.http.long_responses import set_list
 from registry.http.schemas.catalog_views import check_view
-from registry.server.reading import long_reads, paged_cache
+from registry.server import long_reads
+from registry.server.reading import paged_cache
 from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
 from registry.state import recent
 from registry.state.base import Query

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from registry.errors import Rejected
 from registry.hooks import KvValidator, hookimpl
 from registry.server.host import ServerPlugins
-from registry.server.members import lone_server
+from registry.server.peers.members import lone_server
 from registry.server.writing.missing_validators import VALIDATORS_TAG, validators_tag
 from registry.state.catalog.commands import Register
 from registry.state.kv import KvDeleteTree, KvSet

@@ -15,7 +15,7 @@ from registry.calls.cluster import (
 from registry.errors import EngineUnavailable
 from registry.raft.messages import EngineCondition
 from registry.raft.shell.reports import LogStatus
-from registry.server.readiness import judge, public_problem
+from registry.server.cluster.readiness import judge, public_problem
 from support.servers import cluster_of
 
 DOWN = Readiness("does not answer")

@@ -21,9 +21,8 @@ from registry.raft.membership import (
     next_configuration,
 )
 from registry.raft.messages import Configuration, Peer, Segment, VotingRole
-from registry.server import reconcile
-from registry.server.members import servers_of
-from registry.server.reconcile import (
+from registry.server.cluster import reconcile
+from registry.server.cluster.reconcile import (
     FIRST_CLIENT_WAIT_S,
     ORPHAN_GRACE_S,
     LocalServerFacts,
@@ -31,6 +30,7 @@ from registry.server.reconcile import (
     catalog_command,
     raft_change,
 )
+from registry.server.peers.members import servers_of
 from registry.server.restores import replace_state
 from registry.state.backup.dump import write_dump
 from registry.state.base import Command

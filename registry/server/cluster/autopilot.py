@@ -35,9 +35,9 @@ from registry.raft.messages import Configuration, EngineCondition, Peer, VotingR
 from registry.raft.quorum import majority
 from registry.raft.shell.reports import FollowerView
 from registry.runtime.tasks import is_set_within
+from registry.server.cluster.peer_verifier import CONTACT_MAX_MS, is_responding
 from registry.server.consensus import ClusterConsensus
-from registry.server.members import MemberPool, ServerMember, servers_of
-from registry.server.peers.peer_verifier import CONTACT_MAX_MS, is_responding
+from registry.server.peers.members import MemberPool, ServerMember, servers_of
 from registry.state.operator import AutopilotSettings
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import Member, MemberStatus

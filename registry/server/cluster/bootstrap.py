@@ -39,7 +39,7 @@ from registry.errors import RegistryError, Rejected, Unavailable
 from registry.raft.messages import Configuration, Peer, Segment, VotingRole
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
-from registry.server.members import ServerMember
+from registry.server.peers.members import ServerMember
 from registry.values.members import MemberStatus
 
 logger = logging.getLogger("registry.server.bootstrap")

@@ -14,8 +14,8 @@ from registry.errors import NotLeader, Unavailable
 from registry.raft.membership import ConfigChange, Promote, Remove, next_configuration
 from registry.raft.messages import Configuration, Peer, Segment, VotingRole
 from registry.raft.shell.reports import EngineHealth, FollowerView
-from registry.server import autopilot
-from registry.server.autopilot import (
+from registry.server.cluster import autopilot
+from registry.server.cluster.autopilot import (
     DEFAULT_SETTINGS,
     Autopilot,
     AutopilotInput,
@@ -24,7 +24,7 @@ from registry.server.autopilot import (
     min_quorum,
     next_removal,
 )
-from registry.server.members import servers_of
+from registry.server.peers.members import servers_of
 from registry.state.operator import NO_MIN_QUORUM, AutopilotSettings
 from registry.values.members import Member, MemberStatus
 from support.pool import FakePool, server_id, server_member

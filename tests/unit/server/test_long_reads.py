@@ -13,10 +13,11 @@ from registry.errors import TimedOut
 from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
 from registry.runtime.background import Throttle
+from registry.server import long_reads
+from registry.server.long_reads import answer_on_snapshot
 from registry.server.peers import result_cursors
 from registry.server.peers.result_cursors import ResultCursors
-from registry.server.reading import long_reads, paged_cache
-from registry.server.reading.long_reads import answer_on_snapshot
+from registry.server.reading import paged_cache
 from registry.server.reading.reads import Reads
 from registry.state import pages
 from registry.state.base import Query, ReadOptions

@@ -34,14 +34,14 @@ from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Re
 from registry.raft.messages import Configuration
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
-from registry.server.members import (
+from registry.server.long_reads import read_on_snapshot
+from registry.server.peers.members import (
     MemberPool,
     ServerMember,
     lone_server,
     server_of,
     servers_of,
 )
-from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.restores import WriteCommand
 from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
@@ -340,7 +340,7 @@ class Reconciler:
     pool: MemberPool
     #: Called after each new learner: dead servers may now go (R-63).
     on_server_added: Callable[[], None]
-    #: Returns why a gossip claim is not accepted; see `registry.server.peers.peer_verifier`.
+    #: Returns why a gossip claim is not accepted; see `registry.server.cluster.peer_verifier`.
     change_error: Callable[[ConfigChange], str | None]
     foreign_servers: ForeignServers
     #: Whether the news of a member's failure may come from a server that was cut off.

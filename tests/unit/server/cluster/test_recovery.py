@@ -29,7 +29,7 @@ from registry.raft.messages import (
 from registry.raft.shell.disk import DiskLog, ServerIdentity, bootstrap
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
-from registry.server.recovery import INFO_FILE, PEERS_FILE, read_peers, recover_from_file
+from registry.server.cluster.recovery import INFO_FILE, PEERS_FILE, read_peers, recover_from_file
 from registry.server.skipping import log_failure
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import StateMachine, encode_command

@@ -12,8 +12,8 @@ from registry.calls.cluster import PeersAnswer, PeersCall
 from registry.errors import DuplicateServer, Unavailable
 from registry.raft.messages import Configuration, LogPosition, Peer
 from registry.raft.shell.settings import RaftSettings
-from registry.server.bootstrap import is_former
-from registry.server.rejoin import Promised, Rejoin, promised
+from registry.server.cluster.bootstrap import is_former
+from registry.server.cluster.rejoin import Promised, Rejoin, promised
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.storage.memory import MemoryStore

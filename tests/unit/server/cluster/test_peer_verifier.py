@@ -15,7 +15,7 @@ from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.shell.reports import FollowerView
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
-from registry.server.peers.peer_verifier import LEARNERS_MAX, PeerVerifier
+from registry.server.cluster.peer_verifier import LEARNERS_MAX, PeerVerifier
 from registry.values.recorder import NullRecorder
 
 LEADER = Hello("dc1", "a", "id-a", "127.0.0.1:1")

@@ -20,8 +20,8 @@ from registry.hooks import ExternalLog
 from registry.raft.messages import VotingRole
 from registry.raft.ready import RaftRole
 from registry.raft.shell.settings import RaftSettings
-from registry.server import autopilot
-from registry.server.autopilot import DEFAULT_SETTINGS
+from registry.server.cluster import autopilot
+from registry.server.cluster.autopilot import DEFAULT_SETTINGS
 from registry.server.peers.network import ServerNetwork
 from registry.server.server import Server
 from registry.state.base import ReadOptions

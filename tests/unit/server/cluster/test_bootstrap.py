@@ -18,7 +18,7 @@ from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.ready import RaftRole
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
-from registry.server.bootstrap import (
+from registry.server.cluster.bootstrap import (
     Bootstrap,
     BootstrapDecision,
     Conflict,
@@ -29,7 +29,7 @@ from registry.server.bootstrap import (
     decide,
     peers_answer,
 )
-from registry.server.members import ServerMember, servers_of
+from registry.server.peers.members import ServerMember, servers_of
 from registry.server.skipping import log_failure
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore

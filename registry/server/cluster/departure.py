@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from registry.calls.cluster import LeavingCall, RemoveCall
 from registry.errors import RegistryError
-from registry.server.bootstrap import ANSWER_TIMEOUT_S
+from registry.server.cluster.bootstrap import ANSWER_TIMEOUT_S
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.peers import Peers
 

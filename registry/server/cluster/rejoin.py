@@ -29,7 +29,7 @@ from registry.calls.cluster import PeersAnswer
 from registry.errors import DuplicateServer, Unavailable
 from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, LogPosition
-from registry.server.bootstrap import Inquiry
+from registry.server.cluster.bootstrap import Inquiry
 
 logger = logging.getLogger("registry.server.rejoin")
 
