@@ -23,10 +23,10 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from registry.agent.access.own_backend import OwnBackend
-from registry.agent.access.resolver import TokenResolver
-from registry.agent.access.tokens import AgentTokens
-from registry.agent.access.used_permissions import UsedPermissions
+from registry.agent.acl.own_backend import OwnBackend
+from registry.agent.acl.resolver import TokenResolver
+from registry.agent.acl.tokens import AgentTokens
+from registry.agent.acl.used_permissions import UsedPermissions
 from registry.agent.api.api import api_of_plugin, store_of_plugin
 from registry.agent.clock import LoopClock
 from registry.agent.consul_import import consul_import
@@ -58,7 +58,7 @@ from registry.membership.serf.values import UserEvent
 from registry.plugin_api import HttpRelay
 from registry.plugins.lifecycle import Lifecycle
 from registry.raft.shell.disk import stored_identity
-from registry.server.access.observer import PermissionsObserver
+from registry.server.acl.observer import PermissionsObserver
 from registry.server.change_feed import RowView
 from registry.storage.store import Store
 from registry.values.durations import SECOND

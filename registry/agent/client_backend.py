@@ -41,7 +41,7 @@ from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.runtime.backoff import Backoff
 from registry.runtime.shares import CallBudget
-from registry.server.access.bound import BoundBackend
+from registry.server.acl.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
 from registry.server.peers.call_timeouts import CallTimeouts
 from registry.server.peers.connection_rules import KEYS_NEED_KEY

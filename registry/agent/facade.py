@@ -11,8 +11,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
-from registry.agent.access.tokens import AgentTokens
-from registry.agent.access.used_permissions import UsedPermissions
+from registry.agent.acl.tokens import AgentTokens
+from registry.agent.acl.used_permissions import UsedPermissions
 from registry.agent.gossip.events import Events, EventsElsewhere, LocalEvents
 from registry.agent.local.state import LocalState
 from registry.agent.process.logs import LogTap

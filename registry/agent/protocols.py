@@ -103,7 +103,7 @@ class Datacenters(Protocol):
 
 
 class PermissionsSource(Protocol):
-    """The permissions of tokens: `registry.agent.access.resolver.TokenResolver`."""
+    """The permissions of tokens: `registry.agent.acl.resolver.TokenResolver`."""
 
     async def run(self) -> None: ...
     async def permissions(self, token: str, *, for_cache_hit: bool = False) -> Permissions: ...

@@ -55,8 +55,8 @@ from registry.rpc.stream import ConnectionLimits, Hello
 from registry.runtime.backoff import OUTAGE
 from registry.runtime.private_files import remove_tree
 from registry.runtime.tasks import task_group
-from registry.server.access.bound import BoundBackend
-from registry.server.access.observer import PermissionsObserver
+from registry.server.acl.bound import BoundBackend
+from registry.server.acl.observer import PermissionsObserver
 from registry.server.acl.settings import AclSettings
 from registry.server.build import build_server
 from registry.server.change_feed import RowView

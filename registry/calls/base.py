@@ -12,7 +12,7 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.errors import RemoteProtocolError, ServerTooOld
 from registry.rpc.stream import Hello
-from registry.state.access import validate_declared
+from registry.state.acl.declarations import validate_declared
 from registry.storage.store import Reader
 from registry.values.levels import Need, need_of
 
@@ -91,7 +91,8 @@ class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
             validate_declared(cls, Call, "authorize")
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """Raise `PermissionDenied` unless the token may ask this (`registry.state.access`)."""
+        """Raise `PermissionDenied` unless the token may ask this
+        (`registry.state.acl.declarations`)."""
         raise NotImplementedError
 
     def visible(self, permissions: Permissions, value: T) -> T:

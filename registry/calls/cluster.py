@@ -10,7 +10,7 @@ from registry.acl.permissions import Permissions
 from registry.calls.base import Call, LeaderCall, decode, encode
 from registry.raft.messages import EngineCondition, LogPosition, Peer
 from registry.raft.shell.reports import LogStatus
-from registry.state.access import any_token, has_permission, needs
+from registry.state.acl.declarations import any_token, has_permission, needs
 from registry.state.operator import AutopilotSettings
 
 

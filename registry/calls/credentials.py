@@ -8,7 +8,7 @@ import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.calls.base import Call, LeaderCall
-from registry.state.access import any_token
+from registry.state.acl.declarations import any_token
 from registry.storage.store import Reader
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 
@@ -17,7 +17,7 @@ KEYS_LIMIT_S: Final = 60.0
 
 
 class ServerTokenCall(Call[bytes], frozen=True, array_like=True):
-    """Asks a server for the digest of its own token (`registry.server.access.server_tokens`)."""
+    """Asks a server for the digest of its own token (`registry.server.acl.server_tokens`)."""
 
     method = "server-token"
     authorize = any_token

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from registry.calls.base import Call, encode
-from registry.state.access import any_token, needs
+from registry.state.acl.declarations import any_token, needs
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.values.levels import NO_NEED, Need
 

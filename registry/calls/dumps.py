@@ -11,7 +11,7 @@ import msgspec
 
 from registry.calls.base import CallTarget, LeaderCall, decode, encode
 from registry.errors import RegistryError
-from registry.state.access import needs
+from registry.state.acl.declarations import needs
 from registry.state.backup.dump import StateDump
 
 DUMP_NEXT, DUMP_CLOSE = "dump-next", "dump-close"

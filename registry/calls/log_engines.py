@@ -7,7 +7,7 @@ import msgspec
 from registry.calls.base import Call, LeaderCall
 from registry.raft.membership import Seal
 from registry.raft.messages import Segment
-from registry.state.access import any_token, needs
+from registry.state.acl.declarations import any_token, needs
 
 
 class MigrationReport(msgspec.Struct, frozen=True, array_like=True):

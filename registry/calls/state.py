@@ -10,7 +10,7 @@ import msgspec
 from registry.acl.filtering import Filtered
 from registry.calls.base import CallTarget, LeaderCall, decode, encode
 from registry.runtime.background import in_background
-from registry.state.access import servers_only
+from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.kv import plain_value
 from registry.state.machine import encode_command, encode_query

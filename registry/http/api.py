@@ -27,7 +27,7 @@ import msgspec
 
 from registry.acl.filtering import Filtered, FilteringPermissions, is_anonymous
 from registry.acl.permissions import Permissions
-from registry.agent.access.revocation import while_permissions_last
+from registry.agent.acl.revocation import while_permissions_last
 from registry.agent.facade import AgentFacade
 from registry.http.operations import (
     FILTERED_HEADER,

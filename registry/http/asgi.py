@@ -17,7 +17,7 @@ import httptools
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from registry.agent.access.revocation import PermissionsChanged
+from registry.agent.acl.revocation import PermissionsChanged
 from registry.http.api import ApiResponse, HttpError, decode_path
 from registry.http.host_header import host_of
 from registry.http.pipeline import IncomingRequest, RequestPipeline

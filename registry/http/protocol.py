@@ -27,7 +27,7 @@ import msgspec
 import uvicorn
 from starlette.types import ASGIApp, Message, Scope
 
-from registry.agent.access.revocation import PermissionsChanged
+from registry.agent.acl.revocation import PermissionsChanged
 from registry.http.api import TEXT_TYPE, ApiResponse, decode_path
 from registry.http.asgi import FINISHED_RESPONSE, encode_headers, http_date, split_target
 from registry.http.deadlines import Deadlines

@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 
 from starlette.types import Message
 
-from registry.agent.access.revocation import PermissionsChanged
+from registry.agent.acl.revocation import PermissionsChanged
 from registry.errors import Overloaded, PermissionDenied
 from registry.http.api import ApiResponse, text_response
 from registry.http.asgi import decode_headers, headers_of

@@ -28,14 +28,14 @@ from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.parts import LocalNode
 from registry.rpc.foreign import ForeignProtocol
-from registry.server.access.authorizer import Authorizer, GrantSource
-from registry.server.access.calls import CheckedCalls
-from registry.server.access.mixed import AclModeCheck
-from registry.server.access.server_tokens import ServerTokens
-from registry.server.access.unchecked import UncheckedCalls
-from registry.server.acl.secondary import SecondaryAcl, SecondaryReads
+from registry.server.acl.authorizer import Authorizer, GrantSource
+from registry.server.acl.calls import CheckedCalls
+from registry.server.acl.mixed import AclModeCheck
+from registry.server.acl.secondary import SecondaryAcl
+from registry.server.acl.server_tokens import ServerTokens
 from registry.server.acl.settings import AclSettings
 from registry.server.acl.stored_grants import StoredGrants
+from registry.server.acl.unchecked import UncheckedCalls
 from registry.server.change_feed import ChangeFeed
 from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
@@ -60,6 +60,7 @@ from registry.server.peers.peers import Peers
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.query_cache import QueryCache
 from registry.server.reading.reads import Reads
+from registry.server.reading.secondary import SecondaryReads
 from registry.server.restores import drop_abandoned, prepare_restore
 from registry.server.routing import (
     CallRouter,

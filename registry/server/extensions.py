@@ -10,7 +10,7 @@ from registry.plugins.features import FeatureHook
 
 if TYPE_CHECKING:  # features import this module before the agent opens its ports
     from registry.calls.base import CallHandlers
-    from registry.server.access.observer import PermissionsObserver
+    from registry.server.acl.observer import PermissionsObserver
     from registry.server.acl.secondary import SecondaryAcl
     from registry.server.consensus import ClusterConsensus
     from registry.server.host import ReplicatedState, ServerPlugins

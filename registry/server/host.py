@@ -12,7 +12,7 @@ from registry.calls.credentials import KeysCall
 from registry.hooks import ChangeSink, ExternalLog, KvValidator, LeaderTask, LoginType
 from registry.raft.messages import Configuration
 from registry.rpc.foreign import ForeignProtocol
-from registry.server.access.observer import PermissionsObserver
+from registry.server.acl.observer import PermissionsObserver
 from registry.server.change_feed import RowView
 from registry.server.datacenters import DatacenterClients, WanPool
 from registry.server.peers.members import MemberPool

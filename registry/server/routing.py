@@ -1,6 +1,6 @@
 """Decides which server handles a write, a read or a call: this one if it may, else the leader.
 
-`registry.server.writing` and `registry.server.access` have the checks on the server that handles
+`registry.server.writing` and `registry.server.acl` have the checks on the server that handles
 the request, and `registry.server.peers.forwarding` the way to the leader.
 """
 

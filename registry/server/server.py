@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from registry.runtime.tasks import task_group
-from registry.server.access.authorizer import Authorizer
-from registry.server.access.bound import BoundBackend
+from registry.server.acl.authorizer import Authorizer
+from registry.server.acl.bound import BoundBackend
 from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure

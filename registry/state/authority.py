@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.state.access import any_token, servers_only, unfiltered
+from registry.state.acl.declarations import any_token, servers_only, unfiltered
 from registry.state.base import Command, Query, Transaction
 from registry.state.tables import Table
 from registry.storage.store import Reader

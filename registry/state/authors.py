@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.state.access import has_permission
+from registry.state.acl.declarations import has_permission
 from registry.state.acl.tables import find_token
 from registry.state.base import Transaction
 from registry.state.catalog.records import get_node

@@ -13,7 +13,7 @@ import msgspec
 
 from registry.acl.filtering import Filtered
 from registry.acl.permissions import Permissions
-from registry.state.access import validate_declared
+from registry.state.acl.declarations import validate_declared
 from registry.state.overlay import Overlay
 from registry.state.tables import PlainRows, index_row
 from registry.state.topics import Topic
@@ -200,7 +200,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     repeatable: ClassVar[bool] = False
 
     #: Whether its permissions depend on records that can get another owner. Then `apply` checks
-    #: them again (`registry.state.access.rechecked`).
+    #: them again (`registry.state.acl.rechecked`).
     is_contested: ClassVar[bool] = False
 
     #: Consul's name for the request, in metrics and logs; "" = the name of the class.
@@ -227,7 +227,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
             validate_declared(cls, Command, "authorize")
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """Raise `PermissionDenied` unless the token may do this (`registry.state.access`)."""
+        """Raise `PermissionDenied` unless the token may do this
+        (`registry.state.acl.declarations`)."""
         raise NotImplementedError
 
     def visible(self, permissions: Permissions, value: Any) -> Any:
@@ -348,7 +349,8 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
             raise TypeError(f"{cls.__name__} is kept, so it must declare `waits_for` or `topics`")
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        """Raise `PermissionDenied` unless the token may ask this (`registry.state.access`)."""
+        """Raise `PermissionDenied` unless the token may ask this
+        (`registry.state.acl.declarations`)."""
         raise NotImplementedError
 
     def visible(self, permissions: Permissions, value: Any) -> Any:

@@ -13,7 +13,7 @@ from typing import ClassVar, Final, Self
 import msgspec
 from msgspec.structs import replace
 
-from registry.state.access import any_token, servers_only, unfiltered
+from registry.state.acl.declarations import any_token, servers_only, unfiltered
 from registry.state.base import Command, Query, Transaction
 from registry.state.tables import Table
 from registry.state.topics import table_topic

@@ -7,7 +7,7 @@ from collections.abc import Generator, Iterable, Iterator
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     unfiltered,
 )

@@ -29,7 +29,7 @@ from typing import ClassVar, Final
 
 import msgspec
 
-from registry.state.access import (
+from registry.state.acl.declarations import (
     needs,
     servers_only,
     unfiltered,

@@ -17,7 +17,7 @@ from __future__ import annotations
 from typing import Final
 
 from registry.errors import NewerFormat
-from registry.state.access import servers_only
+from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Transaction
 from registry.state.tables import PlainRows, u64_row
 from registry.state.topics import table_topic

@@ -15,7 +15,7 @@ import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state import kv
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     needs,
     unfiltered,

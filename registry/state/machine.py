@@ -36,13 +36,7 @@ from registry.state.acl import grants, replicas, setup
 from registry.state.acl import tables as acl_tables
 from registry.state.backup import restore
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
-from registry.state.backup.restore import (
-    APPLIED,
-    Restores,
-    SwitchState,
-    last_indexes,
-    parse_switch,
-)
+from registry.state.backup.restore import APPLIED, Restores, SwitchState, parse_switch
 from registry.state.base import Command, Query, Refused, Transaction, WriteOrigin
 from registry.state.bounds import bounds_decoder
 from registry.state.catalog import commands as catalog_commands
@@ -51,6 +45,7 @@ from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
 from registry.state.changes import ChangeJournal
 from registry.state.digest import MARK
+from registry.state.indexes import last_indexes
 from registry.state.recent import RecentChanges
 from registry.state.schema import Schema
 from registry.state.subjects import note_subjects

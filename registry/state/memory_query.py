@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Protocol
 
 from registry.acl.permissions import Permissions
-from registry.state.access import validate_declared
+from registry.state.acl.declarations import validate_declared
 from registry.state.base import Query
 from registry.state.recent import RecentChanges
 from registry.state.topics import TopicHub

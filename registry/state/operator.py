@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.state.access import (
+from registry.state.acl.declarations import (
     needs,
     unfiltered,
 )

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.state.access import unfiltered
+from registry.state.acl.declarations import unfiltered
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.tables import Table, rows_under
 from registry.state.topics import Topic

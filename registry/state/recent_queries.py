@@ -8,11 +8,11 @@ from typing import Final
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     unfiltered,
 )
-from registry.state.access.catalog import (
+from registry.state.catalog.permissions import (
     may_read_service,
 )
 from registry.state.catalog.records import (

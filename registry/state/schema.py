@@ -18,7 +18,7 @@ from typing import Any, TypeVar, Union
 
 import msgspec
 
-from registry.state.access.rechecked import Rechecked
+from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command, Listener, NeededStep, Query, Transaction
 
 T = TypeVar("T")

@@ -28,16 +28,16 @@ import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.state import kv
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     has_permission,
     rows_where,
     validate_stored,
 )
-from registry.state.access.catalog import (
+from registry.state.base import Command, Query, Refused, Transaction, max_index
+from registry.state.catalog.permissions import (
     validate_on_node,
 )
-from registry.state.base import Command, Query, Refused, Transaction, max_index
 from registry.state.catalog.records import fold, get_check, get_node
 from registry.state.tables import PlainRows, Table, rows_under, text_key, u64_row
 from registry.state.topics import Topic, table_topic

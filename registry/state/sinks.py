@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.state.access import (
+from registry.state.acl.declarations import (
     servers_only,
 )
 from registry.state.base import Command, Transaction

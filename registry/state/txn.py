@@ -17,15 +17,15 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.errors import OperationsDenied, PermissionDenied, Rejected
 from registry.state import kv, locks
-from registry.state.access import has_permission
-from registry.state.access.catalog import (
+from registry.state.acl.declarations import has_permission
+from registry.state.base import Command, Query, Refused, Transaction
+from registry.state.catalog import commands as catalog
+from registry.state.catalog.permissions import (
     may_read_node,
     validate_check_write,
     validate_node_write,
     validate_service_write,
 )
-from registry.state.base import Command, Query, Refused, Transaction
-from registry.state.catalog import commands as catalog
 from registry.state.catalog.records import (
     fold,
     get_check,

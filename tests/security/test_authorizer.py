@@ -29,10 +29,10 @@ from registry.errors import PermissionDenied
 from registry.features.queries.state import ExecuteQuery
 from registry.hooks import KvValidator, KvWrite, hookimpl
 from registry.server import long_reads
-from registry.server.access import authorizer
+from registry.server.acl import authorizer
 from registry.server.digests import calls as digests
-from registry.state.access import any_token
-from registry.state.access.rechecked import Rechecked
+from registry.state.acl.declarations import any_token
+from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command, Query, ReadOptions, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.kv import KvGet, KvReap, KvRelease, KvSet

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.access import any_token
+from registry.state.acl.declarations import any_token
 from registry.state.key_listings import KvKeys
 from registry.state.kv import KvGet, KvSet
 from registry.testing.process import wait_until

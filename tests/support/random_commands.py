@@ -45,7 +45,7 @@ from registry.features.queries.definitions import (
 )
 from registry.features.queries.state import CreateQuery, DeleteQuery, UpdateQuery
 from registry.features.timeline.recording import RecordEvent
-from registry.state.access.rechecked import Rechecked
+from registry.state.acl.rechecked import Rechecked
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register

@@ -12,9 +12,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.agent.access.local_permissions import LocalPermissions
 from registry.agent.api.actor import Actor
 from registry.agent.local.anti_entropy import catalog_service
+from registry.agent.local.permissions import LocalPermissions
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import STATUSES, service_warnings, validate_service

@@ -15,7 +15,7 @@ from contextlib import nullcontext
 from typing import NamedTuple
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.agent.access.revocation import until_permissions_change
+from registry.agent.acl.revocation import until_permissions_change
 from registry.agent.checks.base import BoundRunner, Report
 from registry.agent.clock import pause
 from registry.agent.protocols import PermissionsSource

@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 
-from registry.agent.access.tokens import AgentTokens
+from registry.agent.acl.tokens import AgentTokens
 from registry.agent.clock import Clock
 from registry.agent.outbound.dialer import Dialer
 from registry.agent.protocols import Backend, PermissionsSource

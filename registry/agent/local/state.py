@@ -13,7 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from registry.agent.access.tokens import AgentTokens
+from registry.agent.acl.tokens import AgentTokens
 from registry.agent.checks.base import CheckContext
 from registry.agent.checks.probes import Probes
 from registry.agent.checks.scheduler import CheckScheduler, StartQueue, run_check

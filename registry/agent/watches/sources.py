@@ -14,7 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from registry.agent import reading
-from registry.agent.access.revocation import until_permissions_change
+from registry.agent.acl.revocation import until_permissions_change
 from registry.agent.facade import AgentFacade
 from registry.config.definitions import WatchDefinition
 from registry.errors import NoPath

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from registry.calls.base import LeaderCall
-from registry.state.access import any_token
+from registry.state.acl.declarations import any_token
 from registry.values.acl import AclReplicationStatus, Token
 
 

@@ -15,11 +15,11 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.calls.base import Call, CallHandlers
 from registry.errors import Permission, RegistryError, Rejected
-from registry.server.access.observer import PermissionsObserver
+from registry.server.acl.observer import PermissionsObserver
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import Members
 from registry.server.peers.peers import Peers
-from registry.state.access import needs
+from registry.state.acl.declarations import needs
 from registry.storage.store import Reader
 from registry.values.acl import TokenUsage
 

@@ -20,7 +20,7 @@ from registry.http.reads import ask, read_response
 from registry.http.schemas.views import View
 from registry.http.targets import in_datacenter
 from registry.runtime.background import in_background
-from registry.state.access import has_permission
+from registry.state.acl.declarations import has_permission
 from registry.state.base import ReadResult
 from registry.state.catalog.health import ServiceHealth
 from registry.values.catalog import InstanceHealth

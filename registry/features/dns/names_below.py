@@ -5,9 +5,9 @@ from __future__ import annotations
 import ipaddress
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.access import any_token, unfiltered
-from registry.state.access.catalog import may_read_node, may_read_service
+from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Query, max_index
+from registry.state.catalog.permissions import may_read_node, may_read_service
 from registry.state.catalog.records import NODES, SERVICES, fold
 from registry.storage.store import Reader
 

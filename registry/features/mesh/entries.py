@@ -23,18 +23,18 @@ from registry.features.mesh.discovery_chain import (
 )
 from registry.features.mesh.entry_rules import config_entry_error
 from registry.features.mesh.settings import SETTINGS
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     needs,
     rows_where,
     unfiltered,
     validate_stored,
 )
-from registry.state.access.catalog import (
-    may_read_instance,
-)
 from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
 from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.permissions import (
+    may_read_instance,
+)
 from registry.state.catalog.records import fold, service_topic
 from registry.state.tables import Table
 from registry.state.topics import Topic

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.features.queries.definitions import PreparedQuery
-from registry.state.access import has_permission, validate_stored
+from registry.state.acl.declarations import has_permission, validate_stored
 
 #: Shown instead of a token.
 HIDDEN_TOKEN = "<hidden>"

@@ -25,7 +25,7 @@ from registry.features.queries.access import HIDDEN_TOKEN, without_token
 from registry.features.queries.definitions import Failover, PreparedQuery
 from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, resolve
 from registry.server.host import ReplicatedState
-from registry.state.access import any_token
+from registry.state.acl.declarations import any_token
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import FindAddress
 

@@ -30,8 +30,7 @@ from registry.features.queries.definitions import (
 )
 from registry.features.queries.templates import render_template
 from registry.state import sessions
-from registry.state.access import any_token, unfiltered
-from registry.state.access.catalog import may_read_instance
+from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import (
     Command,
     DiscoveryQuery,
@@ -44,6 +43,7 @@ from registry.state.base import (
 from registry.state.catalog import coordinates
 from registry.state.catalog.health import with_checks
 from registry.state.catalog.lookup import find_instances, has_meta, instance_topics
+from registry.state.catalog.permissions import may_read_instance
 from registry.state.catalog.records import fold
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic

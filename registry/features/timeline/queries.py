@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.features.timeline.storage import TOPIC, Entry, Position, kind_topic, runs
-from registry.state.access import any_token, has_permission, rows_where, unfiltered
-from registry.state.access.catalog import may_read_check
+from registry.state.acl.declarations import any_token, has_permission, rows_where, unfiltered
 from registry.state.authors import shown_author
 from registry.state.base import Listing, Query, max_index
 from registry.state.catalog.history import HOUR_MS, history_of
+from registry.state.catalog.permissions import may_read_check
 from registry.state.catalog.records import (
     CHECKS,
     CHECKS_BY_STATE,

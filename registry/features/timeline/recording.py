@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from registry.features.timeline.storage import Entry, Source, Writer
-from registry.state.access import servers_only
+from registry.state.acl.declarations import servers_only
 from registry.state.authors import author_of
 from registry.state.base import Command, Event, Listener, Transaction, WriteOrigin
 from registry.state.catalog.records import fold

@@ -7,7 +7,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from registry.acl.filtering import FilteringPermissions
-from registry.agent.access.local_permissions import LocalPermissions
+from registry.agent.local.permissions import LocalPermissions
 from registry.config.definition_reader import read_check
 from registry.config.definition_rules import STATUSES, validate_check
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response

@@ -18,7 +18,7 @@ import msgspec
 
 from registry import REVISION
 from registry.acl.filtering import FilteringPermissions
-from registry.agent.access.tokens import KINDS, OLD_KINDS
+from registry.agent.acl.tokens import KINDS, OLD_KINDS
 from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
 from registry.config.log_levels import level_of

@@ -19,8 +19,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from registry.acl.filtering import FilteringPermissions
-from registry.agent.access.local_permissions import LocalPermissions
-from registry.agent.access.revocation import until_permissions_change
+from registry.agent.acl.revocation import until_permissions_change
+from registry.agent.local.permissions import LocalPermissions
 from registry.agent.local.state import LocalState
 from registry.agent.records import LocalCheck, LocalService
 from registry.config.definition_bodies import transformed

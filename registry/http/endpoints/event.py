@@ -8,7 +8,7 @@ import uuid
 import msgspec
 
 from registry.acl.filtering import FilteringPermissions
-from registry.agent.access.revocation import until_permissions_change
+from registry.agent.acl.revocation import until_permissions_change
 from registry.agent.gossip.events import AgentEvent
 from registry.errors import TooLarge
 from registry.http.api import (

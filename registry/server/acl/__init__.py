@@ -1,5 +1,10 @@
-"""Where a server finds the grants of tokens: in its own state, or in the primary datacenter.
+"""Access control: the server that holds the state decides what a token may read and write.
 
-`registry.server.access` decides requests with them. Replication is a part of enforcement: without
-it, a token or a rule that was revoked in the primary would stay valid in the other datacenters.
+Each command, query and call declares the permissions that it needs
+(`registry.state.acl.declarations`). The token travels with each request (`bound`), and the server
+that answers checks it. Start at `authorizer`.
+
+It finds the grants of a token in its own state (`stored_grants`), or in the primary datacenter
+(`secondary`). Replication is a part of enforcement: without it, a token or a rule that was revoked
+in the primary would stay valid in the other datacenters.
 """

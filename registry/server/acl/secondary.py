@@ -6,27 +6,20 @@ token, and the primary decides. Local tokens stay here.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from registry.calls.datacenters import RelayCall
-from registry.errors import Overloaded, RegistryError, Rejected, Unavailable
-from registry.server.access.authorizer import Authorizer
-from registry.server.acl.primary_grants import TIMEOUT_S, PrimaryGrants
+from registry.errors import Overloaded, Rejected
+from registry.server.acl.primary_grants import PrimaryGrants
 from registry.server.acl.primary_identity import PrimaryIdentity
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
 from registry.server.long_reads import answer_on_snapshot
-from registry.server.reading.reads import Reads
 from registry.server.restores import WriteCommand
 from registry.state.acl.grants import Grant, ResolveToken
-from registry.state.acl.tables import AclCommand, AclQuery
+from registry.state.acl.tables import AclCommand
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.machine import StateMachine
 
@@ -122,49 +115,3 @@ class SecondaryAcl:
         snapshot = self._machine.snapshot()
         index, value = await answer_on_snapshot(query, snapshot, takes_pages=False)
         return ReadResult(index=index, value=value)
-
-
-@dataclass(frozen=True, slots=True)
-class SecondaryReads:
-    """Implements `registry.server.routing.LocalReads`."""
-
-    reads: Reads
-    authorizer: Authorizer
-    grants: PrimaryGrants
-    primary: RemoteBackend
-
-    async def read(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
-        """Like `Reads.read`, but the primary answers about tokens that this server lacks."""
-        if isinstance(query, ResolveToken):
-            await self.reads.admit(options)
-            if not self.grants.is_stored(query.secret):
-                return await self._resolve(query.secret, options)
-        elif isinstance(query, AclQuery) and query.reads_tokens and not self.grants.is_stored(""):
-            return await self.primary.read(query, options, token)
-        result = await self.reads.read(query, options, token)
-        is_missing = result.value is None and options.mode != "stale"
-        if is_missing and isinstance(query, AclQuery) and query.finds_replica:
-            return await self._with_new_object(result, query, token)
-        return result
-
-    async def _with_new_object(
-        self, missing: ReadResult, query: AclQuery, token: str
-    ) -> ReadResult:
-        """A client may read the object that it has just created before replication brings it."""
-        with suppress(RegistryError, TimeoutError):
-            async with asyncio.timeout(TIMEOUT_S):
-                found = (await self.primary.read(query, ReadOptions(), token)).value
-            if not query.is_local(found):
-                return replace(missing, value=found)
-        return missing
-
-    async def _resolve(self, secret: str, options: ReadOptions) -> ReadResult:
-        """The answer has no index of this datacenter, so a blocking read returns after the TTL."""
-        if options.min_index == 1:
-            await asyncio.sleep(min(options.wait_ms / 1000, self.authorizer.recheck_s))
-        await self.grants.refresh(secret)
-        grant = self.grants.find(secret)
-        if grant is not None and grant.down_policy:
-            # The agent applies its own down policy, and does not keep that as an answer.
-            raise Unavailable("the primary datacenter does not answer")
-        return ReadResult(index=1, value=self.authorizer.for_agent(grant))

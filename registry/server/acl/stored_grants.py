@@ -23,7 +23,7 @@ _RETRY_S: Final = 5.0
 
 
 class StoredGrants:
-    """Implements `registry.server.access.authorizer.GrantSource` in the primary datacenter.
+    """Implements `registry.server.acl.authorizer.GrantSource` in the primary datacenter.
 
     The state has all tokens, once the leader has created the built-in objects.
     """

@@ -8,7 +8,7 @@ import msgspec
 
 from registry.calls.base import Call, LeaderCall
 from registry.server.digests.findings import Comparison, Findings, ServerVerdict
-from registry.state.access import needs
+from registry.state.acl.declarations import needs
 
 #: How long a call waits for long work before it answers with the progress.
 WAIT_S: Final = 2.0

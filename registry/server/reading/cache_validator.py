@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from registry.errors import TokenNotFound
-from registry.server.access.authorizer import Authorizer
+from registry.server.acl.authorizer import Authorizer
 from registry.server.reading.reads import Reads
 from registry.state.base import Query, ReadOptions
 from registry.state.kv import REAPED_TOPIC

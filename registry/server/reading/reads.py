@@ -19,9 +19,9 @@ from registry.raft.shell.reports import NEVER_MS
 from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
 from registry.runtime.tasks import is_set_within
-from registry.server.access.authorizer import Authorizer, ResolvedToken
-from registry.server.access.filtering import filtered
-from registry.server.access.mixed import AclModeCheck
+from registry.server.acl.authorizer import Authorizer, ResolvedToken
+from registry.server.acl.filtering import filtered
+from registry.server.acl.mixed import AclModeCheck
 from registry.server.consensus import Consensus
 from registry.server.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList

@@ -29,7 +29,7 @@ from registry.errors import Overloaded, RegistryError
 from registry.runtime.pacing.backlog import Backlog
 from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
 from registry.runtime.tasks import task_group
-from registry.server.access.authorizer import ResolvedToken
+from registry.server.acl.authorizer import ResolvedToken
 from registry.server.reading.reads import Reads
 from registry.server.views.history import History
 from registry.server.views.rows import Content, Edit, content_of, edits_between, view_topics

@@ -26,7 +26,7 @@ from registry.rpc.faults import fault_of
 from registry.runtime.pacing.backlog import Backlog
 from registry.runtime.shares import Budget, Claim, current_caller
 from registry.runtime.tasks import is_set_within, task_group
-from registry.server.access.authorizer import Authorizer, ResolvedToken
+from registry.server.acl.authorizer import Authorizer, ResolvedToken
 from registry.server.consensus import Consensus
 from registry.server.reading.reads import Reads
 from registry.server.views.history import pieces, size_of

@@ -12,13 +12,13 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from registry.errors import SecretUnavailable
-from registry.server.access.authorizer import Authorizer, ResolvedToken
-from registry.server.access.mixed import AclModeCheck
+from registry.server.acl.authorizer import Authorizer, ResolvedToken
+from registry.server.acl.mixed import AclModeCheck
 from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState
 from registry.server.secrets.keeper import SecretKeeper
 from registry.server.writing.steps import Proceed, Write
-from registry.state.access.rechecked import CheckedPermissions
+from registry.state.acl.rechecked import CheckedPermissions
 from registry.state.base import Command, ReadOptions
 from registry.state.txn import Txn, TxnOutcome, carries_secret
 

@@ -18,7 +18,7 @@ from registry.server.consensus import Consensus
 from registry.server.writing.large_nodes import propose_in_groups
 from registry.server.writing.levels import FeatureLevels
 from registry.server.writing.steps import Proceed, Write
-from registry.state.access.rechecked import Rechecked
+from registry.state.acl.rechecked import Rechecked
 from registry.state.acl.tables import acl_index
 from registry.state.base import (
     WOULD_SUCCEED,

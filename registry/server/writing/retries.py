@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from registry.server.writing.steps import Proceed, Write, WriteStep
-from registry.state.access.rechecked import OVERTAKEN
+from registry.state.acl.rechecked import OVERTAKEN
 from registry.state.base import Command
 from registry.state.kv import KeyCommand
 

@@ -33,7 +33,7 @@ class Write(msgspec.Struct, frozen=True):
     #: The end of the list then applies the command to a copy of the state, and proposes nothing.
     is_dry_run: bool = False
     permissions: Permissions = ALL_PERMISSIONS
-    #: The permissions that `apply` checks again (`registry.state.access.rechecked`), or None.
+    #: The permissions that `apply` checks again (`registry.state.acl.rechecked`), or None.
     checked: set[str] | None = None
     #: Each list of key writes that validators have accepted. All attempts share this list.
     validated: list[Sequence[KeyWrite]] = msgspec.field(default_factory=list)

@@ -15,8 +15,8 @@ from registry.state.acl.tables import (
     save_token,
     token_with_secret,
 )
-from registry.state.backup.restore import Indexes, last_indexes
 from registry.state.base import Transaction, max_index
+from registry.state.indexes import Indexes, last_indexes
 from registry.storage.store import Reader
 from registry.values.acl import (
     ANONYMOUS_ACCESSOR,

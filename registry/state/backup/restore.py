@@ -36,7 +36,7 @@ import msgspec
 
 from registry.errors import StorageError
 from registry.runtime.background import Throttle
-from registry.state.access import (
+from registry.state.acl.declarations import (
     needs,
 )
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
@@ -48,6 +48,7 @@ from registry.state.cluster import (
     cluster_identity,
     restored_identity,
 )
+from registry.state.indexes import INDEXES_KEY, Indexes, last_indexes
 from registry.state.tables import PlainRows, any_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, encode_parts, encode_u64
@@ -67,11 +68,10 @@ _RESTORE_ROWS, _RESTORE_ROWS_STOP = STATE + b"restore", STATE + b"restorf"
 _PIECES = STATE + encode_parts("restore-pieces")
 _PROGRESS = STATE + encode_parts("restore-progress")
 _SWITCHING = STATE + encode_parts("restore-switching")
-_INDEXES = STATE + encode_parts("restored-indexes")
 
 _NOT_RESTORED = (_RESTORE_ROWS, APPLIED, *OBSOLETE_TABLES)
 
-PLAIN_ROWS: Final = PlainRows(dict.fromkeys((APPLIED, _PIECES, _PROGRESS, _INDEXES), any_row))
+PLAIN_ROWS: Final = PlainRows(dict.fromkeys((APPLIED, _PIECES, _PROGRESS, INDEXES_KEY), any_row))
 
 CONFLICT: Final = Refused("another restore came in between; nothing was restored", "conflict")
 
@@ -82,17 +82,6 @@ class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
     count: int
     digest: bytes
     at_ms: int  # when the last piece was stored
-
-
-class Indexes(msgspec.Struct, frozen=True, array_like=True):
-    """The effect of the last restore on the indexes that clients see.
-
-    `offset` is added to log indexes. `floor` is the index of the restore; no answer has a lower
-    index.
-    """
-
-    offset: int = 0
-    floor: int = 1
 
 
 class _Switching(msgspec.Struct, frozen=True, array_like=True):
@@ -106,7 +95,6 @@ class _Switching(msgspec.Struct, frozen=True, array_like=True):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_progress = msgspec.msgpack.Decoder(RestoreProgress).decode
-_decode_indexes = msgspec.msgpack.Decoder(Indexes).decode
 _decode_switching = msgspec.msgpack.Decoder(_Switching).decode
 
 
@@ -119,11 +107,6 @@ def restore_progress(reader: Reader) -> RestoreProgress | None:
     """The restore in progress, or None."""
     raw = reader.get(_PROGRESS)
     return None if raw is None else _decode_progress(raw)
-
-
-def last_indexes(reader: Reader) -> Indexes:
-    raw = reader.get(_INDEXES)
-    return Indexes() if raw is None else _decode_indexes(raw)
 
 
 class StagePiece(Command, frozen=True, kw_only=True, tag="restore-piece"):
@@ -289,7 +272,7 @@ class Restores:
         after = Batch()
         after.delete_range(_RESTORE_ROWS, _RESTORE_ROWS_STOP)
         after.put(APPLIED, encode_u64(switching.log_index))
-        after.put(_INDEXES, _encode(switching.indexes))
+        after.put(INDEXES_KEY, _encode(switching.indexes))
         identity = restored_identity(switching.identity, cluster_identity(self._store))
         if identity != ClusterIdentity():
             after.put(IDENTITY_KEY, _encode(identity))

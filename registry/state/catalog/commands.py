@@ -27,17 +27,17 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.errors import Rejected
 from registry.state import sessions
-from registry.state.access import (
+from registry.state.acl.declarations import (
     has_permission,
 )
-from registry.state.access.catalog import (
+from registry.state.base import Command, Refused, Transaction
+from registry.state.catalog import coordinates
+from registry.state.catalog.permissions import (
     validate_check_write,
     validate_node_write,
     validate_owner_write,
     validate_service_write,
 )
-from registry.state.base import Command, Refused, Transaction
-from registry.state.catalog import coordinates
 from registry.state.catalog.records import (
     CHECKS,
     CHECKS_BY_SERVICE,

@@ -13,16 +13,16 @@ from typing import Any
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     needs,
     rows_where,
 )
-from registry.state.access.catalog import (
+from registry.state.base import Command, Query, Transaction, max_index
+from registry.state.catalog.permissions import (
     may_read_node,
     validate_node_write,
 )
-from registry.state.base import Command, Query, Transaction, max_index
 from registry.state.catalog.records import fold, get_node
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic

@@ -10,16 +10,10 @@ from typing import Any
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     has_permission,
     rows_where,
-)
-from registry.state.access.catalog import (
-    may_read_check,
-    may_read_instance,
-    may_read_node,
-    may_read_service,
 )
 from registry.state.base import DiscoveryQuery, Kept, Listing, max_index
 from registry.state.catalog import coordinates
@@ -36,6 +30,12 @@ from registry.state.catalog.lookup import (
     rows_by_node,
     rows_on_nodes,
     visible_instances,
+)
+from registry.state.catalog.permissions import (
+    may_read_check,
+    may_read_instance,
+    may_read_node,
+    may_read_service,
 )
 from registry.state.catalog.records import (
     CHECKS,

@@ -13,17 +13,11 @@ from typing import Any
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     has_permission,
     rows_where,
     unfiltered,
-)
-from registry.state.access.catalog import (
-    may_read_instance,
-    may_read_node,
-    may_read_service,
-    reads_whole_catalog,
 )
 from registry.state.base import DiscoveryQuery, Kept, Query, max_index
 from registry.state.catalog import coordinates
@@ -39,6 +33,12 @@ from registry.state.catalog.lookup import (
     instances_with_nodes,
     rows_by_node,
     visible_instances,
+)
+from registry.state.catalog.permissions import (
+    may_read_instance,
+    may_read_node,
+    may_read_service,
+    reads_whole_catalog,
 )
 from registry.state.catalog.records import (
     INSTANCES,

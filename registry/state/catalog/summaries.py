@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     unfiltered,
 )

@@ -36,6 +36,7 @@ from registry.server.views.messages import FollowCall, Updates
 from registry.state import kv, results
 from registry.state.backup import restore
 from registry.state.base import ReadOptions
+from registry.state.indexes import Indexes
 from registry.state.level import FEATURE_LEVEL
 from registry.state.machine import SCHEMA
 from registry.state.tables import PlainRows, Table
@@ -59,7 +60,7 @@ OTHER_ROOTS: dict[str, Any] = {
     "row of an activity": timeline._Activity,
     "row of a running restore": restore.RestoreProgress,
     "row of a switching restore": restore._Switching,
-    "row of restored indexes": restore.Indexes,
+    "row of restored indexes": Indexes,
     "options of a read": ReadOptions,
     "bytes of a release": Tree,
     "bytes of a secret": encryption._Envelope,

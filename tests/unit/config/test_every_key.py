@@ -130,22 +130,22 @@ SHOWN_BY = {
     "security/test_secret_values.py::test_registry_key_services_and_a_plain_write_at_the_same_"
     "time": "secrets.key_service",
     "security/test_secret_values.py::test_rotation_and_a_missing_key": "secrets.key_file",
-    "unit/agent/access/test_resolver.py::test_permissions_are_kept_for_the_shortest_ttl": (
+    "unit/agent/acl/test_resolver.py::test_permissions_are_kept_for_the_shortest_ttl": (
         "acl.token_ttl acl.policy_ttl acl.role_ttl acl_ttl"
     ),
-    "unit/agent/access/test_resolver.py::test_the_down_policy_decides_without_servers": (
+    "unit/agent/acl/test_resolver.py::test_the_down_policy_decides_without_servers": (
         "acl.down_policy acl_down_policy"
     ),
-    "unit/agent/access/test_resolver.py::test_the_agent_master_token_needs_no_server": (
+    "unit/agent/acl/test_resolver.py::test_the_agent_master_token_needs_no_server": (
         "acl.tokens.agent_recovery acl.tokens.agent_master acl_agent_master_token"
     ),
-    "unit/agent/access/test_tokens.py::test_tokens_from_the_api_last_with_persistence": (
+    "unit/agent/acl/test_tokens.py::test_tokens_from_the_api_last_with_persistence": (
         "acl.enable_token_persistence"
     ),
-    "unit/agent/access/test_tokens.py::test_dns_and_watches_use_the_default_token": (
+    "unit/agent/acl/test_tokens.py::test_dns_and_watches_use_the_default_token": (
         "acl.tokens.default acl_token"
     ),
-    "unit/agent/access/test_tokens.py::test_the_node_and_remote_exec_use_the_agent_token": (
+    "unit/agent/acl/test_tokens.py::test_the_node_and_remote_exec_use_the_agent_token": (
         "acl.tokens.agent acl_agent_token"
     ),
     "unit/agent/encryption/test_rules.py::test_a_caller_needs_a_certificate_of_the_authority": (
@@ -169,13 +169,13 @@ SHOWN_BY = {
         for path, key in KEYS.items()
         if path.startswith("tls.") and key.use == "core" and not key.members
     ),
-    "unit/agent/access/test_tokens.py::test_the_dns_token_serves_only_dns": "acl.tokens.dns",
-    "unit/agent/access/test_tokens.py::test_files_without_a_token_use_the_registration_token": (
+    "unit/agent/acl/test_tokens.py::test_the_dns_token_serves_only_dns": "acl.tokens.dns",
+    "unit/agent/acl/test_tokens.py::test_files_without_a_token_use_the_registration_token": (
         "acl.tokens.config_file_service_registration"
     ),
     "security/test_plugin_authority.py::"
     "test_a_client_agent_has_the_declared_permissions_that_its_token_has": "acl.tokens.plugins",
-    "unit/agent/access/test_tokens.py::test_the_initial_management_token": (
+    "unit/agent/acl/test_tokens.py::test_the_initial_management_token": (
         "acl.tokens.initial_management"
     ),
     "unit/config/test_encryption.py::test_the_banner_follows_the_keyring_file": (

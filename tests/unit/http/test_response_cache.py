@@ -484,7 +484,7 @@ async def test_a_cached_response_follows_the_permissions_of_its_token() -> None:
             await api.ok("PUT agent/token/default", body={"Token": default})
             assert await statuses("") == {expected}
         assert await statuses(reader.secret) == {200}
-        with patch("registry.server.access.authorizer.time") as clock:
+        with patch("registry.server.acl.authorizer.time") as clock:
             clock.time.return_value = 1e12
             assert await statuses(reader.secret) == {403}
         assert await statuses(reader.secret) == {200}

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from msgspec import UNSET, UnsetType
 
-from registry.state.access.rechecked import Rechecked
+from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command
 from registry.state.bounds import bounds_decoder
 from registry.values.levels import NO_NEED, Need, Since, need_of

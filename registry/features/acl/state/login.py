@@ -30,7 +30,7 @@ from registry.features.acl.state.validation import (
     size_refusal,
     with_merged_identities,
 )
-from registry.state.access import any_token, has_permission
+from registry.state.acl.declarations import any_token, has_permission
 from registry.state.acl.tables import (
     LOGINS,
     AclCommand,

@@ -24,7 +24,7 @@ from registry.features.appconfig.releases.storage import (
     last_number,
     packed_tree,
 )
-from registry.state.access import servers_only, validate_stored
+from registry.state.acl.declarations import servers_only, validate_stored
 from registry.state.base import Command, Refused, Transaction
 from registry.state.kv import KeyCommand, KeyWrite
 from registry.state.level import CONFIG_LEVEL

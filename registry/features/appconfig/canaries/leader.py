@@ -18,8 +18,8 @@ from registry.features.appconfig.releases.storage import get_release
 from registry.runtime.tasks import is_set_within
 from registry.server.host import ReplicatedState
 from registry.server.writing.steps import Write, WriteStep
-from registry.state.backup.restore import last_indexes
 from registry.state.base import Refused
+from registry.state.indexes import last_indexes
 from registry.values.recorder import Recorder
 
 logger = logging.getLogger("registry.appconfig")

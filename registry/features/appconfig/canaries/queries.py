@@ -11,7 +11,7 @@ from registry.features.appconfig.canaries.storage import canary_topic, get_canar
 from registry.features.appconfig.layers.layout import folder_of
 from registry.features.appconfig.releases.queries import may_read_folder, unknown_release
 from registry.features.appconfig.releases.storage import CANARY, TOPIC, get_release
-from registry.state.access import any_token, unfiltered
+from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Query, Refused
 from registry.state.topics import Topic
 from registry.storage.store import Reader

@@ -39,7 +39,7 @@ from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
 from registry.server.long_reads import read_on_snapshot
 from registry.server.writing.steps import Proceed, Write, WriteStep
-from registry.state.access.rechecked import OVERTAKEN
+from registry.state.acl.rechecked import OVERTAKEN
 from registry.state.base import Command, ReadOptions, Refused
 from registry.state.kv import (
     KeyCommand,

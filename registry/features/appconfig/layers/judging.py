@@ -32,7 +32,7 @@ from registry.features.appconfig.layers.layout import (
 from registry.features.appconfig.layers.merging import Problem, Step
 from registry.features.appconfig.layers.references import referred_keys
 from registry.features.appconfig.layers.resolving import Configuration, Resolver
-from registry.state.access import has_permission, validate_stored
+from registry.state.acl.declarations import has_permission, validate_stored
 from registry.state.base import Refused
 from registry.values.documents import INVALID_CONFIGURATION
 

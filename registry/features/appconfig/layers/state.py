@@ -21,7 +21,7 @@ from registry.features.appconfig.layers.layout import (
 )
 from registry.features.appconfig.layers.references import mentioned_keys
 from registry.features.appconfig.releases.storage import served_release, served_topics
-from registry.state.access import any_token, unfiltered
+from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Kept, Query
 from registry.state.catalog.records import fold
 from registry.state.kv import (

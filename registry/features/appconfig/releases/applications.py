@@ -28,7 +28,7 @@ from registry.http.operations import Parameter
 from registry.http.params import READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.views import View
-from registry.state.access import any_token, has_permission, unfiltered
+from registry.state.acl.declarations import any_token, has_permission, unfiltered
 from registry.state.base import Listing
 from registry.state.kv import list_entries, table_index
 from registry.state.subjects import subject_index

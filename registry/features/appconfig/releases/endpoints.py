@@ -57,7 +57,7 @@ from registry.http.schemas.authors import AuthorObject
 from registry.http.schemas.views import View
 from registry.http.targets import origin_of, write
 from registry.runtime.background import in_background
-from registry.state.access import has_permission
+from registry.state.acl.declarations import has_permission
 from registry.state.base import WOULD_SUCCEED, Query, Refused
 from registry.values.times import time_text
 

@@ -24,7 +24,7 @@ from registry.features.appconfig.releases.queries import (
 )
 from registry.features.appconfig.releases.storage import RELEASES, get_release, packed_tree
 from registry.features.appconfig.releases.trees import DEFAULT, SCHEMA, unpack
-from registry.state.access import unfiltered
+from registry.state.acl.declarations import unfiltered
 from registry.state.base import Query, Refused
 from registry.storage.store import Reader
 from registry.storage.throttled import step_of

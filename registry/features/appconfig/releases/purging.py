@@ -16,7 +16,7 @@ from registry.features.appconfig.releases.storage import (
     part_of,
     put_release,
 )
-from registry.state.access import validate_stored
+from registry.state.acl.declarations import validate_stored
 from registry.state.base import Command, Refused, Transaction
 from registry.state.level import CONFIG_LEVEL
 from registry.storage.store import Reader

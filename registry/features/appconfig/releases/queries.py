@@ -19,7 +19,7 @@ from registry.features.appconfig.releases.storage import (
     get_release,
     packed_tree,
 )
-from registry.state.access import any_token, has_permission, unfiltered
+from registry.state.acl.declarations import any_token, has_permission, unfiltered
 from registry.state.authors import shown_author
 from registry.state.base import Listing, Query, Refused
 from registry.storage.store import Reader

@@ -18,7 +18,7 @@ from registry.features.appconfig.canaries.queries import Progress, progress_of
 from registry.features.appconfig.canaries.storage import canary_of, canary_topic
 from registry.features.appconfig.layers.layout import Layer, folder_of
 from registry.features.appconfig.releases.storage import served_release, served_topics
-from registry.state.access import unfiltered, validate_stored
+from registry.state.acl.declarations import unfiltered, validate_stored
 from registry.state.base import Command, Listener, Query, Refused, Transaction
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.records import fold, get_service, instances_of, service_topic

@@ -26,10 +26,11 @@ from registry.features.appconfig.versions.storage import (
     Version,
     Versioning,
 )
-from registry.state.access import needs, unfiltered
+from registry.state.acl.declarations import needs, unfiltered
 from registry.state.authors import shown_author
-from registry.state.backup.restore import APPLIED, last_indexes
+from registry.state.backup.restore import APPLIED
 from registry.state.base import Query, Refused
+from registry.state.indexes import last_indexes
 from registry.state.kv import KvEntry, KvGet, SecretValue
 from registry.state.topics import Topic
 from registry.storage.keys import decode_u64

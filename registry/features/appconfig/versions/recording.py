@@ -40,7 +40,7 @@ from registry.features.appconfig.versions.storage import (
     tree_deletions,
     version_row,
 )
-from registry.state.access import needs, servers_only
+from registry.state.acl.declarations import needs, servers_only
 from registry.state.authors import author_of
 from registry.state.base import Command, Event, Listener, Refused, Transaction
 from registry.state.kv import ENTRIES, KvEntry, KvValue, SecretValue, decode_entry, get_entry

@@ -18,15 +18,9 @@ from typing import Final
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.state.access import (
+from registry.state.acl.declarations import (
     has_permission,
     unfiltered,
-)
-from registry.state.access.catalog import (
-    may_read_service,
-    validate_on_node,
-    validate_owner_write,
-    writes_node,
 )
 from registry.state.base import (
     AgentRequest,
@@ -39,6 +33,12 @@ from registry.state.base import (
     max_index,
 )
 from registry.state.catalog.commands import delete_service
+from registry.state.catalog.permissions import (
+    may_read_service,
+    validate_on_node,
+    validate_owner_write,
+    writes_node,
+)
 from registry.state.catalog.records import fold, get_node, get_service
 from registry.state.tables import Table
 from registry.state.topics import Topic

@@ -16,9 +16,9 @@ import msgspec
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.features.console.state.pasted import Pasted, read_pasted
 from registry.membership.addresses import format_address
-from registry.state.access import any_token, unfiltered
-from registry.state.access.catalog import may_read_check, may_read_node, may_read_service
+from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Query, max_index
+from registry.state.catalog.permissions import may_read_check, may_read_node, may_read_service
 from registry.state.catalog.records import (
     CHECKS,
     NODES,

@@ -13,11 +13,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.access import any_token, unfiltered
-from registry.state.access.catalog import may_read_check, may_read_node, may_read_service
+from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing
 from registry.state.catalog.health import AllHealth, ServiceHealth, health_of
 from registry.state.catalog.history import past_of
+from registry.state.catalog.permissions import may_read_check, may_read_node, may_read_service
 from registry.state.catalog.records import INSTANCES, NODE_CHECKS, fold, node_level_checks
 from registry.storage.store import Reader
 from registry.values import capacity

@@ -7,7 +7,7 @@ from typing import Final
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state import kv
-from registry.state.access import any_token, rows_where, unfiltered
+from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.base import Query
 from registry.state.locks import KEYS_NAMED_MAX
 from registry.state.memory_query import MemoryQuery, StateMemory

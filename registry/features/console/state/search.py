@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     unfiltered,
 )

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from registry.state.access import (
+from registry.state.acl.declarations import (
     any_token,
     unfiltered,
 )

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from registry.agent import identity
-from registry.agent.access import tokens
+from registry.agent.acl import tokens
 from registry.agent.local.persistence import StoredCheck, StoredService
 from registry.agent.records import UNUSABLE
 from registry.config.data_dir import MEMBERS_FILE

@@ -28,7 +28,7 @@ from registry.errors import NotFound, RateLimited, ServerTooOld, TokenNotFound, 
 from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
-from registry.server.access.authorizer import Authorizer
+from registry.server.acl.authorizer import Authorizer
 from registry.server.acl.stored_grants import StoredGrants
 from registry.server.reading.reads import Reads
 from registry.server.server import Server

@@ -18,7 +18,7 @@ from registry.errors import Rejected
 from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import GetAuthMethod, SetAuthMethod
 from registry.http.errors import to_response
-from registry.server.access import authorizer
+from registry.server.acl import authorizer
 from registry.state.acl.replicas import ListAclVersions
 from registry.state.base import Query, ReadOptions
 from support.guarded import ACL, ROOT, Guarded, guarded_agent, rules

@@ -26,7 +26,7 @@ from registry.hooks import KeyService, KvValidator, KvWrite, WriteRefused, hooki
 from registry.http.endpoints.kv import put
 from registry.plugin_api import Rule
 from registry.raft.shell.driver import RaftDriver
-from registry.state.access.rechecked import OVERTAKEN, Rechecked
+from registry.state.acl.rechecked import OVERTAKEN, Rechecked
 from support.acting_plugin import ActingPlugin
 from support.guarded import ROOT, Guarded, guarded_agent
 from support.waiting import until

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
 from registry.errors import TokenNotFound
-from registry.server.access.observer import PermissionsObserver
-from registry.server.access.server_tokens import ServerTokens, is_server_token
+from registry.server.acl.observer import PermissionsObserver
+from registry.server.acl.server_tokens import ServerTokens, is_server_token
 from registry.server.secrets.keeper import SecretKeeper
 from registry.state.acl.grants import PERMISSIONS_TOPIC, Grant, permissions_of
 from registry.state.base import Query, WriteOrigin

@@ -4,7 +4,7 @@
         authorize = any_token
         visible = rows_where(may_read_node)
 
-`catalog` has the rules for nodes, services and checks. `rechecked` repeats a check in `apply`.
+`registry.state.catalog.permissions` has the rules for nodes, services and checks.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from registry.calls.base import Call, CallHandlers
-from registry.server.access.mixed import AclModeCheck
+from registry.server.acl.mixed import AclModeCheck
 
 T = TypeVar("T")
 

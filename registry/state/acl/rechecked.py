@@ -17,7 +17,7 @@ import msgspec
 
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.errors import Rejected
-from registry.state.access import servers_only
+from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Refused, Transaction
 from registry.state.txn import TxnOutcome
 

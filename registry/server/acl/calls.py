@@ -10,7 +10,7 @@ from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.calls.base import Call, CallHandlers, LeaderCall
 from registry.calls.cluster import FactsCall, RemoveCall
 from registry.errors import NoLeader, NotLeader, TokenNotFound
-from registry.server.access.authorizer import Authorizer
+from registry.server.acl.authorizer import Authorizer
 from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState
 from registry.state.acl.grants import ResolveToken

@@ -9,8 +9,8 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from registry.agent.access.resolver import TokenResolver
-from registry.agent.access.tokens import AgentTokens
+from registry.agent.acl.resolver import TokenResolver
+from registry.agent.acl.tokens import AgentTokens
 from registry.config.values import Acl, AgentConfig, Tokens
 from registry.errors import NoLeader, NotServing, Overloaded, TokenNotFound
 from registry.state.acl.grants import Grant, ResolveToken, RuleText
@@ -168,7 +168,7 @@ async def test_async_cache_answers_first_and_renews_afterwards() -> None:
 async def test_a_cache_hit_learns_of_a_revocation_after_the_ttl(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("registry.agent.access.resolver.CACHE_HIT_WAIT_S", 3600)
+    monkeypatch.setattr("registry.agent.acl.resolver.CACHE_HIT_WAIT_S", 3600)
     cluster = Cluster()
     async with running(cluster.resolver):
         assert await cluster.allows()
@@ -188,17 +188,17 @@ async def test_a_cache_hit_does_not_wait_for_servers_that_are_away(
         await cluster.clock.advance(31)
         cluster.error = NoLeader()
         cluster.answers.clear()
-        monkeypatch.setattr("registry.agent.access.resolver.CACHE_HIT_WAIT_S", 0)
+        monkeypatch.setattr("registry.agent.acl.resolver.CACHE_HIT_WAIT_S", 0)
         assert await hit() is before
         cluster.answers.set()  # the renewal fails
         await cluster.clock.settle()
         cluster.answers.clear()
-        monkeypatch.setattr("registry.agent.access.resolver.CACHE_HIT_WAIT_S", 3600)
+        monkeypatch.setattr("registry.agent.acl.resolver.CACHE_HIT_WAIT_S", 3600)
         assert await hit() is before
 
 
 async def test_a_failed_renewal_concerns_only_its_token(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("registry.agent.access.resolver.CACHE_HIT_WAIT_S", 3600)
+    monkeypatch.setattr("registry.agent.acl.resolver.CACHE_HIT_WAIT_S", 3600)
     cluster = Cluster()
     cluster.grants["other"] = GRANT
     hit = partial(cluster.resolver.permissions, for_cache_hit=True)

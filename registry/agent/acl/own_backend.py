@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from registry.agent.access.tokens import AgentTokens
+from registry.agent.acl.tokens import AgentTokens
 from registry.agent.protocols import Backend
 from registry.calls.base import Call
 from registry.state.base import Command, Query, ReadOptions, ReadResult

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from registry.calls.credentials import ServerTokenCall
-from registry.server.access.server_tokens import ServerTokens
+from registry.server.acl.server_tokens import ServerTokens
 
 
 class TwoServers:

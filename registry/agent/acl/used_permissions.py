@@ -11,7 +11,7 @@ from typing import Final
 from registry.acl.permissions import Permission, Permissions
 from registry.acl.usage import NAME_BYTES_MAX, fits_in_a_rule
 from registry.agent.protocols import Backend
-from registry.server.access.observer import PermissionsObserver
+from registry.server.acl.observer import PermissionsObserver
 
 logger = logging.getLogger("registry.agent.acl")
 

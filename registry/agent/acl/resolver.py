@@ -28,8 +28,8 @@ from typing import Final
 
 from registry.acl.permissions import ACCESSES, NO_PERMISSIONS, CommonPermissions, Permissions
 from registry.acl.rules import AclRule
-from registry.agent.access.tokens import AgentTokens
-from registry.agent.access.used_permissions import UsedPermissions
+from registry.agent.acl.tokens import AgentTokens
+from registry.agent.acl.used_permissions import UsedPermissions
 from registry.agent.clock import Clock, LoopClock, pause
 from registry.agent.protocols import Backend
 from registry.config.values import AgentConfig

@@ -12,7 +12,7 @@ import dns.message
 import pytest
 from msgspec.structs import replace
 
-from registry.agent.access.tokens import FILE_NAME, AgentTokens
+from registry.agent.acl.tokens import FILE_NAME, AgentTokens
 from registry.agent.local import anti_entropy
 from registry.cli.main import main
 from registry.config.values import Acl, Tokens

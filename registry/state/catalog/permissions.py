@@ -11,7 +11,7 @@ from collections.abc import Container
 from typing import Any
 
 from registry.acl.permissions import Permissions
-from registry.state.access import validate_stored
+from registry.state.acl.declarations import validate_stored
 from registry.state.catalog.records import (
     fold,
     get_check,

@@ -1,8 +1,0 @@
-"""Access control for what an agent holds itself.
-
-Servers decide about the replicated state (`registry.server.access`). Local services and checks,
-members, events and logs never reach a server, so the agent decides. `tokens` has the agent's own
-tokens, and `resolver` finds the permissions of a token. Each endpoint declares the permission that
-it needs (`registry.http.operations.Requires`). `local_permissions` has the rules for services and
-checks, and `revocation` ends waits and streams.
-"""

@@ -1,0 +1,64 @@
+"""Reads on a server outside the primary datacenter, which may lack a token or a new policy."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from registry.errors import RegistryError, Unavailable
+from registry.server.acl.authorizer import Authorizer
+from registry.server.acl.primary_grants import TIMEOUT_S, PrimaryGrants
+from registry.server.datacenters import RemoteBackend
+from registry.server.reading.reads import Reads
+from registry.state.acl.grants import ResolveToken
+from registry.state.acl.tables import AclQuery
+from registry.state.base import Query, ReadOptions, ReadResult
+
+
+@dataclass(frozen=True, slots=True)
+class SecondaryReads:
+    """Implements `registry.server.routing.LocalReads`."""
+
+    reads: Reads
+    authorizer: Authorizer
+    grants: PrimaryGrants
+    primary: RemoteBackend
+
+    async def read(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
+        """Like `Reads.read`, but the primary answers about tokens that this server lacks."""
+        if isinstance(query, ResolveToken):
+            await self.reads.admit(options)
+            if not self.grants.is_stored(query.secret):
+                return await self._resolve(query.secret, options)
+        elif isinstance(query, AclQuery) and query.reads_tokens and not self.grants.is_stored(""):
+            return await self.primary.read(query, options, token)
+        result = await self.reads.read(query, options, token)
+        is_missing = result.value is None and options.mode != "stale"
+        if is_missing and isinstance(query, AclQuery) and query.finds_replica:
+            return await self._with_new_object(result, query, token)
+        return result
+
+    async def _with_new_object(
+        self, missing: ReadResult, query: AclQuery, token: str
+    ) -> ReadResult:
+        """A client may read the object that it has just created before replication brings it."""
+        with suppress(RegistryError, TimeoutError):
+            async with asyncio.timeout(TIMEOUT_S):
+                found = (await self.primary.read(query, ReadOptions(), token)).value
+            if not query.is_local(found):
+                return replace(missing, value=found)
+        return missing
+
+    async def _resolve(self, secret: str, options: ReadOptions) -> ReadResult:
+        """The answer has no index of this datacenter, so a blocking read returns after the TTL."""
+        if options.min_index == 1:
+            await asyncio.sleep(min(options.wait_ms / 1000, self.authorizer.recheck_s))
+        await self.grants.refresh(secret)
+        grant = self.grants.find(secret)
+        if grant is not None and grant.down_policy:
+            # The agent applies its own down policy, and does not keep that as an answer.
+            raise Unavailable("the primary datacenter does not answer")
+        return ReadResult(index=1, value=self.authorizer.for_agent(grant))
