@@ -46,7 +46,9 @@ from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
 from registry.agent.reloading import Reloader
-from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
+from registry.agent.roles.base import AgentRole
+from registry.agent.roles.client import ClientRole
+from registry.agent.roles.server import ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.reporting import report
 from registry.agent.telemetry.well_known import declare_well_known

@@ -27,7 +27,7 @@ from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
 from registry.agent.protocols import Membership
 from registry.agent.reloading import Reloader
-from registry.agent.server_or_client import AgentRole
+from registry.agent.roles.base import AgentRole
 from registry.agent.telemetry.reporting import add_collectors
 from registry.errors import RegistryError
 from registry.runtime.tasks import is_set_within, task_group

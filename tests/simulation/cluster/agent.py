@@ -15,7 +15,9 @@ from registry.agent.client_backend import ClientBackend
 from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
-from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole
+from registry.agent.roles.base import AgentRole
+from registry.agent.roles.client import ClientRole
+from registry.agent.roles.server import ServerRole
 from registry.agent.views.view import Views
 from registry.app.front_ends import front_ends
 from registry.config.finalize import HostFacts

@@ -24,7 +24,7 @@ from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.local.anti_entropy import node_registration
 from registry.agent.outbound.dialer import client_tls
 from registry.agent.process.listening import configured_listeners
-from registry.agent.server_or_client import network_settings, raft_settings
+from registry.agent.roles.settings import network_settings, raft_settings
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.address_templates import Interface
 from registry.config.finalize import HostFacts

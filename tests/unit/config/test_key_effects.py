@@ -19,7 +19,8 @@ import pytest
 
 from registry.agent.process import logs, main
 from registry.agent.process.listening import ListenAddress, open_socket
-from registry.agent.server_or_client import ClientRole, ServerRole
+from registry.agent.roles.client import ClientRole
+from registry.agent.roles.server import ServerRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.calls.cluster import FactsCall
 from registry.config.values import AgentConfig, LimitsConfig, Performance, Telemetry, UnixSockets

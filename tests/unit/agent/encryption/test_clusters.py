@@ -13,7 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
-from registry.agent.server_or_client import AgentRole
+from registry.agent.roles.base import AgentRole
 from registry.calls.base import Call, with_token
 from registry.calls.cluster import AutopilotCall, FactsCall, PeersCall, RemoveCall
 from registry.calls.credentials import KeysCall

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from registry.agent.server_or_client import network_settings
+from registry.agent.roles.settings import network_settings
 from registry.errors import Unreachable
 from registry.rpc.caller import Caller
 from registry.rpc.connection import dial

@@ -15,7 +15,7 @@ from registry import builtins
 from registry.agent.checks.grpc import CHECK_TYPE
 from registry.agent.local.preparing import prepare_check
 from registry.agent.records import FROM_FILE
-from registry.agent.server_or_client import open_store
+from registry.agent.roles.server import open_store
 from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, StorageError

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from registry.acl import tracing
 from registry.agent.client_backend import ClientBackend
-from registry.agent.server_or_client import ClientRole
+from registry.agent.roles.client import ClientRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views import cache
 from registry.agent.views.remote import RemoteView, RemoteViews

@@ -1,8 +1,4 @@
-"""The role of an agent in its cluster: a server with store and consensus, or a client.
-
-Each role provides a backend for the facade and the gossip pools, follows the members of the LAN
-pool, and has its own steps before the agent leaves.
-"""
+"""The role of a server: its store, its consensus, and how it leaves."""
 
 from __future__ import annotations
 
@@ -11,33 +7,25 @@ import logging
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 
-from registry.agent.autopilot import configured_autopilot
-from registry.agent.client_backend import ClientBackend
 from registry.agent.encryption.foreign import ForeignTls
 from registry.agent.encryption.rules import security_rules
 from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
-from registry.agent.gossip.cluster_file import ClusterFile
-from registry.agent.gossip.consul_servers import CONSUL_SERVERS
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
-from registry.agent.local.anti_entropy import node_registration
 from registry.agent.plugin_calls import plugin_call_table
-from registry.agent.protocols import Backend, Datacenters
+from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit, RequestLimits
+from registry.agent.roles.base import AgentRole
+from registry.agent.roles.settings import _secret_settings, server_settings
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.views.local import LocalViews
-from registry.agent.views.remote import RemoteViews
-from registry.agent.views.view import Views
-from registry.calls.base import WITH_TOKEN
-from registry.calls.credentials import CertificateCall
 from registry.config.values import AgentConfig
-from registry.errors import ConfigError, Overloaded, RegistryError, Rejected
+from registry.errors import ConfigError, Overloaded, RegistryError
 from registry.hooks import ExternalLog
 from registry.membership.shell.pool import GossipPool
 from registry.plugins import Plugins
@@ -47,44 +35,26 @@ from registry.raft.messages import Configuration, Segment
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap, holds_raft_state, stored_identity
 from registry.raft.shell.reports import LogStatus
-from registry.raft.shell.settings import RaftSettings
-from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.security import RpcSecurity
-from registry.rpc.server import RpcServerSettings
-from registry.rpc.stream import ConnectionLimits, Hello
-from registry.runtime.backoff import OUTAGE
 from registry.runtime.private_files import remove_tree
-from registry.runtime.tasks import task_group
 from registry.server.acl.bound import BoundBackend
 from registry.server.acl.observer import PermissionsObserver
-from registry.server.acl.settings import AclSettings
 from registry.server.build import build_server
 from registry.server.change_feed import RowView
-from registry.server.cluster.reconcile import LocalServerFacts
 from registry.server.cluster.recovery import recover_from_file
 from registry.server.consensus import log_status
 from registry.server.extensions import server_hook
 from registry.server.host import Host, ServerPlugins
-from registry.server.peers.members import server_of, servers_of
-from registry.server.peers.network import NetworkSettings
-from registry.server.secrets.keeper import SecretSettings
-from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure, read_skipped
 from registry.server.writing.missing_validators import VALIDATORS_TAG, validators_tag
 from registry.state import cluster
-from registry.state.level import announced_level, validate_state_level
+from registry.state.level import validate_state_level
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
-from registry.storage.birth import born_at
 from registry.storage.store import CachingStore, Store
-from registry.values.durations import MILLISECOND, SECOND
-from registry.values.members import Member, MemberStatus
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
-
-#: Election timeout of `-dev`; its only server does not wait for it. Consul's 52 ms would be too
-#: short for the lease and the calls of a log engine, to which the agent can migrate at any time.
-DEV_ELECTION_TIMEOUT_MS = 1000
 
 #: Time limit for transferring leadership before a leader leaves.
 HAND_OVER_S = 5.0
@@ -92,169 +62,6 @@ HAND_OVER_S = 5.0
 #: The same for a leader that only stops. A transfer takes a few round trips. If all servers stop at
 #: once, none can take over, and this must not delay each of them.
 STOP_HAND_OVER_S = 1.0
-
-
-class AgentRole:
-    """The part of an agent that depends on whether it is a server or a client.
-
-    A role overrides the methods of the steps in which it has something to do.
-    """
-
-    backend: Backend
-    views: Views
-    datacenters: Datacenters
-    security: RpcSecurity
-    pools: Pools
-
-    async def run(self) -> None:
-        """Serve until cancelled. Raises errors after which the process must end."""
-        raise NotImplementedError
-
-    def backend_of_requests(self, config: AgentConfig) -> Backend:
-        """Return the backend for the front ends, to which the rate limits apply."""
-        return self.backend
-
-    def pools_started(self) -> None:
-        """Start using the members and the keys of the pools, which are running now."""
-        self.security.keys_loaded.set()
-
-    def use_plugins(self, plugins: Plugins) -> None:
-        """Update after the contributions of plugins changed."""
-
-    def configure(self, agent: AgentFacade) -> None:
-        """Apply reloaded settings, and read the certificate files again."""
-        try:
-            self.security.rules = security_rules(agent.config)
-        except ConfigError as error:  # the files were valid when the reload began
-            logger.error("the certificate for RPC is not renewed: error=%s", error)
-
-    async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
-        """Fetch and renew the certificate of `auto_encrypt.tls` until cancelled."""
-
-    async def stop(self, *, leave: bool) -> None:
-        """Transfer leadership to another server while the front ends still serve.
-
-        With `leave`, the caller then leaves the pools and calls `finish_leave`. Without it, the
-        other servers expect this agent to return.
-        """
-
-    async def take_over_log(self, force: bool) -> None:
-        """See `RaftDriver.take_over`."""
-        raise Rejected("a client agent has no log; send this request to the server itself")
-
-    def own_log_status(self) -> LogStatus | None:
-        """None on a client agent."""
-        return None
-
-    async def finish_leave(self) -> None:
-        """After leaving the pools, serve until no other agent depends on this one."""
-
-    def close(self) -> None:
-        """Release resources after `run` has ended."""
-
-
-class ClientRole(AgentRole):
-    """A client agent: keeps views, and sends other requests to live servers of the LAN pool."""
-
-    backend: ClientBackend
-
-    def __init__(
-        self, config: AgentConfig, node_id: str, data_dir: Path | None, metrics: Metrics
-    ) -> None:
-        self._cluster = ClusterFile(config.node_name, data_dir)
-        self._datacenter = config.datacenter
-        self._is_update_due = False
-        self._is_open_unreported = not config.acl.enabled
-        settings = lan_settings(config, node_id, data_dir, metrics)
-        lan = GossipPool(replace(settings, known_servers=self._cluster.servers))
-        self.security = RpcSecurity(
-            security_rules(config), lan_keys=lan.keys, wan_keys=tuple, keys_loaded=asyncio.Event()
-        )
-        self._connections = Pool(
-            Hello(datacenter=config.datacenter, node=config.node_name),
-            RpcPoolSettings(security=self.security, backoff_max_s=OUTAGE.max_s),
-        )
-        self._connections.cluster = self._cluster.id
-        self._connections.foreign_servers.subscribe(self._check_server)
-        self.backend = self.datacenters = ClientBackend(
-            self._connections,
-            hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
-            rate=config.limits.rpc_rate,
-            burst=config.limits.rpc_max_burst,
-            count=metrics.count,
-        )
-        self.views = views = RemoteViews(
-            self.backend, config.performance.view_cache_mb << 20, metrics, config.acl
-        )
-        metrics.collectors.append(views.set_gauges)
-        self.pools = Pools(
-            lan,
-            None,
-            datacenter=config.datacenter,
-            ask_server_for_keys=self.backend.ask,
-            is_served=self.backend.is_connected,
-        )
-        self.pools.member_changes.subscribe(self._member_changed)
-
-    async def run(self) -> None:
-        async with task_group() as group:
-            group.create_task(self._cluster.run())
-            await self.backend.run()
-
-    def pools_started(self) -> None:
-        super().pools_started()
-        self.pools.enter_cluster(self._cluster.id)
-        self._update()
-
-    def _check_server(self, address: str) -> None:
-        """A server has refused this agent. Gossip alone may need minutes to notice the change."""
-        for member in self.pools.members():
-            if (server := server_of(member)) and server.rpc_address == address:
-                self.pools.lan.reconnect(member)
-
-    def _member_changed(self, member: Member) -> None:
-        self._cluster.member_changed(member)
-        self._connections.cluster = self._cluster.id
-        server = server_of(member)
-        if server is None:
-            return
-        if not self._is_update_due:  # one update for all changes that arrive together
-            self._is_update_due = True
-            asyncio.get_running_loop().call_soon(self._update)
-        if member.status is MemberStatus.ALIVE:
-            self.backend.server_is_alive(server.rpc_address)
-
-    def _update(self) -> None:
-        self._is_update_due = False
-        members = self.pools.members()
-        servers = servers_of(members, self._datacenter)
-        # A server may refute a forced leave, and no event reports that it is alive again.
-        alive = [
-            each for each in servers if each.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
-        ]
-        # After a long outage, gossip needs up to half a minute to find the servers again.
-        failed = [each for each in servers if each.status is MemberStatus.FAILED]
-        self.backend.set_servers(
-            [each.rpc_address for each in alive], [each.rpc_address for each in failed]
-        )
-        if self._is_open_unreported and any(
-            member.tags.get("acls", "0") != "0" and server_of(member) for member in members
-        ):
-            self._is_open_unreported = False
-            logger.error(
-                "a server has access control on, but this agent has it off: it ignores tokens, and "
-                "any client can change its services, fire events and stop it; set acl.enabled"
-            )
-
-    def configure(self, agent: AgentFacade) -> None:
-        super().configure(agent)
-        limits = agent.config.limits
-        self.backend.limit.configure(limits.rpc_rate, limits.rpc_max_burst)
-
-    async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
-        from registry.agent.encryption.auto_encrypt import AutoEncryptClient  # loads cryptography
-
-        await AutoEncryptClient(agent, self.backend, self.security, on_renewed).run()
 
 
 class ServerRole(AgentRole):
@@ -477,42 +284,6 @@ def _open_state(
     return machine
 
 
-def server_settings(
-    config: AgentConfig,
-    node_id: str,
-    data_dir: Path | None,
-    security: RpcSecurity,
-    plugins: Plugins,
-) -> ServerSettings:
-    node = node_registration(config, node_id)
-    facts = LocalServerFacts(
-        node_id=node_id,
-        node_name=config.node_name,
-        address=config.advertise_addr,
-        datacenter=config.datacenter,
-        server_port=config.ports.server,
-        tagged_addresses=node.tagged_addresses or {},
-        node_meta=node.node_meta or {},
-        feature_level=announced_level(config.feature_level_max),
-    )
-    return ServerSettings(
-        facts=facts,
-        foreign_servers=CONSUL_SERVERS,
-        network=network_settings(config, node_id, security),
-        raft=raft_settings(config),
-        acl=_acl_settings(config, data_dir, plugins) if config.acl.enabled else None,
-        snapshot_directory=data_dir / "raft" / "snapshots" if data_dir else None,
-        reuses_id=bool(config.node_id),
-        born_at=born_at(data_dir / "store") if data_dir else 0,
-        hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
-        autopilot=configured_autopilot(config),
-        bootstrap_expect=0 if config.bootstrap else config.bootstrap_expect,
-        bootstrap=config.bootstrap or config.dev_mode,
-        first_engine=config.first_engine,
-        cluster_name=config.log_engine_name,
-    )
-
-
 def _server_pools(
     config: AgentConfig, node_id: str, data_dir: Path | None, metrics: Metrics
 ) -> Pools:
@@ -548,69 +319,3 @@ class _LogEngines:
         if configuration.servers and configuration.segment.engine != self._in_use:
             self._in_use = configuration.segment.engine
             log_mismatch(self._plugins, self._configured or "raft", self._in_use or "raft")
-
-
-def _secret_settings(config: AgentConfig, plugins: Plugins) -> SecretSettings:
-    given = config.secrets
-    return SecretSettings(plugins.key_services(), given.key_service, given.key_file, given.prefixes)
-
-
-def _acl_settings(config: AgentConfig, data_dir: Path | None, plugins: Plugins) -> AclSettings:
-    acl = config.acl
-    ttl_s = min(acl.token_ttl_ns, acl.policy_ttl_ns) / SECOND
-    return AclSettings(
-        primary=config.primary_datacenter,
-        default_policy=acl.default_policy,
-        key_list_policy=acl.enable_key_list_policy,
-        secrets=_secret_settings(config, plugins),
-        master_secret=acl.tokens.initial_management,
-        data_dir=data_dir,
-        replicates_tokens=acl.enable_token_replication,
-        down_policy=acl.down_policy,
-        ttl_s=ttl_s,
-        ttl_with_roles_s=min(ttl_s, acl.role_ttl_ns / SECOND),
-    )
-
-
-def network_settings(
-    config: AgentConfig, node_id: str, security: RpcSecurity | None = None
-) -> NetworkSettings:
-    """Return the addresses of a server's RPC listener, and its limits."""
-    call_bytes = config.limits.value_room.call_bytes
-    applicant_methods = (
-        (CertificateCall.method, WITH_TOKEN) if config.auto_encrypt.allow_tls else ()
-    )
-    return NetworkSettings(
-        datacenter=config.datacenter,
-        node_name=config.node_name,
-        server_id=node_id,
-        bind_host=config.bind_addr,
-        port=config.ports.server,
-        advertise_host=config.advertise_addr,
-        rpc=RpcServerSettings(
-            handshake_timeout_s=config.limits.rpc_handshake_timeout_ns / SECOND,
-            connections_per_address_max=config.limits.rpc_max_conns_per_client,
-            limits=ConnectionLimits(request_bytes_max=call_bytes),
-            unfinished_bytes_max=max(RpcServerSettings().unfinished_bytes_max, 8 * call_bytes),
-            security=security,
-            applicant_methods=applicant_methods,
-        ),
-        pool=RpcPoolSettings(security=security),
-    )
-
-
-def raft_settings(config: AgentConfig) -> RaftSettings:
-    """Return the timing of consensus, and when its log is compacted."""
-    settings = RaftSettings.scaled(config.performance.raft_multiplier)
-    entry_bytes = config.limits.value_room.entry_bytes
-    return RaftSettings(
-        entry_bytes_max=entry_bytes,
-        # `CallBudget` lets two of the largest commands work at once. Small ones must still fit.
-        proposal_bytes_max=max(settings.proposal_bytes_max, 3 * entry_bytes),
-        election_timeout_ms=(
-            DEV_ELECTION_TIMEOUT_MS if config.dev_mode else settings.election_timeout_ms
-        ),
-        compaction_threshold_entries=config.raft_snapshot_threshold,
-        compaction_interval_ms=config.raft_snapshot_interval_ns // MILLISECOND,
-        trailing_entries=config.raft_trailing_logs,
-    )

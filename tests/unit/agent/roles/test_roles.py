@@ -6,7 +6,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from registry.agent.server_or_client import ClientRole, ServerRole
+from registry.agent.roles.client import ClientRole
+from registry.agent.roles.server import ServerRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
 from registry.values.members import MemberStatus

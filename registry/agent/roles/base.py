@@ -1,0 +1,78 @@
+"""What the roles of server and client have in common."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from registry.agent.encryption.rules import security_rules
+from registry.agent.facade import AgentFacade
+from registry.agent.gossip.pools import Pools
+from registry.agent.protocols import Backend, Datacenters
+from registry.agent.views.view import Views
+from registry.config.values import AgentConfig
+from registry.errors import ConfigError, Rejected
+from registry.plugins import Plugins
+from registry.raft.shell.reports import LogStatus
+from registry.rpc.security import RpcSecurity
+
+logger = logging.getLogger("registry.agent")
+
+
+class AgentRole:
+    """The part of an agent that depends on whether it is a server or a client.
+
+    A role overrides the methods of the steps in which it has something to do.
+    """
+
+    backend: Backend
+    views: Views
+    datacenters: Datacenters
+    security: RpcSecurity
+    pools: Pools
+
+    async def run(self) -> None:
+        """Serve until cancelled. Raises errors after which the process must end."""
+        raise NotImplementedError
+
+    def backend_of_requests(self, config: AgentConfig) -> Backend:
+        """Return the backend for the front ends, to which the rate limits apply."""
+        return self.backend
+
+    def pools_started(self) -> None:
+        """Start using the members and the keys of the pools, which are running now."""
+        self.security.keys_loaded.set()
+
+    def use_plugins(self, plugins: Plugins) -> None:
+        """Update after the contributions of plugins changed."""
+
+    def configure(self, agent: AgentFacade) -> None:
+        """Apply reloaded settings, and read the certificate files again."""
+        try:
+            self.security.rules = security_rules(agent.config)
+        except ConfigError as error:  # the files were valid when the reload began
+            logger.error("the certificate for RPC is not renewed: error=%s", error)
+
+    async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
+        """Fetch and renew the certificate of `auto_encrypt.tls` until cancelled."""
+
+    async def stop(self, *, leave: bool) -> None:
+        """Transfer leadership to another server while the front ends still serve.
+
+        With `leave`, the caller then leaves the pools and calls `finish_leave`. Without it, the
+        other servers expect this agent to return.
+        """
+
+    async def take_over_log(self, force: bool) -> None:
+        """See `RaftDriver.take_over`."""
+        raise Rejected("a client agent has no log; send this request to the server itself")
+
+    def own_log_status(self) -> LogStatus | None:
+        """None on a client agent."""
+        return None
+
+    async def finish_leave(self) -> None:
+        """After leaving the pools, serve until no other agent depends on this one."""
+
+    def close(self) -> None:
+        """Release resources after `run` has ended."""

@@ -1,0 +1,135 @@
+"""The role of a client agent: it has no store, and sends its requests to servers."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+from registry.agent.client_backend import ClientBackend
+from registry.agent.encryption.rules import security_rules
+from registry.agent.facade import AgentFacade
+from registry.agent.gossip.cluster_file import ClusterFile
+from registry.agent.gossip.pool_settings import lan_settings
+from registry.agent.gossip.pools import Pools
+from registry.agent.roles.base import AgentRole
+from registry.agent.telemetry.metrics import Metrics
+from registry.agent.views.remote import RemoteViews
+from registry.config.values import AgentConfig
+from registry.membership.shell.pool import GossipPool
+from registry.rpc.pool import Pool, RpcPoolSettings
+from registry.rpc.security import RpcSecurity
+from registry.rpc.stream import Hello
+from registry.runtime.backoff import OUTAGE
+from registry.runtime.tasks import task_group
+from registry.server.peers.members import server_of, servers_of
+from registry.values.durations import SECOND
+from registry.values.members import Member, MemberStatus
+
+logger = logging.getLogger("registry.agent")
+
+
+class ClientRole(AgentRole):
+    """A client agent: keeps views, and sends other requests to live servers of the LAN pool."""
+
+    backend: ClientBackend
+
+    def __init__(
+        self, config: AgentConfig, node_id: str, data_dir: Path | None, metrics: Metrics
+    ) -> None:
+        self._cluster = ClusterFile(config.node_name, data_dir)
+        self._datacenter = config.datacenter
+        self._is_update_due = False
+        self._is_open_unreported = not config.acl.enabled
+        settings = lan_settings(config, node_id, data_dir, metrics)
+        lan = GossipPool(replace(settings, known_servers=self._cluster.servers))
+        self.security = RpcSecurity(
+            security_rules(config), lan_keys=lan.keys, wan_keys=tuple, keys_loaded=asyncio.Event()
+        )
+        self._connections = Pool(
+            Hello(datacenter=config.datacenter, node=config.node_name),
+            RpcPoolSettings(security=self.security, backoff_max_s=OUTAGE.max_s),
+        )
+        self._connections.cluster = self._cluster.id
+        self._connections.foreign_servers.subscribe(self._check_server)
+        self.backend = self.datacenters = ClientBackend(
+            self._connections,
+            hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
+            rate=config.limits.rpc_rate,
+            burst=config.limits.rpc_max_burst,
+            count=metrics.count,
+        )
+        self.views = views = RemoteViews(
+            self.backend, config.performance.view_cache_mb << 20, metrics, config.acl
+        )
+        metrics.collectors.append(views.set_gauges)
+        self.pools = Pools(
+            lan,
+            None,
+            datacenter=config.datacenter,
+            ask_server_for_keys=self.backend.ask,
+            is_served=self.backend.is_connected,
+        )
+        self.pools.member_changes.subscribe(self._member_changed)
+
+    async def run(self) -> None:
+        async with task_group() as group:
+            group.create_task(self._cluster.run())
+            await self.backend.run()
+
+    def pools_started(self) -> None:
+        super().pools_started()
+        self.pools.enter_cluster(self._cluster.id)
+        self._update()
+
+    def _check_server(self, address: str) -> None:
+        """A server has refused this agent. Gossip alone may need minutes to notice the change."""
+        for member in self.pools.members():
+            if (server := server_of(member)) and server.rpc_address == address:
+                self.pools.lan.reconnect(member)
+
+    def _member_changed(self, member: Member) -> None:
+        self._cluster.member_changed(member)
+        self._connections.cluster = self._cluster.id
+        server = server_of(member)
+        if server is None:
+            return
+        if not self._is_update_due:  # one update for all changes that arrive together
+            self._is_update_due = True
+            asyncio.get_running_loop().call_soon(self._update)
+        if member.status is MemberStatus.ALIVE:
+            self.backend.server_is_alive(server.rpc_address)
+
+    def _update(self) -> None:
+        self._is_update_due = False
+        members = self.pools.members()
+        servers = servers_of(members, self._datacenter)
+        # A server may refute a forced leave, and no event reports that it is alive again.
+        alive = [
+            each for each in servers if each.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
+        ]
+        # After a long outage, gossip needs up to half a minute to find the servers again.
+        failed = [each for each in servers if each.status is MemberStatus.FAILED]
+        self.backend.set_servers(
+            [each.rpc_address for each in alive], [each.rpc_address for each in failed]
+        )
+        if self._is_open_unreported and any(
+            member.tags.get("acls", "0") != "0" and server_of(member) for member in members
+        ):
+            self._is_open_unreported = False
+            logger.error(
+                "a server has access control on, but this agent has it off: it ignores tokens, and "
+                "any client can change its services, fire events and stop it; set acl.enabled"
+            )
+
+    def configure(self, agent: AgentFacade) -> None:
+        super().configure(agent)
+        limits = agent.config.limits
+        self.backend.limit.configure(limits.rpc_rate, limits.rpc_max_burst)
+
+    async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
+        from registry.agent.encryption.auto_encrypt import AutoEncryptClient  # loads cryptography
+
+        await AutoEncryptClient(agent, self.backend, self.security, on_renewed).run()
