@@ -14,7 +14,7 @@ minutes:
     kv-delays     key                 -> u64         the key cannot be locked before this time (ms)
     kv-expiry     u64 ms, kind, key   -> nothing     tombstones and delays by the time they expire
     kv-locks      session, key        -> nothing     the keys that a session holds
-    kv-releases   session             -> Release     ended sessions whose keys are being released
+    kv-releases   session             -> LockRelease ended sessions whose keys are being released
 
 Deleting a tree leaves one tombstone at its prefix, as in Consul, not one per key. In Consul a
 listing of a longer prefix does not see that tombstone. Its index can then fall, and a blocked
@@ -128,7 +128,7 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True):
     due_ms: int
 
 
-class Release(msgspec.Struct, frozen=True, array_like=True):
+class LockRelease(msgspec.Struct, frozen=True, array_like=True):
     """How to release the keys of a session that has ended."""
 
     deletes: bool  # delete the keys; otherwise they stay without a holder
@@ -140,7 +140,7 @@ KvPair = tuple[bytes, KvEntry]
 _encode = msgspec.msgpack.Encoder().encode
 decode_entry = msgspec.msgpack.Decoder(KvEntry).decode
 _decode_tombstone = msgspec.msgpack.Decoder(Tombstone).decode
-_decode_release = msgspec.msgpack.Decoder(Release).decode
+_decode_release = msgspec.msgpack.Decoder(LockRelease).decode
 
 
 def _read_tombstone(key: bytes, value: bytes) -> int:
@@ -413,7 +413,7 @@ def held_keys(reader: Reader, session: str, limit: int | None = None) -> list[by
     return [key for key, _ in rows_under(reader, _lock_row(session, b""), limit=limit)]
 
 
-def release_keys(tx: Transaction, session: str, release: Release) -> None:
+def release_keys(tx: Transaction, session: str, release: LockRelease) -> None:
     """Release the keys of a session that has just ended.
 
     If there are many, `KvRelease` releases them in pieces. Until then the entries still show the
@@ -431,7 +431,7 @@ def release_keys(tx: Transaction, session: str, release: Release) -> None:
         _release(tx, key, get_entry(tx, key), release)
 
 
-def _release(tx: Transaction, key: bytes, entry: KvEntry | None, release: Release) -> None:
+def _release(tx: Transaction, key: bytes, entry: KvEntry | None, release: LockRelease) -> None:
     if entry is not None and release.deletes:
         _delete_entry(tx, key, entry)
     elif entry is not None:
@@ -439,13 +439,13 @@ def _release(tx: Transaction, key: bytes, entry: KvEntry | None, release: Releas
     _start_lock_delay(tx, key, release)
 
 
-def _start_lock_delay(tx: Transaction, key: bytes, release: Release) -> None:
+def _start_lock_delay(tx: Transaction, key: bytes, release: LockRelease) -> None:
     if release.delayed_until_ms > tx.now_ms:
         delay_lock(tx, key, release.delayed_until_ms)
 
 
-def _pending_release(reader: Reader, session: bytes) -> Release | None:
-    """The `Release` of an ended session that left keys for `KvRelease`, or None."""
+def _pending_release(reader: Reader, session: bytes) -> LockRelease | None:
+    """The `LockRelease` of an ended session that left keys for `KvRelease`, or None."""
     raw = reader.get(_RELEASES + session)
     return None if raw is None else _decode_release(raw)
 

@@ -143,7 +143,7 @@ def end_session(tx: Transaction, session: Session) -> None:
     _mark_changed(tx, key, session)
     delay_ms = min(session.lock_delay_ns // MILLISECOND, LOCK_DELAY_MAX_MS)
     until_ms = tx.now_ms + delay_ms if delay_ms > 0 else 0
-    kv.release_keys(tx, session.id, kv.Release(session.behavior == DELETE, until_ms))
+    kv.release_keys(tx, session.id, kv.LockRelease(session.behavior == DELETE, until_ms))
     tx.ended_sessions.append(session.id)
 
 

@@ -50,7 +50,7 @@ RECORD = REPOSITORY / "tests/upgrades/testdata/shapes.txt"
 OTHER_ROOTS: dict[str, Any] = {
     "row of a key": kv.KvEntry,
     "row of a deleted key": kv.Tombstone,
-    "row of locks to release": kv.Release,
+    "row of locks to release": kv.LockRelease,
     "row of the newest version": Head,
     "row of a version": Version,
     "row of a deleted tree": TreeDeletion,
