@@ -38,7 +38,7 @@ def run(arguments: Sequence[str]) -> int:
         with early_sockets(startup.loaded.config) as sockets:
             # Clients can connect while the rest of the program loads.
             from registry.agent.process.main import run_agent
-            from registry.app.front_ends import front_ends
+            from registry.http.front_ends import front_ends
 
             builtins.register_state()
             status = run_agent(startup, front_ends(sockets), signals)

@@ -19,7 +19,7 @@ from registry.config.findings import Finding, Verdict
 from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
 from registry.errors import ConfigError
-from registry.http.schemas.watch_data import filter_error
+from registry.http.watch_data import filter_error
 from registry.plugins import Plugins
 
 #: A file with one of these keys describes an agent, so it must be complete.

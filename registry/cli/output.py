@@ -10,6 +10,9 @@ from collections.abc import Sequence
 
 from registry.redaction import redact_urls
 
+#: The `Status` of a member in `/v1/agent/members`.
+STATUS_NAMES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
+
 #: Control characters, except tabs, line ends and the sequences that only set a color.
 _CONTROL = re.compile(r"(?!\r\n|\x1b\[(?:[012]|3[1-7])m)[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 

@@ -24,8 +24,8 @@ from registry import builtins
 from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup, prepare
-from registry.app.front_ends import front_ends
 from registry.config.flags import parse_agent_flags
+from registry.http.front_ends import front_ends
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
 from registry.testing.plain_http import plain_client

@@ -16,15 +16,13 @@ from registry.cli.command import (
     fails_as,
     validate_pattern,
 )
-from registry.cli.output import print_json, table, warn
+from registry.cli.output import STATUS_NAMES, print_json, table, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import key_path
 from registry.errors import RegistryError
 from registry.values.goflags import Flag, switch
 
 ALL_SEGMENTS = "_all"
-
-STATUS_NAMES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 
 @command(

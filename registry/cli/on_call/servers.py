@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
-from registry.cli.commands.cluster import STATUS_NAMES
 from registry.cli.on_call.capacity import Histories
 from registry.cli.on_call.reading import Reader
+from registry.cli.output import STATUS_NAMES
 from registry.values.capacity import Fact
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID
 

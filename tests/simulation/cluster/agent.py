@@ -19,11 +19,11 @@ from registry.agent.roles.base import AgentRole
 from registry.agent.roles.client import ClientRole
 from registry.agent.roles.server import ServerRole
 from registry.agent.views.view import Views
-from registry.app.front_ends import front_ends
 from registry.config.finalize import HostFacts
 from registry.config.flags import AgentFlags
 from registry.config.loading import load_flags
 from registry.errors import RegistryError, StorageError
+from registry.http.front_ends import front_ends
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
 from registry.raft.membership import ConfigChange, Seal

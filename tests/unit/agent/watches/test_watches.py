@@ -21,7 +21,7 @@ from registry.agent.watches.runner import Watches
 from registry.config.definitions import WatchDefinition
 from registry.errors import ConfigError, NoLeader, Rejected
 from registry.hooks import WatchHandler
-from registry.http.schemas.watch_data import render_watch
+from registry.http.watch_data import render_watch
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.kv import KvDelete, KvSet
