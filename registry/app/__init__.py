@@ -3,7 +3,6 @@
 The commands that do not send HTTP requests start here.
 
     agent              `registry agent`: reads the configuration, opens the ports and runs
-    front_ends         the HTTP server, as the agent receives it
     validation         `registry validate`
     plugins            loads the plugins with the built-in features, without an agent
     reference          `registry docs`: the references that are made from the code

@@ -20,7 +20,7 @@ from registry.agent.plugin_calls import plugin_call_table
 from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit, RequestLimits
 from registry.agent.roles.base import AgentRole
-from registry.agent.roles.settings import _secret_settings, server_settings
+from registry.agent.roles.settings import secret_settings, server_settings
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.agent.views.local import LocalViews
@@ -205,7 +205,7 @@ class ServerRole(AgentRole):
             self._issuer.configure(agent.config)
         self.server.driver.reopen_log()
         if (authorizer := self.server.authorizer) is not None:
-            authorizer.secrets.configure(_secret_settings(agent.config, self._plugins))
+            authorizer.secrets.configure(secret_settings(agent.config, self._plugins))
 
     async def stop(self, *, leave: bool) -> None:
         """Transfer leadership, then close client connections so that clients use other servers.

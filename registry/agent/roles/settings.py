@@ -66,7 +66,7 @@ def server_settings(
     )
 
 
-def _secret_settings(config: AgentConfig, plugins: Plugins) -> SecretSettings:
+def secret_settings(config: AgentConfig, plugins: Plugins) -> SecretSettings:
     given = config.secrets
     return SecretSettings(plugins.key_services(), given.key_service, given.key_file, given.prefixes)
 
@@ -78,7 +78,7 @@ def _acl_settings(config: AgentConfig, data_dir: Path | None, plugins: Plugins) 
         primary=config.primary_datacenter,
         default_policy=acl.default_policy,
         key_list_policy=acl.enable_key_list_policy,
-        secrets=_secret_settings(config, plugins),
+        secrets=secret_settings(config, plugins),
         master_secret=acl.tokens.initial_management,
         data_dir=data_dir,
         replicates_tokens=acl.enable_token_replication,
