@@ -18,7 +18,7 @@ from registry.agent.snapshot_file import is_consul_state, spool, unpack_archive
 from registry.app.plugins import load_all
 from registry.builtins import from_all_features, register_state
 from registry.errors import Corrupt
-from registry.http.schemas.catalog_views import show_record
+from registry.http.schemas.catalog_objects import show_record
 from registry.runtime.background import Unthrottled
 from registry.state import kv
 from registry.state.backup.dump import read_dump

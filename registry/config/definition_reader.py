@@ -32,7 +32,7 @@ from registry.values.api_names import api_name
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.values.decoding import Kind, ListKind, MapKind, Member, ObjectKind
 from registry.values.proxy_settings import PROXY_SETTINGS
-from registry.values.watch_views import WATCH_TYPES
+from registry.values.watch_types import WATCH_TYPES
 
 DefinitionOrigin = Literal["file", "http"]
 _DIALECTS = {"file": FILE, "http": DEFINITION_BODY}

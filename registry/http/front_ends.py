@@ -6,7 +6,7 @@ from functools import partial
 
 from registry.agent.build import FrontEnds
 from registry.agent.process.listening import OpenSockets
-from registry.http.schemas.catalog_views import show_record
+from registry.http.schemas.catalog_objects import show_record
 from registry.http.server import HttpServer
 from registry.http.watch_data import render_watch
 

@@ -22,7 +22,7 @@ from registry.http.operations import INDEX_HEADERS
 from registry.http.params import CONSISTENCY, DATACENTER, FILTER, NODE_META, READ, TAG
 from registry.http.plugin_routes import on_agent_loop
 from registry.http.reads import apply_filter, filter_of, node_meta
-from registry.http.schemas.catalog_views import InstanceView, instance_view
+from registry.http.schemas.catalog_objects import InstanceObject, instance_object
 from registry.http.targets import parse_options
 from registry.plugin_api import Api
 from registry.server.reading.filters import Predicate
@@ -54,7 +54,7 @@ class InstanceChoice:
     @classmethod
     async def of(cls, request: ApiRequest) -> InstanceChoice:
         """Raise `HttpError` if a parameter is invalid."""
-        fits = await on_agent_loop(request, filter_of(request, InstanceView))
+        fits = await on_agent_loop(request, filter_of(request, InstanceObject))
         return cls(TAG.of(request), node_meta(request), bool(PASSING.of(request)), fits)
 
     async def instances(self, api: Api, service: str) -> Sequence[InstanceHealth]:
@@ -63,4 +63,4 @@ class InstanceChoice:
         )
         if self.fits is None:
             return found
-        return [each for each in found if apply_filter(self.fits, [instance_view(each)])]
+        return [each for each in found if apply_filter(self.fits, [instance_object(each)])]

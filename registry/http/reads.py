@@ -156,7 +156,7 @@ async def _listed(
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, index_headers(meta))
     response = read_response(query, meta, list[T]())
-    matches = None if fits is None else lambda view: fits(msgspec.to_builtins(view))
+    matches = None if fits is None else lambda shown: fits(msgspec.to_builtins(shown))
     await set_list(response, meta.value, show, matches)
     return response
 

@@ -1,5 +1,5 @@
 """JSON data for the handlers of watches: the API's objects, respelled by
-`registry.values.watch_views`."""
+`registry.values.watch_types`."""
 
 from __future__ import annotations
 
@@ -10,40 +10,40 @@ import msgspec
 
 from registry.config.definitions import WatchDefinition
 from registry.errors import Rejected
-from registry.http.endpoints.agent_services import agent_service_view, content_hash
+from registry.http.endpoints.agent_services import agent_service_object, content_hash
 from registry.http.endpoints.catalog import tags_by_name
 from registry.http.endpoints.kv import entry_json
 from registry.http.reads import apply_filter
-from registry.http.schemas.catalog_views import (
-    CheckView,
-    InstanceView,
-    NodeView,
-    ServiceNodeView,
-    check_view,
-    instance_view,
-    node_view,
+from registry.http.schemas.catalog_objects import (
+    CheckObject,
+    InstanceObject,
+    NodeObject,
+    ServiceNodeObject,
+    check_object,
+    instance_object,
+    node_object,
 )
 from registry.runtime.background import in_background
 from registry.server.reading.filters import InvalidFilter, compile_expression, compile_soon
 from registry.values.quote import quote
-from registry.values.watch_views import encode, view
+from registry.values.watch_types import encode, for_handler
 
 #: The object of the API for one item, by the type of the watch.
-_ITEM_VIEWS: Mapping[str, Callable[[Any], Any]] = {
+_ITEM_OBJECTS: Mapping[str, Callable[[Any], Any]] = {
     "key": lambda pair: msgspec.json.decode(entry_json(*pair)),
     "keyprefix": lambda pair: msgspec.json.decode(entry_json(*pair)),
-    "nodes": node_view,
-    "service": instance_view,
-    "checks": check_view,
+    "nodes": node_object,
+    "service": instance_object,
+    "checks": check_object,
 }
 
 
 #: The types whose fields a filter selects, by the type of the watch.
 _FILTERED: Mapping[str, type] = {
-    "services": ServiceNodeView,
-    "nodes": NodeView,
-    "service": InstanceView,
-    "checks": CheckView,
+    "services": ServiceNodeObject,
+    "nodes": NodeObject,
+    "service": InstanceObject,
+    "checks": CheckObject,
 }
 
 
@@ -55,12 +55,12 @@ async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
     kind = watch.type
     if watch.filter:
         value = await _filtered(watch, value)
-    elif kind in _ITEM_VIEWS:
-        value = list(map(_ITEM_VIEWS[kind], value))
+    elif kind in _ITEM_OBJECTS:
+        value = list(map(_ITEM_OBJECTS[kind], value))
     elif kind == "agent_service":
-        rendered = agent_service_view(*value)
+        rendered = agent_service_object(*value)
         value = msgspec.structs.replace(rendered, content_hash=content_hash(rendered))
-    return encode(view(kind, msgspec.to_builtins(value))).encode()
+    return encode(for_handler(kind, msgspec.to_builtins(value))).encode()
 
 
 def filter_error(watch: WatchDefinition) -> str | None:
@@ -84,7 +84,7 @@ async def _filtered(watch: WatchDefinition, items: Iterable[Any]) -> Any:
         raise Rejected(_invalid(watch, error)) from None
     if watch.type == "services":
         return await tags_by_name(items, fits)
-    show = _ITEM_VIEWS[watch.type]
+    show = _ITEM_OBJECTS[watch.type]
     return await in_background(
         lambda throttle: apply_filter(fits, map(show, throttle.through(items)))
     )

@@ -33,7 +33,7 @@ TIMEOUT_NS = 10_000_000_000
 Report = Callable[[CheckResult], None]
 
 
-class LocalView(Protocol):
+class LocalRecords(Protocol):
     """The services and checks of this node, as far as runners can read them."""
 
     def service(self, service_id: str) -> LocalService | None: ...
@@ -50,7 +50,7 @@ class CheckContext:
     check_id: str
     node_name: str
     output_bytes_max: int
-    local: LocalView
+    local: LocalRecords
     backend: Backend | None  # None: no server can be reached
     clock: Clock
     dialer: Dialer

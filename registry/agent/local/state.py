@@ -92,7 +92,7 @@ _URL_CHARACTERS = 1024
 
 
 class LocalState:
-    """The services and checks of this node. Implements `LocalView` for checks.
+    """The services and checks of this node. Implements `LocalRecords` for checks.
 
     Args:
         backend: lets alias checks read other nodes; None: they cannot.

@@ -25,7 +25,7 @@ from registry.config.definitions import WatchDefinition
 from registry.errors import RegistryError, Unavailable
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.task_supervisor import TaskSupervisor
-from registry.values.watch_views import SeenEvents
+from registry.values.watch_types import SeenEvents
 
 logger = logging.getLogger("registry.agent")
 

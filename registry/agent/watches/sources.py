@@ -23,7 +23,7 @@ from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceH
 from registry.state.catalog.queries import ListInstances, ListNodes, ListServices
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
-from registry.values.watch_views import event_index
+from registry.values.watch_types import event_index
 
 #: Time limit of one blocking read; without a change it is repeated, which costs one message.
 WAIT_S = 300.0

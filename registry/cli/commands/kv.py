@@ -261,7 +261,7 @@ def export(call: Invocation) -> None:
     """Prints everything below a prefix as a JSON array that `kv import` reads. Fails if the
     token may not read all of it.
     """
-    from registry.values.watch_views import (
+    from registry.values.watch_types import (
         encode,  # imported here, because `kv get` does not need it
     )
 

@@ -26,7 +26,14 @@ from registry.errors import RegistryError
 from registry.programs.program import Program, start_error
 from registry.runtime.backoff import retry_pause_s
 from registry.values.goflags import BOOLEANS, Flag, switch
-from registry.values.watch_views import WATCH_TYPES, SeenEvents, encode, endpoint, view, watch_error
+from registry.values.watch_types import (
+    WATCH_TYPES,
+    SeenEvents,
+    encode,
+    endpoint,
+    for_handler,
+    watch_error,
+)
 
 #: Types with these prefixes work only in the configuration of an agent.
 _AGENTS_OWN = ("connect_", "agent_")
@@ -145,7 +152,7 @@ def _ask(call: Invocation, path: str, parameters: dict[str, Any], index: int) ->
 
 
 def _data(kind: str, answer: Response) -> Any:
-    return view(kind, answer.json() if answer.status == 200 else None)
+    return for_handler(kind, answer.json() if answer.status == 200 else None)
 
 
 def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str, Any]) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from typing import Any
 
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 
 #: Styles of all pages. All colours have a contrast of at least 4.5 to 1.
 _COLOURS = """
@@ -115,7 +115,7 @@ LIST_POLICY = (
 HEIGHT_PX_MIN, HEIGHT_PX_MAX = 80, 1600
 
 
-class PanelObject(View, frozen=True):
+class PanelObject(ApiObject, frozen=True):
     """A panel. `Page` is "overview", "node", "service" or "key".
 
     For the last three, `Path` needs the name of the node, service or key as `?subject=`.

@@ -17,7 +17,7 @@ from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.operations import ErrorResponse, Parameter
 from registry.http.params import CONSISTENCY, DATACENTER
 from registry.http.reads import ask, read_response
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.http.targets import in_datacenter
 from registry.runtime.background import in_background
 from registry.state.acl.declarations import has_permission
@@ -42,14 +42,14 @@ _PREPARED = ErrorResponse(
 _CONFLICT = ErrorResponse(400, 'Bad request: "…" does not go with this …; leave that out')
 
 
-class DnsInstanceObject(View, frozen=True):
+class DnsInstanceObject(ApiObject, frozen=True):
     node: str
     service_id: str
     included: bool
     reasons: list[str]
 
 
-class DnsExplanationObject(View, frozen=True):
+class DnsExplanationObject(ApiObject, frozen=True):
     name: str
     service: str
     tag: str

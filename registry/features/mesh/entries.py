@@ -202,7 +202,7 @@ def entry_schema(kind: str) -> dict[str, Any]:
     return {**schema, "required": ["Kind"]}
 
 
-def entry_view(entry: ConfigEntry) -> dict[str, Any]:
+def entry_object(entry: ConfigEntry) -> dict[str, Any]:
     return {
         "Kind": entry.kind,
         "Name": entry.name,

@@ -82,13 +82,13 @@ async def get(request: ApiRequest) -> ApiResponse:
     if not slash:
         fields: Any = Annotated[Any, SETTINGS[kind]] if kind else EntryObject
         return await respond(
-            request, entries.ListConfigEntries(kind=kind), JsonList(entries.entry_view, fields)
+            request, entries.ListConfigEntries(kind=kind), JsonList(entries.entry_object, fields)
         )
     query = entries.GetConfigEntry(kind=kind, name=name)
     meta = await ask(request, query)
     if meta.value is None:
         raise _NOT_FOUND.error(kind, name, headers=index_headers(meta))
-    return read_response(query, meta, entries.entry_view(meta.value))
+    return read_response(query, meta, entries.entry_object(meta.value))
 
 
 @routes.delete(

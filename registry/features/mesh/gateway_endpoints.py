@@ -19,9 +19,9 @@ from registry.http.endpoints.health import PASSING
 from registry.http.operations import argument
 from registry.http.params import CACHED, FILTER, NODE_META, READ
 from registry.http.reads import JsonList, ask, node_meta, read_response, respond
-from registry.http.schemas.catalog_views import InstanceView, instance_view
+from registry.http.schemas.catalog_objects import InstanceObject, instance_object
+from registry.http.schemas.objects import ApiObject
 from registry.http.schemas.overviews import SUMMARIES, encode_summaries
-from registry.http.schemas.views import View
 from registry.state.catalog.summaries import sum_up
 
 routes = Routes(is_namespaced=True)
@@ -34,7 +34,7 @@ class NamedObject(TypedDict):
     Name: str
 
 
-class GatewayServiceObject(View, frozen=True, omit_defaults=True):
+class GatewayServiceObject(ApiObject, frozen=True, omit_defaults=True):
     gateway: NamedObject
     service: NamedObject
     gateway_kind: str = ""
@@ -48,14 +48,14 @@ class GatewayServiceObject(View, frozen=True, omit_defaults=True):
 
 
 @routes.get("/v1/health/ingress/", SERVICE, *READ, CACHED, NODE_META, PASSING, FILTER)
-async def ingress(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
+async def ingress(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     """List the ingress gateways in front of a service with their health."""
     query = IngressHealth(
         service=SERVICE.of(request),
         passing_only=bool(PASSING.of(request)),
         node_meta=node_meta(request),
     )
-    return await respond(request, query, JsonList(instance_view, InstanceView))
+    return await respond(request, query, JsonList(instance_object, InstanceObject))
 
 
 @routes.get("/v1/catalog/gateway-services/", GATEWAY, *READ)

@@ -83,15 +83,15 @@ from registry.http.schemas.body_readers import (
     text,
     unless_empty,
 )
-from registry.http.schemas.catalog_views import (
-    CheckView,
-    NodeServiceView,
-    NodeView,
-    check_view,
-    node_view,
-    service_view,
+from registry.http.schemas.catalog_objects import (
+    CheckObject,
+    NodeObject,
+    NodeServiceObject,
+    check_object,
+    node_object,
+    service_object,
 )
-from registry.http.schemas.views import View, derived_from
+from registry.http.schemas.objects import ApiObject, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.state.base import ReadResult, Refused
 from registry.values.catalog import InstanceHealth
@@ -152,48 +152,48 @@ _UNRUNNABLE = rejections(
 
 
 @derived_from(Template)
-class TemplateView(View, frozen=True):
+class QueryTemplateObject(ApiObject, frozen=True):
     pass
 
 
-class TargetView(View, frozen=True):
+class QueryTargetObject(ApiObject, frozen=True):
     peer: str
     datacenter: str
 
 
 @derived_from(Failover)
-class FailoverView(View, frozen=True):
-    targets: list[TargetView] | UnsetType
+class QueryFailoverObject(ApiObject, frozen=True):
+    targets: list[QueryTargetObject] | UnsetType
 
 
 @derived_from(ServiceQuery)
-class ServiceQueryView(View, frozen=True):
-    failover: FailoverView
+class ServiceQueryObject(ApiObject, frozen=True):
+    failover: QueryFailoverObject
 
 
-class DnsView(View, frozen=True):
+class QueryDnsObject(ApiObject, frozen=True):
     ttl: str
 
 
 @derived_from(PreparedQuery, dns_ttl="DNS")
-class QueryView(View, frozen=True):
-    template: TemplateView
-    service: ServiceQueryView
-    dns_ttl: DnsView
+class QueryObject(ApiObject, frozen=True):
+    template: QueryTemplateObject
+    service: ServiceQueryObject
+    dns_ttl: QueryDnsObject
 
 
-class FoundView(View, frozen=True):
+class QueryFoundObject(ApiObject, frozen=True):
     """An instance as it is stored: unlike in listings, missing tags and checks are null."""
 
-    node: NodeView
-    service: NodeServiceView
-    checks: list[CheckView] | None
+    node: NodeObject
+    service: NodeServiceObject
+    checks: list[CheckObject] | None
 
 
-class ExecutionView(View, frozen=True):
+class QueryExecutionObject(ApiObject, frozen=True):
     service: str
-    nodes: list[FoundView]
-    dns: DnsView = msgspec.field(name="DNS")
+    nodes: list[QueryFoundObject]
+    dns: QueryDnsObject = msgspec.field(name="DNS")
     datacenter: str
     failovers: int
     index: int
@@ -202,20 +202,24 @@ class ExecutionView(View, frozen=True):
     consistency_level: str
 
 
-class ExplanationView(View, frozen=True):
-    query: QueryView
+class QueryExplanationObject(ApiObject, frozen=True):
+    query: QueryObject
     index: int
     last_contact: int
     known_leader: bool
     consistency_level: str
 
 
-def query_view(query: PreparedQuery) -> QueryView:
-    targets = [TargetView("", each.datacenter) for each in query.service.failover.targets or ()]
-    failover = FailoverView.of(query.service.failover, targets=targets or UNSET)
-    service = ServiceQueryView.of(query.service, failover=failover)
-    template = TemplateView.of(query.template)
-    return QueryView.of(query, template=template, service=service, dns_ttl=DnsView(query.dns_ttl))
+def query_object(query: PreparedQuery) -> QueryObject:
+    targets = [
+        QueryTargetObject("", each.datacenter) for each in query.service.failover.targets or ()
+    ]
+    failover = QueryFailoverObject.of(query.service.failover, targets=targets or UNSET)
+    service = ServiceQueryObject.of(query.service, failover=failover)
+    template = QueryTemplateObject.of(query.template)
+    return QueryObject.of(
+        query, template=template, service=service, dns_ttl=QueryDnsObject(query.dns_ttl)
+    )
 
 
 def _about_read(meta: ReadResult) -> tuple[int, int, bool, str]:
@@ -223,11 +227,11 @@ def _about_read(meta: ReadResult) -> tuple[int, int, bool, str]:
     return 0, meta.last_contact_ms * MILLISECOND, meta.known_leader, CONSISTENCY_NAMES[meta.mode]
 
 
-def _found_view(found: InstanceHealth) -> FoundView:
-    return FoundView(
-        node_view(found.node),
-        service_view(found.service, null_tags=True),
-        [check_view(check, null_tags=True) for check in found.checks] or None,
+def _found_object(found: InstanceHealth) -> QueryFoundObject:
+    return QueryFoundObject(
+        node_object(found.node),
+        service_object(found.service, null_tags=True),
+        [check_object(check, null_tags=True) for check in found.checks] or None,
     )
 
 
@@ -260,9 +264,9 @@ async def create(request: ApiRequest) -> CreatedObject:
 
 
 @routes.get("/v1/query", *READ)
-async def list_queries(request: ApiRequest) -> ReadResponse[list[QueryView]]:
+async def list_queries(request: ApiRequest) -> ReadResponse[list[QueryObject]]:
     """List the prepared queries."""
-    return await respond(request, ListQueries(), JsonList(query_view))
+    return await respond(request, ListQueries(), JsonList(query_object))
 
 
 _BY_NAME: Parts = (_NAME, *READ, _LIMIT, _NOT_FOUND, *_UNRUNNABLE)
@@ -274,12 +278,12 @@ _EXECUTION: Parts = (
     _AGENT,
     _IP,
     _CONNECT,
-    indexed(ExecutionView),
+    indexed(QueryExecutionObject),
 )
-_EXPLANATION: Parts = (*_BY_NAME, _EXPLAIN, indexed(ExplanationView))
+_EXPLANATION: Parts = (*_BY_NAME, _EXPLAIN, indexed(QueryExplanationObject))
 
 
-@routes.get("/v1/query/", _ID, *READ, indexed(list[QueryView]), _NOT_FOUND, _NO_UUID)
+@routes.get("/v1/query/", _ID, *READ, indexed(list[QueryObject]), _NOT_FOUND, _NO_UUID)
 @routes.get("/v1/query/", *_EXECUTION, summary="Execute a prepared query")
 @routes.get(
     "/v1/query/", *_EXPLANATION, summary="Return the prepared query that a name resolves to"
@@ -295,7 +299,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     if INDEX.is_in(request):  # fail at once if the query does not exist, instead of blocking
         _found(request, await ask(request, query, at_once=True))
     meta = await ask(request, query)
-    return read_response(query, meta, [query_view(_found(request, meta))])
+    return read_response(query, meta, [query_object(_found(request, meta))])
 
 
 @routes.put("/v1/query/", _ID, DATACENTER, _BODY, *_INVALID_DEFINITION, *_UNKNOWN)
@@ -388,10 +392,10 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     if ran.failovers or not is_sorted:
         # Clients often take the first instance. Shuffling spreads the load.
         random.shuffle(instances)
-    result = ExecutionView(
+    result = QueryExecutionObject(
         execution.query.service.service,
-        [_found_view(each) for each in instances[: limit or None]],
-        DnsView(execution.query.dns_ttl),
+        [_found_object(each) for each in instances[: limit or None]],
+        QueryDnsObject(execution.query.dns_ttl),
         ran.datacenter,
         ran.failovers,
         *_about_read(meta),
@@ -405,5 +409,5 @@ async def _explain(request: ApiRequest, name: str) -> ApiResponse:
     query = ExplainQuery(name=name)
     _LIMIT.of(request)  # validated, but has no effect here
     meta = await ask(request, query, at_once=True)
-    result = ExplanationView(query_view(_found(request, meta)), *_about_read(meta))
+    result = QueryExplanationObject(query_object(_found(request, meta)), *_about_read(meta))
     return read_response(query, meta, result)

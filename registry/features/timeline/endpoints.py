@@ -29,7 +29,7 @@ from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
 from registry.http.params import READ, parse_time, parse_uint
 from registry.http.reads import ask, read_response
 from registry.http.schemas.authors import AuthorObject
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import in_background
 from registry.runtime.wall_clock import now_ms
 from registry.values.times import time_text
@@ -50,7 +50,7 @@ _STATES: Final = ("passing", "warning", "critical", "any")
 _ID: Final = r"([0-9]{1,18})-([0-9]{1,9})"
 
 
-class TimelineEntryObject(View, frozen=True, omit_defaults=True):
+class TimelineEntryObject(ApiObject, frozen=True, omit_defaults=True):
     """One change. With `Count`, it stands for so many since `FirstTime`, and describes the last.
 
     `Prefix`: it is about keys that start with `Key`. Empty fields are left out.
@@ -76,7 +76,7 @@ class TimelineEntryObject(View, frozen=True, omit_defaults=True):
     first_time: str = ""
 
 
-class TimelineObject(View, frozen=True):
+class TimelineObject(ApiObject, frozen=True):
     """`Recording` is false until all servers have feature level 2."""
 
     entries: list[TimelineEntryObject]
@@ -84,7 +84,7 @@ class TimelineObject(View, frozen=True):
     recording: bool
 
 
-class CheckHistoryObject(View, frozen=True, omit_defaults=True):
+class CheckHistoryObject(ApiObject, frozen=True, omit_defaults=True):
     """`Since` and `Availability` are missing until a check from an older version changes."""
 
     node: str
@@ -178,7 +178,7 @@ _STATE: Final = Parsed(
 )
 
 
-def _entry_view(entry: Entry) -> TimelineEntryObject:
+def _entry_object(entry: Entry) -> TimelineEntryObject:
     is_folded = entry.count > 1
     return TimelineEntryObject.of(
         entry,
@@ -192,13 +192,15 @@ def _entry_view(entry: Entry) -> TimelineEntryObject:
     )
 
 
-async def _views(request: ApiRequest, page: TimelinePage) -> list[TimelineEntryObject]:
+async def _objects(request: ApiRequest, page: TimelinePage) -> list[TimelineEntryObject]:
     """The entries, except those about things that `block_endpoints` covers."""
     paths, entries = request.subjects, page.entries
-    views = (_entry_view(each) for each in entries if not paths or paths.allows(_subjects(each)))
+    objects = (
+        _entry_object(each) for each in entries if not paths or paths.allows(_subjects(each))
+    )
     if len(entries) <= _LOOP_ENTRIES_MAX:
-        return list(views)
-    return await in_background(lambda throttle: list(throttle.through(views)))
+        return list(objects)
+    return await in_background(lambda throttle: list(throttle.through(objects)))
 
 
 def _subjects(entry: Entry) -> list[subjects.Subject]:
@@ -241,7 +243,7 @@ async def timeline(request: ApiRequest) -> ReadResponse[TimelineObject]:
     meta = await ask(request, query)
     page: TimelinePage = meta.value
     is_recording = bool(page.entries) or (await ask(request, IsRecording(), at_once=True)).value
-    found = TimelineObject(await _views(request, page), page.has_more, is_recording)
+    found = TimelineObject(await _objects(request, page), page.has_more, is_recording)
     return read_response(query, meta, found)
 
 
@@ -252,14 +254,14 @@ async def feed(request: ApiRequest, after: int | None) -> AsyncIterator[tuple[in
     query = ReadTimeline(limit=LIMIT, after=None if after is None else (after, LAST[1]))
     while True:
         page: TimelinePage = (await ask(request, query, at_once=True)).value
-        for view in await _views(request, page):
-            yield view.index, (encode_json(view.id), encode_json(view))
+        for shown in await _objects(request, page):
+            yield shown.index, (encode_json(shown.id), encode_json(shown))
         if after is None or not page.has_more:
             return
         query = replace(query, after=page.entries[-1].position)
 
 
-def _history_view(record: CheckRecord) -> CheckHistoryObject:
+def _history_object(record: CheckRecord) -> CheckHistoryObject:
     past = record.past
     return CheckHistoryObject.of(
         record,
@@ -286,5 +288,5 @@ async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
     query = CheckRecords(now_ms=now_ms(), service=service, node=node, state=state)
     meta = await ask(request, query, at_once=True, takes_pages=True)
     response = read_response(query, meta, list[CheckHistoryObject]())
-    await set_list(response, meta.value, _history_view, None)
+    await set_list(response, meta.value, _history_object, None)
     return response

@@ -16,7 +16,7 @@ from registry.http.endpoints.agent_services import (
     NO_SCRIPTS,
     READ_EACH,
     WRITE_EACH,
-    agent_check_view,
+    agent_check_object,
     local_permissions,
     read_definition,
     sync_origin,
@@ -33,7 +33,7 @@ from registry.http.operations import (
 )
 from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
-from registry.http.schemas.catalog_views import CheckView
+from registry.http.schemas.catalog_objects import CheckObject
 from registry.http.schemas.definition_schemas import check_schema
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 
@@ -57,7 +57,7 @@ _REPORT_SCHEMA = {
 @routes.get(
     "/v1/agent/checks",
     FILTER,
-    SuccessResponse(dict[str, CheckView], headers=ACL_HEADERS),
+    SuccessResponse(dict[str, CheckObject], headers=ACL_HEADERS),
     READ_EACH,
 )
 async def checks(request: ApiRequest) -> ApiResponse:
@@ -68,9 +68,9 @@ async def checks(request: ApiRequest) -> ApiResponse:
     )
     found = (local.checks[key] for key in sorted(local.checks))
     readable = filter(LocalPermissions(local, permissions).shows, found)
-    views = [agent_check_view(check, local.node_name) for check in readable]
-    fits = await filter_of(request, CheckView)
-    response = json_response({view.check_id: view for view in apply_filter(fits, views)})
+    objects = [agent_check_object(check, local.node_name) for check in readable]
+    fits = await filter_of(request, CheckObject)
+    response = json_response({shown.check_id: shown for shown in apply_filter(fits, objects)})
     response.headers += filter_headers(request, permissions, "node", "service")
     return response
 

@@ -34,7 +34,7 @@ from registry.http.api import (
     json_response,
 )
 from registry.http.bodies import json_body
-from registry.http.endpoints.coordinate import CoordinateView, point_view
+from registry.http.endpoints.coordinate import CoordinateObject, point_object
 from registry.http.operations import (
     ACL_DISABLED,
     ACL_HEADERS,
@@ -57,7 +57,7 @@ from registry.http.reads import apply_filter, filter_of
 from registry.http.schemas.body_readers import fields, read_body, text
 from registry.http.schemas.debug_config import debug_config, render_config
 from registry.http.schemas.host_facts import host_facts
-from registry.http.schemas.views import View, derived_from
+from registry.http.schemas.objects import ApiObject, derived_from
 from registry.plugins.redacted_settings import redacted_unread
 from registry.values.members import Member
 from registry.values.quote import listed
@@ -103,7 +103,7 @@ MemberObject: Any = TypedDict(  # type: ignore[misc]  # the fields are computed
 class SelfObject(TypedDict):
     Config: dict[str, Any]
     DebugConfig: dict[str, Any]
-    Coord: CoordinateView | None
+    Coord: CoordinateObject | None
     Member: MemberObject
     Stats: dict[str, dict[str, str]]
     Meta: dict[str, str]
@@ -117,12 +117,12 @@ class VersionObject(TypedDict):
 
 
 @derived_from(ReloadItem)
-class ReloadItemObject(View, frozen=True):
+class ReloadItemObject(ApiObject, frozen=True):
     pass
 
 
 @derived_from(ReloadReport)
-class ReloadObject(View, frozen=True):
+class ReloadObject(ApiObject, frozen=True):
     items: list[ReloadItemObject]
 
 
@@ -178,7 +178,7 @@ async def self_(request: ApiRequest) -> SelfObject:
             "Version": agent.config.reported_version,
         },
         "DebugConfig": {**debug_config(agent.config), "Plugins": _render_plugins(agent)},
-        "Coord": None if agent.config.disable_coordinates else point_view(coordinate),
+        "Coord": None if agent.config.disable_coordinates else point_object(coordinate),
         "Member": msgspec.to_builtins(agent.membership.local_member()),
         "Stats": statistics(agent),
         "Meta": agent.config.own_node_meta,

@@ -48,24 +48,24 @@ from registry.http.operations import (
 )
 from registry.http.params import BLOCKING, FILTER, WAIT
 from registry.http.reads import apply_filter, filter_of
-from registry.http.schemas.catalog_views import (
-    AddressView,
-    CheckView,
-    LocalityView,
-    NodeServiceView,
-    PortView,
-    WeightsView,
-    locality_view,
-    ports_view,
+from registry.http.schemas.catalog_objects import (
+    AddressObject,
+    CheckObject,
+    LocalityObject,
+    NodeServiceObject,
+    PortObject,
+    WeightsObject,
+    locality_object,
+    ports_object,
 )
 from registry.http.schemas.definition_schemas import service_schema
-from registry.http.schemas.mesh_settings import proxy_view
-from registry.http.schemas.views import View
+from registry.http.schemas.mesh_settings import proxy_object
+from registry.http.schemas.objects import ApiObject
 from registry.http.targets import blocking_ms, origin_of
 from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold, is_maintenance_id
 from registry.values.limits import printable
-from registry.values.watch_views import NO_DEFINITION
+from registry.values.watch_types import NO_DEFINITION
 
 #: The logger of `registry.agent`, which also logs warnings about definitions from files.
 logger = logging.getLogger("registry.agent")
@@ -105,7 +105,7 @@ _PROXY_KINDS = ("connect-proxy", "mesh-gateway", "terminating-gateway", "ingress
 _encode_sorted = msgspec.json.Encoder(order="sorted").encode
 
 
-class AgentServiceView(View, frozen=True):
+class AgentServiceObject(ApiObject, frozen=True):
     """A service of this agent. UNSET fields are omitted."""
 
     kind: str | UnsetType
@@ -114,25 +114,25 @@ class AgentServiceView(View, frozen=True):
     tags: tuple[str, ...]
     meta: dict[str, str]
     port: int
-    ports: list[PortView] | UnsetType
+    ports: list[PortObject] | UnsetType
     address: str
     socket_path: str | UnsetType
-    tagged_addresses: dict[str, AddressView] | UnsetType
-    weights: WeightsView
+    tagged_addresses: dict[str, AddressObject] | UnsetType
+    weights: WeightsObject
     enable_tag_override: bool
     content_hash: str | UnsetType
     proxy: dict[str, Any] | UnsetType
     connect: dict[str, Any] | UnsetType
     datacenter: str
-    locality: LocalityView | UnsetType
+    locality: LocalityObject | UnsetType
 
 
-class ServiceHealthView(View, frozen=True):
+class ServiceHealthObject(ApiObject, frozen=True):
     """A service with the aggregated status of its checks."""
 
     aggregated_status: str
-    service: AgentServiceView | None
-    checks: list[CheckView] | None
+    service: AgentServiceObject | None
+    checks: list[CheckObject] | None
 
 
 def _health_responses(shape: Any) -> tuple[SuccessResponse, ...]:
@@ -150,15 +150,15 @@ def _health_responses(shape: Any) -> tuple[SuccessResponse, ...]:
     )
 
 
-def agent_service_view(service: LocalService, datacenter: str) -> AgentServiceView:
+def agent_service_object(service: LocalService, datacenter: str) -> AgentServiceObject:
     given = service.definition
     weights = given.weights
     addresses = {
-        name: AddressView(each.address, each.port)
+        name: AddressObject(each.address, each.port)
         for name, each in sorted(given.tagged_addresses.items())
     }
     native = bool(given.connect and given.connect.get("Native"))
-    return AgentServiceView(
+    return AgentServiceObject(
         kind=given.kind or UNSET,
         id=given.id,
         service=given.name,
@@ -167,21 +167,21 @@ def agent_service_view(service: LocalService, datacenter: str) -> AgentServiceVi
         port=given.port,
         address=given.address,
         enable_tag_override=given.enable_tag_override,
-        ports=ports_view(given.ports),
+        ports=ports_object(given.ports),
         tagged_addresses=addresses or UNSET,
-        weights=WeightsView(weights.passing, weights.warning) if weights else WeightsView(1, 1),
+        weights=WeightsObject(weights.passing, weights.warning) if weights else WeightsObject(1, 1),
         content_hash=UNSET,
-        proxy=proxy_view(given.proxy, local=True) if given.kind in _PROXY_KINDS else UNSET,
+        proxy=proxy_object(given.proxy, local=True) if given.kind in _PROXY_KINDS else UNSET,
         connect={"Native": True} if native else UNSET,
         socket_path=given.socket_path or UNSET,
         datacenter=datacenter,
-        locality=locality_view(given.locality),
+        locality=locality_object(given.locality),
     )
 
 
-def content_hash(view: AgentServiceView) -> str:
+def content_hash(shown: AgentServiceObject) -> str:
     """Return a hash of the content. It does not depend on earlier changes."""
-    return hashlib.blake2b(_encode_sorted(view), digest_size=8).hexdigest()
+    return hashlib.blake2b(_encode_sorted(shown), digest_size=8).hexdigest()
 
 
 # Permissions
@@ -218,7 +218,7 @@ def sync_origin(request: ApiRequest) -> WriteOrigin | None:
 @routes.get(
     "/v1/agent/services",
     FILTER,
-    SuccessResponse(dict[str, AgentServiceView], headers=ACL_HEADERS),
+    SuccessResponse(dict[str, AgentServiceObject], headers=ACL_HEADERS),
     READ_EACH,
 )
 async def services(request: ApiRequest) -> ApiResponse:
@@ -227,10 +227,10 @@ async def services(request: ApiRequest) -> ApiResponse:
         FilteringPermissions(await request.agent.permissions()),
         request.agent.local.services,
     )
-    views = [agent_service_view(found[key], request.agent.datacenter) for key in sorted(found)]
-    views = [view for view in views if permissions.allows("service", view.service, "read")]
-    fits = await filter_of(request, NodeServiceView)
-    response = json_response({view.id: view for view in apply_filter(fits, views)})
+    objects = [agent_service_object(found[key], request.agent.datacenter) for key in sorted(found)]
+    objects = [shown for shown in objects if permissions.allows("service", shown.service, "read")]
+    fits = await filter_of(request, NodeServiceObject)
+    response = json_response({shown.id: shown for shown in apply_filter(fits, objects)})
     response.headers += filter_headers(request, permissions, "service")
     return response
 
@@ -240,7 +240,7 @@ async def services(request: ApiRequest) -> ApiResponse:
     _SERVICE,
     _HASH,
     *BLOCKING,
-    SuccessResponse(AgentServiceView, headers=("X-Consul-ContentHash",)),
+    SuccessResponse(AgentServiceObject, headers=("X-Consul-ContentHash",)),
     _UNKNOWN,
     READ_EACH,
 )
@@ -254,11 +254,11 @@ async def service(request: ApiRequest) -> ApiResponse:
             if (found := local.service(request.argument)) is None:
                 raise _UNKNOWN.error(request.argument)
             LocalPermissions(local, permissions).validate_service(request.argument, "read")
-            view = agent_service_view(found, request.agent.datacenter)
-            found_hash = content_hash(view)
+            shown = agent_service_object(found, request.agent.datacenter)
+            found_hash = content_hash(shown)
             left = deadline - time.monotonic()
             if found_hash != known_hash or left <= 0:
-                rendered = msgspec.structs.replace(view, content_hash=found_hash)
+                rendered = msgspec.structs.replace(shown, content_hash=found_hash)
                 response = json_response(rendered)
                 response.headers.append(("X-Consul-Contenthash", found_hash))
                 return response
@@ -277,7 +277,7 @@ async def service(request: ApiRequest) -> ApiResponse:
     "/v1/agent/health/service/id/",
     _SERVICE,
     _FORMAT,
-    *_health_responses(ServiceHealthView),
+    *_health_responses(ServiceHealthObject),
     _NO_ID,
     READ_EACH,
 )
@@ -295,7 +295,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
         reason = f"ServiceId {_SERVICE.of(request)} not found"
         if _wants_text(request):  # Consul sends this text as JSON
             return _with_reason(json_response(reason, status=404), reason)
-        return _health_response(request, reason, ServiceHealthView(CRITICAL, None, None))
+        return _health_response(request, reason, ServiceHealthObject(CRITICAL, None, None))
     LocalPermissions(local, permissions).validate_service(service_id, "read")
     health = service_health(local, found, LocalPermissions(local, permissions))
     response = _health_response(request, health.aggregated_status, health)
@@ -307,7 +307,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     "/v1/agent/health/service/name/",
     argument("name", "The name of the service."),
     _FORMAT,
-    *_health_responses(list[ServiceHealthView]),
+    *_health_responses(list[ServiceHealthObject]),
     _NO_NAME,
     Requires("service", ARGUMENT, "read"),
 )
@@ -334,7 +334,7 @@ async def health_by_name(request: ApiRequest) -> ApiResponse:
 
 def service_health(
     local: LocalState, found: LocalService, permissions: LocalPermissions
-) -> ServiceHealthView:
+) -> ServiceHealthObject:
     """Return the health by the service's own checks and the node's. Hidden checks count too."""
     checks = local.checks_of(found.definition.id, with_node=True)
     status = worst(
@@ -343,15 +343,17 @@ def service_health(
     rendered = [
         _health_check(check, local.node_name) for check in checks if permissions.shows(check)
     ]
-    return ServiceHealthView(status, agent_service_view(found, local.config.datacenter), rendered)
+    return ServiceHealthObject(
+        status, agent_service_object(found, local.config.datacenter), rendered
+    )
 
 
 def worst(statuses: Iterable[str]) -> str:
     return max(statuses, key=_SEVERITY.index, default=PASSING)
 
 
-def agent_check_view(check: LocalCheck, node: str) -> CheckView:
-    return CheckView(
+def agent_check_object(check: LocalCheck, node: str) -> CheckObject:
+    return CheckObject(
         node=node,
         check_id=check.check_id,
         name=check.name,
@@ -368,8 +370,8 @@ def agent_check_view(check: LocalCheck, node: str) -> CheckView:
     )
 
 
-def _health_check(check: LocalCheck, node: str) -> CheckView:
-    rendered, tags = agent_check_view(check, node), check.service_tags or None
+def _health_check(check: LocalCheck, node: str) -> CheckObject:
+    rendered, tags = agent_check_object(check, node), check.service_tags or None
     return msgspec.structs.replace(rendered, service_tags=tags, type="", definition=NO_DEFINITION)
 
 

@@ -22,7 +22,7 @@ from registry.http.schemas.log_status import (
     condition_field,
     log_field,
 )
-from registry.http.schemas.views import View, derived_from
+from registry.http.schemas.objects import ApiObject, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.state.operator import (
     NO_MIN_QUORUM,
@@ -65,20 +65,20 @@ _TIMES = {"last_contact_ms": "LastContact", "stable_since_ms": "StableSince"}
 
 
 @derived_from(ServerHealth, **_TIMES, condition="LogEngine")
-class ServerHealthObject(View, frozen=True):
+class ServerHealthObject(ApiObject, frozen=True):
     last_contact_ms: str
     stable_since_ms: str
     condition: EngineConditionObject | msgspec.UnsetType
 
 
-class AutopilotHealthObject(View, frozen=True):
+class AutopilotHealthObject(ApiObject, frozen=True):
     healthy: bool
     failure_tolerance: int
     servers: list[ServerHealthObject]
 
 
 @derived_from(ServerHealthObject, "leader", "voter", **_TIMES, condition="LogEngine")
-class AutopilotServerObject(View, frozen=True):
+class AutopilotServerObject(ApiObject, frozen=True):
     node_status: str
     read_replica: bool
     status: str

@@ -37,15 +37,15 @@ from registry.http.schemas.catalog_bodies import (
     read_deregistration,
     read_registration,
 )
-from registry.http.schemas.catalog_views import (
-    NodeServiceListView,
-    NodeServicesView,
-    NodeServiceView,
-    NodeView,
-    ServiceNodeView,
-    node_view,
-    service_node_view,
-    service_view,
+from registry.http.schemas.catalog_objects import (
+    NodeObject,
+    NodeServiceListObject,
+    NodeServiceObject,
+    NodeServicesObject,
+    ServiceNodeObject,
+    node_object,
+    service_node_object,
+    service_object,
 )
 from registry.http.targets import in_datacenter, with_origin, write
 from registry.runtime.background import Throttle, in_background
@@ -124,10 +124,10 @@ async def datacenters(request: ApiRequest) -> ApiResponse:
 
 
 @routes.get("/v1/catalog/nodes", *READ, NEAR, NODE_META, FILTER)
-async def nodes(request: ApiRequest) -> ReadResponse[list[NodeView]]:
+async def nodes(request: ApiRequest) -> ReadResponse[list[NodeObject]]:
     """List the nodes."""
     query = ListNodes(**node_choice(request))
-    return await respond(request, query, JsonList(node_view, NodeView))
+    return await respond(request, query, JsonList(node_object, NodeObject))
 
 
 @routes.get("/v1/catalog/services", *READ, CACHED, NODE_META, FILTER)
@@ -146,7 +146,7 @@ async def services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
 async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
     """The same, but only the instances that match the filter count."""
     query = ListInstances(node_meta=node_meta(request))
-    fits = await valid_filter(request, ServiceNodeView)
+    fits = await valid_filter(request, ServiceNodeObject)
 
     async def render(meta: ReadResult) -> ReadResponse[dict[str, list[str]]]:
         return read_response(query, meta, await tags_by_name(meta.value, fits))
@@ -162,7 +162,7 @@ async def tags_by_name(
     def names(throttle: Throttle) -> dict[str, list[str]]:
         tags: dict[str, set[str]] = {}
         for instance in throttle.through(instances):
-            for rendered in apply_filter(fits, (service_node_view(instance),)):
+            for rendered in apply_filter(fits, (service_node_object(instance),)):
                 tags.setdefault(rendered.service_name, set()).update(rendered.service_tags)
         return {name: sorted(tags[name]) for name in sorted(tags)}
 
@@ -170,55 +170,57 @@ async def tags_by_name(
 
 
 @routes.get("/v1/catalog/service/", SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, FILTER)
-async def service(request: ApiRequest) -> ReadResponse[list[ServiceNodeView]]:
+async def service(request: ApiRequest) -> ReadResponse[list[ServiceNodeObject]]:
     """List the instances of a service."""
     return await _instances(request, connect=False)
 
 
 @routes.get("/v1/catalog/connect/", SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, FILTER)
-async def connect(request: ApiRequest) -> ReadResponse[list[ServiceNodeView]]:
+async def connect(request: ApiRequest) -> ReadResponse[list[ServiceNodeObject]]:
     """List the instances of a service that speak the mesh's protocol."""
     return await _instances(request, connect=True)
 
 
-async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list[ServiceNodeView]]:
+async def _instances(
+    request: ApiRequest, *, connect: bool
+) -> ReadResponse[list[ServiceNodeObject]]:
     query = ServiceNodes(
         name=SERVICE.of(request),
         tags=tuple(TAG.of(request)) or None,
         connect=connect,
         **node_choice(request),
     )
-    return await respond(request, query, JsonList(service_node_view, ServiceNodeView))
+    return await respond(request, query, JsonList(service_node_object, ServiceNodeObject))
 
 
 @routes.get("/v1/catalog/node/", NODE_NAME, *READ, FILTER)
-async def node(request: ApiRequest) -> ReadResponse[NodeServicesView | None]:
+async def node(request: ApiRequest) -> ReadResponse[NodeServicesObject | None]:
     """Show a node and its services by id, or null."""
     query = NodeServices(node=NODE_NAME.of(request))
-    fits = await valid_filter(request, NodeServiceView)
+    fits = await valid_filter(request, NodeServiceObject)
 
-    async def render(meta: ReadResult) -> ReadResponse[NodeServicesView | None]:
+    async def render(meta: ReadResult) -> ReadResponse[NodeServicesObject | None]:
         found: NodeServicesResult | None = meta.value
         if found is None:
             return read_response(query, meta, None)
-        by_id = {each.id: each for each in apply_filter(fits, map(service_view, found.services))}
-        return read_response(query, meta, NodeServicesView(node_view(found.node), by_id))
+        by_id = {each.id: each for each in apply_filter(fits, map(service_object, found.services))}
+        return read_response(query, meta, NodeServicesObject(node_object(found.node), by_id))
 
     return await respond(request, query, render)
 
 
 @routes.get("/v1/catalog/node-services/", NODE_NAME, *READ, FILTER, NULL_TAGS)
-async def node_services(request: ApiRequest) -> ReadResponse[NodeServiceListView]:
+async def node_services(request: ApiRequest) -> ReadResponse[NodeServiceListObject]:
     """Show a node and its services in a list."""
     query = NodeServices(node=NODE_NAME.of(request))
-    fits = await valid_filter(request, NodeServiceView)
+    fits = await valid_filter(request, NodeServiceObject)
 
-    async def render(meta: ReadResult) -> ReadResponse[NodeServiceListView]:
+    async def render(meta: ReadResult) -> ReadResponse[NodeServiceListObject]:
         found: NodeServicesResult | None = meta.value
         if found is None:
-            return read_response(query, meta, NodeServiceListView(None, None))
-        show = partial(service_view, null_tags=NULL_TAGS.of(request))
+            return read_response(query, meta, NodeServiceListObject(None, None))
+        show = partial(service_object, null_tags=NULL_TAGS.of(request))
         rendered = apply_filter(fits, map(show, found.services))
-        return read_response(query, meta, NodeServiceListView(node_view(found.node), rendered))
+        return read_response(query, meta, NodeServiceListObject(node_object(found.node), rendered))
 
     return await respond(request, query, render)

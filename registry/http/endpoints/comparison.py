@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from registry.http.api import ApiRequest, Routes
 from registry.http.operations import Parameter
 from registry.http.params import DATACENTER
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.http.targets import validate_datacenter
 from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
 from registry.server.digests.findings import Comparison, ServerVerdict
@@ -17,7 +17,7 @@ routes = Routes()
 _ID = Parameter("id", "`Running.ID` of an earlier response, to wait for that comparison.")
 
 
-class ComparedServerObject(View, frozen=True):
+class ComparedServerObject(ApiObject, frozen=True):
     """`Status` is "equal", "different" or "not-compared". `Reason` says why the last comparison has
     no result for the server.
 
@@ -35,14 +35,14 @@ class ComparedServerObject(View, frozen=True):
     time: str | None
 
 
-class RunningComparisonObject(View, frozen=True):
+class RunningComparisonObject(ApiObject, frozen=True):
     """`Rows` is how many the slowest server has read."""
 
     id: str
     rows: int
 
 
-class ComparisonObject(View, frozen=True):
+class ComparisonObject(ApiObject, frozen=True):
     """`Index` in the log and `Time` of the last comparison; 0 and null if there was none."""
 
     index: int

@@ -13,7 +13,7 @@ from registry.http.operations import ErrorResponse, Parameter, argument
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.body_readers import fields, number, object_schema, read_body, text
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.http.targets import in_datacenter, validate_datacenter, write
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import (
@@ -32,23 +32,23 @@ _NODE = argument("node", "The name of the node.")
 _SEGMENT = Parameter("segment", "Return only the coordinates of this network segment.")
 
 
-class CoordinateView(View, frozen=True):
+class CoordinateObject(ApiObject, frozen=True):
     vec: list[float | int]
     error: float | int
     adjustment: float | int
     height: float | int
 
 
-class NodeCoordinateView(View, frozen=True):
+class NodeCoordinateObject(ApiObject, frozen=True):
     node: str
     segment: str
-    coord: CoordinateView
+    coord: CoordinateObject
 
 
 class AreaObject(TypedDict):
     Datacenter: str
     AreaID: str
-    Coordinates: list[NodeCoordinateView]
+    Coordinates: list[NodeCoordinateObject]
 
 
 def _short(value: float) -> float | int:
@@ -56,8 +56,8 @@ def _short(value: float) -> float | int:
     return int(value) if value.is_integer() and abs(value) < 1e15 else value
 
 
-def point_view(coord: Coordinate) -> CoordinateView:
-    return CoordinateView(
+def point_object(coord: Coordinate) -> CoordinateObject:
+    return CoordinateObject(
         [_short(each) for each in coord.vec],
         _short(coord.error),
         _short(coord.adjustment),
@@ -65,8 +65,8 @@ def point_view(coord: Coordinate) -> CoordinateView:
     )
 
 
-def coordinate_view(found: NodeCoordinate) -> NodeCoordinateView:
-    return NodeCoordinateView(found.node, found.segment, point_view(found.coord))
+def coordinate_object(found: NodeCoordinate) -> NodeCoordinateObject:
+    return NodeCoordinateObject(found.node, found.segment, point_object(found.coord))
 
 
 _COORDINATE_FIELDS = fields(vec=ListKind(number), error=number, adjustment=number, height=number)
@@ -102,7 +102,7 @@ async def update(request: ApiRequest) -> None:
 
 
 @routes.get("/v1/coordinate/nodes", *READ, _SEGMENT)
-async def nodes(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
+async def nodes(request: ApiRequest) -> ReadResponse[list[NodeCoordinateObject]]:
     """List the coordinates of all nodes."""
     query = ListCoordinates()
     meta = await ask(request, query)
@@ -110,7 +110,7 @@ async def nodes(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
 
 
 @routes.get("/v1/coordinate/node/", _NODE, *READ, _SEGMENT, ErrorResponse(404))
-async def node(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
+async def node(request: ApiRequest) -> ReadResponse[list[NodeCoordinateObject]]:
     """Show the coordinates of a node."""
     query = GetCoordinates(node=_NODE.of(request))
     meta = await ask(request, query)
@@ -122,10 +122,10 @@ async def node(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
     return read_response(query, meta, rendered)
 
 
-def _render(request: ApiRequest, found: list[NodeCoordinate]) -> list[NodeCoordinateView]:
+def _render(request: ApiRequest, found: list[NodeCoordinate]) -> list[NodeCoordinateObject]:
     if _SEGMENT.is_in(request):
         found = [each for each in found if each.segment == _SEGMENT.of(request)]
-    return [coordinate_view(each) for each in found]
+    return [coordinate_object(each) for each in found]
 
 
 @routes.get("/v1/coordinate/datacenters")
@@ -145,5 +145,5 @@ async def datacenters(request: ApiRequest) -> list[AreaObject]:
 
 
 def _area(name: str, servers: Iterable[NodeCoordinate]) -> AreaObject:
-    coordinates = [coordinate_view(each) for each in servers]
+    coordinates = [coordinate_object(each) for each in servers]
     return {"Datacenter": name, "AreaID": "wan", "Coordinates": coordinates}

@@ -36,14 +36,14 @@ from registry.http.operations import (
     rejections,
 )
 from registry.http.params import BLOCKING, DATACENTER
-from registry.http.schemas.views import View, derived_from
-from registry.values.watch_views import event_index
+from registry.http.schemas.objects import ApiObject, derived_from
+from registry.values.watch_types import event_index
 
 routes = Routes()
 
 
 @derived_from(AgentEvent)
-class EventObject(View, frozen=True):
+class EventObject(ApiObject, frozen=True):
     payload: str | None
 
 

@@ -19,7 +19,7 @@ from registry.http.operations import (
 )
 from registry.http.params import NO_BOOL, NO_INT
 from registry.http.schemas.body_readers import fields, read_body, text
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.quote import listed
 
@@ -55,7 +55,7 @@ _KEYRING: Parts = (_RELAY_FACTOR, _LOCAL_ONLY, _NO_KEYS, *_FAILURES)
 _KEY = json_body({"type": "object", "properties": {"Key": TEXT}, "required": ["Key"]})
 
 
-class PoolKeysObject(View, frozen=True):
+class PoolKeysObject(ApiObject, frozen=True):
     wan: bool = msgspec.field(name="WAN")
     datacenter: str
     segment: str

@@ -47,7 +47,7 @@ from registry.http.operations import (
 from registry.http.params import CAS, DRY_RUN, READ, REASON, WOULD_WRITE, WRITTEN, uint_parameter
 from registry.http.reads import ask, respond
 from registry.http.routing import location, redirection
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.http.targets import with_origin, write, write_or_try
 from registry.state.base import Command, Query, ReadResult
 from registry.state.key_listings import KvKeys, KvList
@@ -139,7 +139,7 @@ RAW_HEADERS = [
 ]
 
 
-class _EntryView(View, frozen=True):
+class _EntryObject(ApiObject, frozen=True):
     """A `KvEntryObject` in the form that is fastest to encode. Bytes become base64."""
 
     lock_index: int
@@ -153,12 +153,12 @@ class _EntryView(View, frozen=True):
     modify_index: int
 
 
-def entry_view(pair: KvPair) -> _EntryView:
+def entry_object(pair: KvPair) -> _EntryObject:
     key, entry = pair
     value = entry.value
     plain = value if isinstance(value, bytes) else value.plain
     text = _key_text(key)
-    return _EntryView(
+    return _EntryObject(
         entry.lock_index,
         text,
         key if "\ufffd" in text and text.encode() != key else UNSET,
@@ -176,8 +176,8 @@ def entry_json(key: bytes, entry: KvEntry, *, with_value: bool = True) -> bytes:
 
     A secret has `Secret`, and null as its value if it is hidden.
     """
-    view = entry_view((key, entry))
-    return encode_json(view if with_value else msgspec.structs.replace(view, value=UNSET))
+    shown = entry_object((key, entry))
+    return encode_json(shown if with_value else msgspec.structs.replace(shown, value=UNSET))
 
 
 def key_json(key: bytes) -> bytes:
@@ -218,7 +218,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     if _RECURSE.of(request):
         request.declare(subjects.of_key(key, is_prefix=True))
         entries = KvList(prefix=key, reveals=reveals)
-        return await _list(request, entries, entry_view)
+        return await _list(request, entries, entry_object)
     if not key:
         raise _NO_KEY.error()
     query, render = KvGet(key=key, reveals=reveals), partial(_entry, request, key)

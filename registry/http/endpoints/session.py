@@ -16,7 +16,7 @@ from registry.http.operations import ErrorResponse, argument, rejections
 from registry.http.params import DATACENTER, READ, REASON
 from registry.http.reads import JsonList, respond
 from registry.http.schemas.body_readers import STRICT_BODY, anything, fields_of, ignore_unknown
-from registry.http.schemas.views import View, derived_from
+from registry.http.schemas.objects import ApiObject, derived_from
 from registry.http.targets import denial_first, validate_datacenter, with_origin, write
 from registry.state.sessions import (
     SessionCreate,
@@ -54,12 +54,12 @@ _INVALID_SESSION: Final = (_NO_NODE, _BAD_BEHAVIOR, _BAD_TTL, _TTL_RANGE, *_UNHE
 
 
 @derived_from(ServiceCheck)
-class ServiceCheckObject(View, frozen=True):
+class ServiceCheckObject(ApiObject, frozen=True):
     pass
 
 
 @derived_from(Session, "ttl_ns")
-class SessionObject(View, frozen=True):
+class SessionObject(ApiObject, frozen=True):
     behavior: Literal["release", "delete"]
     service_checks: list[ServiceCheckObject] | None
     checks: tuple[str, ...] | UnsetType
@@ -79,7 +79,7 @@ _CREATE_KIND: Final = ObjectKind(
 )
 
 
-def session_view(session: Session) -> SessionObject:
+def session_object(session: Session) -> SessionObject:
     checks = session.service_checks
     rendered = None if checks is None else list(map(ServiceCheckObject.of, checks))
     return SessionObject.of(session, service_checks=rendered, checks=session.checks or UNSET)
@@ -204,24 +204,24 @@ async def renew(request: ApiRequest) -> list[SessionObject]:
     session: Session | None = await write(request, SessionRenew(id=session_id))
     if session is None:
         raise _NOT_FOUND.error(session_id)
-    return [session_view(session)]
+    return [session_object(session)]
 
 
 @routes.get("/v1/session/info/", _SESSION, *READ, _NO_UUID)
 async def info(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
     """Return a session in a list, which is empty if it does not exist."""
-    return await respond(request, SessionInfo(id=_SESSION.of(request)), JsonList(session_view))
+    return await respond(request, SessionInfo(id=_SESSION.of(request)), JsonList(session_object))
 
 
 @routes.get("/v1/session/node/", NODE_NAME, *READ)
 async def of_node(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
     """List the sessions of a node."""
     return await respond(
-        request, SessionsOfNode(node=NODE_NAME.of(request)), JsonList(session_view)
+        request, SessionsOfNode(node=NODE_NAME.of(request)), JsonList(session_object)
     )
 
 
 @routes.get("/v1/session/list", *READ)
 async def list_all(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
     """List all sessions."""
-    return await respond(request, SessionList(), JsonList(session_view))
+    return await respond(request, SessionList(), JsonList(session_object))

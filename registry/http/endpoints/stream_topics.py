@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 from registry.http import subjects
 from registry.http.api import ApiRequest, encode_json
 from registry.http.endpoints.kv import entry_json, key_json
-from registry.http.endpoints.session import session_view
-from registry.http.schemas.catalog_views import check_view, instance_view
-from registry.http.schemas.overviews import node_view, summary_json
+from registry.http.endpoints.session import session_object
+from registry.http.schemas.catalog_objects import check_object, instance_object
+from registry.http.schemas.overviews import node_object, summary_json
 from registry.state import recent
 from registry.state.base import Query
 from registry.state.catalog.health import (
@@ -69,7 +69,7 @@ def _show_summaries(rows: Iterable[Any]) -> Iterator[Item]:
 
 
 def _show_nodes(rows: Iterable[Any]) -> Iterator[Item]:
-    return ((encode_json(fold(row.node.node)), encode_json(node_view(row))) for row in rows)
+    return ((encode_json(fold(row.node.node)), encode_json(node_object(row))) for row in rows)
 
 
 def _show_node_summaries(rows: Iterable[Any]) -> Iterator[Item]:
@@ -80,7 +80,7 @@ def _show_node_summaries(rows: Iterable[Any]) -> Iterator[Item]:
             "Node": row.node.node,
             "Address": row.node.address,
             "Meta": row.node.meta,
-            "Checks": [check_view(check) for check in row.checks if not check.service_id],
+            "Checks": [check_object(check) for check in row.checks if not check.service_id],
             "IsServer": any(service.id == SERVERS_SERVICE_ID for service in row.services),
             "ServiceCount": len(row.services),
             "FailingCount": len(failing - {""}),
@@ -123,7 +123,7 @@ def _node(name: str) -> Query:
     return NodeHealth(node=name)
 
 
-_show_instances = _lists(lambda row: row.service.name, instance_view)
+_show_instances = _lists(lambda row: row.service.name, instance_object)
 
 #: Topics with a name, such as `service:web`.
 NAMED: Final = {
@@ -152,14 +152,14 @@ WHOLE: Final = {
         "checks",
         lambda _: ChecksInState(state=ANY_STATE),
         lambda name: NodeChecks(node=name),
-        _lists(lambda row: row.node, check_view),
+        _lists(lambda row: row.node, check_object),
         lambda _: subjects.of_paths("/v1/health/state/any"),
     ),
     "sessions": TopicKind(
         "sessions",
         lambda _: SessionList(),
         lambda name: SessionsOfNode(node=name),
-        _lists(lambda row: row.node, session_view),
+        _lists(lambda row: row.node, session_object),
         lambda _: subjects.of_paths("/v1/session/list"),
     ),
     "locks": TopicKind(

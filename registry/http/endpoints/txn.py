@@ -17,7 +17,7 @@ from registry.http.endpoints.kv import (
     UNDECRYPTABLE,
     KvEntryObject,
     body_within,
-    entry_view,
+    entry_object,
 )
 from registry.http.errors import denial_headers
 from registry.http.operations import ErrorResponse, SuccessResponse
@@ -36,15 +36,15 @@ from registry.http.schemas.body_readers import (
     text,
 )
 from registry.http.schemas.catalog_bodies import CHECK_KIND, NODE_KIND, SERVICE_KIND
-from registry.http.schemas.catalog_views import (
-    CheckView,
-    NodeServiceView,
-    NodeView,
-    check_view,
-    node_view,
-    service_view,
+from registry.http.schemas.catalog_objects import (
+    CheckObject,
+    NodeObject,
+    NodeServiceObject,
+    check_object,
+    node_object,
+    service_object,
 )
-from registry.http.schemas.views import View, derived_from
+from registry.http.schemas.objects import ApiObject, derived_from
 from registry.http.targets import parse_options, write_or_try
 from registry.runtime.background import Throttle, in_background
 from registry.state.base import ReadResult
@@ -118,13 +118,13 @@ class ResultObject(TypedDict, total=False):
     """The result of one operation. Only the field for its type is set."""
 
     KV: KvEntryObject
-    Node: NodeView
-    Service: NodeServiceView
-    Check: CheckView
+    Node: NodeObject
+    Service: NodeServiceObject
+    Check: CheckObject
 
 
 @derived_from(TxnError)
-class TxnErrorObject(View, frozen=True):
+class TxnErrorObject(ApiObject, frozen=True):
     pass
 
 
@@ -227,12 +227,12 @@ async def _response(outcome: TxnOutcome, **more: Any) -> ApiResponse:
 
 def _result_json(result: KvResult | Node | Service | Check) -> dict[str, Any]:
     if isinstance(result, KvResult):
-        return {"KV": entry_view((result.key, result.entry))}
+        return {"KV": entry_object((result.key, result.entry))}
     if isinstance(result, Node):
-        return {"Node": node_view(result)}
+        return {"Node": node_object(result)}
     if isinstance(result, Service):
-        return {"Service": service_view(result, null_tags=True)}
-    return {"Check": check_view(result, null_tags=True)}
+        return {"Service": service_object(result, null_tags=True)}
+    return {"Check": check_object(result, null_tags=True)}
 
 
 # Reading the body

@@ -6,18 +6,18 @@ from typing import TypedDict
 
 from msgspec import UNSET, UnsetType
 
-from registry.http.schemas.views import View, derived_from
+from registry.http.schemas.objects import ApiObject, derived_from
 from registry.raft.messages import EngineCondition
 from registry.raft.shell.reports import LogStatus
 
 
 @derived_from(LogStatus)
-class LogStatusObject(View, frozen=True):
+class LogStatusObject(ApiObject, frozen=True):
     pass
 
 
 @derived_from(EngineCondition)
-class EngineConditionObject(View, frozen=True):
+class EngineConditionObject(ApiObject, frozen=True):
     pass
 
 

@@ -40,7 +40,7 @@ _UPSTREAM: Final = _table(
 _UPSTREAM_OF_AGENT: Final = _table("Upstream", DestinationName="", MeshGateway={})
 
 
-def proxy_view(proxy: Mapping[str, Any] | None, *, local: bool = False) -> dict[str, Any]:
+def proxy_object(proxy: Mapping[str, Any] | None, *, local: bool = False) -> dict[str, Any]:
     """Return the mesh settings of a service. `MeshGateway` and `Expose` are always shown.
 
     `local`: use the format of the agent endpoints, which omit other fields than the catalog.

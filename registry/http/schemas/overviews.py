@@ -9,8 +9,13 @@ import msgspec
 
 from registry.http.api import encode_json
 from registry.http.operations import INDEX_HEADERS, SuccessResponse
-from registry.http.schemas.catalog_views import CheckView, NodeServiceView, check_view, service_view
-from registry.http.schemas.views import View
+from registry.http.schemas.catalog_objects import (
+    CheckObject,
+    NodeServiceObject,
+    check_object,
+    service_object,
+)
+from registry.http.schemas.objects import ApiObject
 from registry.runtime.background import in_background
 from registry.state.base import ReadResult
 from registry.state.catalog.health import NodeOverview
@@ -18,14 +23,14 @@ from registry.state.catalog.summaries import ServiceSummary
 from registry.state.pages import Pages
 
 
-class UiNodeView(View, frozen=True):
+class UiNodeObject(ApiObject, frozen=True):
     id: str
     node: str
     address: str
     tagged_addresses: dict[str, str] | None
     meta: dict[str, str] | None
-    services: list[NodeServiceView]
-    checks: list[CheckView]
+    services: list[NodeServiceObject]
+    checks: list[CheckObject]
 
 
 class SummaryObject(TypedDict):
@@ -46,16 +51,16 @@ class SummaryObject(TypedDict):
 SUMMARIES = SuccessResponse(list[SummaryObject], headers=INDEX_HEADERS)
 
 
-def node_view(found: NodeOverview) -> UiNodeView:
+def node_object(found: NodeOverview) -> UiNodeObject:
     node = found.node
-    return UiNodeView(
+    return UiNodeObject(
         node.id,
         node.node,
         node.address,
         node.tagged_addresses,
         node.meta,
-        [service_view(service, null_tags=True) for service in found.services],
-        [check_view(check, null_tags=True) for check in found.checks],
+        [service_object(service, null_tags=True) for service in found.services],
+        [check_object(check, null_tags=True) for check in found.checks],
     )
 
 

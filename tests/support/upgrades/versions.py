@@ -38,7 +38,7 @@ print("sources:", os.path.realpath(registry.__path__[0]), file=sys.stderr)
 _SERVICE_FILES = (
     "values/catalog.py",
     "config/definitions.py",
-    "http/schemas/catalog_views.py",
+    "http/schemas/catalog_objects.py",
     "http/endpoints/agent_services.py",
 )
 

@@ -12,7 +12,11 @@ from hypothesis import strategies as st
 
 from registry.http.api import HttpError
 from registry.http.filter import TOO_LARGE
-from registry.http.schemas.catalog_views import InstanceView, NodeServiceView, ServiceNodeView
+from registry.http.schemas.catalog_objects import (
+    InstanceObject,
+    NodeServiceObject,
+    ServiceNodeObject,
+)
 from registry.server.reading import filters
 from registry.server.reading.filters import DEPTH_MAX, LENGTH_MAX
 from support.campaign import assert_in_time
@@ -100,15 +104,15 @@ ITEM: dict[str, Any] = {
     ],
 )
 def test_matches_of_expressions(expression: str, kept: bool) -> None:
-    assert compile_filter(expression, ServiceNodeView)(ITEM) is kept
+    assert compile_filter(expression, ServiceNodeObject)(ITEM) is kept
 
 
 def test_a_list_of_objects_matches_if_any_object_does() -> None:
     item = {"Checks": [{"Status": "passing"}, {"Status": "critical"}]}
     for status, kept in (("passing", True), ("critical", True), ("warning", False)):
-        assert compile_filter(f"Checks.Status == {status}", InstanceView)(item) is kept
-    assert compile_filter("Checks.Status != passing", InstanceView)(item) is True
-    assert compile_filter("Checks.Status != passing", InstanceView)({"Checks": []}) is False
+        assert compile_filter(f"Checks.Status == {status}", InstanceObject)(item) is kept
+    assert compile_filter("Checks.Status != passing", InstanceObject)(item) is True
+    assert compile_filter("Checks.Status != passing", InstanceObject)({"Checks": []}) is False
 
 
 @pytest.mark.parametrize(
@@ -152,7 +156,7 @@ def test_a_list_of_objects_matches_if_any_object_does() -> None:
 )
 def test_invalid_expressions(expression: str, reason: str) -> None:
     with pytest.raises(HttpError) as refused:
-        compile_filter(expression, ServiceNodeView)
+        compile_filter(expression, ServiceNodeObject)
     assert (refused.value.status, refused.value.text) == (500, PREFIX + reason)
 
 
@@ -188,7 +192,7 @@ def test_invalid_expressions(expression: str, reason: str) -> None:
 )
 def test_syntax_errors(expression: str) -> None:
     with pytest.raises(HttpError) as refused:
-        compile_filter(expression, ServiceNodeView)
+        compile_filter(expression, ServiceNodeObject)
     assert refused.value.status == 500
     assert refused.value.text.startswith(PREFIX)
     assert len(refused.value.text) < 200
@@ -213,7 +217,7 @@ def nested(depth: int) -> str:
 def test_limits(expression: str, reason: str) -> None:
     started = time.perf_counter()
     with pytest.raises(HttpError) as refused:
-        compile_filter(expression, ServiceNodeView)
+        compile_filter(expression, ServiceNodeObject)
     assert (refused.value.status, refused.value.text) == (400, f"{TOO_LARGE}: {reason}")
     assert_in_time(time.perf_counter() - started, 2, "the refusal")  # parsing would take minutes
 
@@ -225,7 +229,7 @@ def test_expressions_within_the_limits() -> None:
         f'ServiceID != "{"(" * 1000}"',
         f"ServiceID != `{'(' * 1000}`",
     ):
-        assert compile_filter(expression, ServiceNodeView)(ITEM) is True
+        assert compile_filter(expression, ServiceNodeObject)(ITEM) is True
 
 
 WORDS = st.sampled_from(
@@ -274,7 +278,7 @@ WORDS = st.sampled_from(
 @example("ServiceID == \x00")
 @example("\ud800 == x")
 def test_any_text_compiles_or_raises_http_error(expression: str) -> None:
-    for selectors in (ServiceNodeView, NodeServiceView):
+    for selectors in (ServiceNodeObject, NodeServiceObject):
         refusal, keeps = None, None
         try:
             keeps = compile_filter(expression, selectors)

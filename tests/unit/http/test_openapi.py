@@ -106,7 +106,7 @@ def test_operation_ids_are_unique() -> None:
 
 
 def test_fields_that_may_be_unset_are_optional() -> None:
-    schema = DOCUMENT["components"]["schemas"]["NodeServiceView"]
+    schema = DOCUMENT["components"]["schemas"]["NodeServiceObject"]
     assert "Kind" in schema["properties"]
     assert "Kind" not in schema["required"]
     assert "Port" in schema["required"]

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from registry.http.api import HttpError
-from registry.http.schemas import catalog_views
+from registry.http.schemas import catalog_objects
 from registry.http.schemas.body_readers import (
     STRICT_BODY,
     BodyError,
@@ -16,7 +16,7 @@ from registry.http.schemas.body_readers import (
     object_schema,
     record,
 )
-from registry.http.schemas.views import View, derived_from
+from registry.http.schemas.objects import ApiObject, derived_from
 from registry.values import catalog
 from registry.values.bounds import Unsigned
 from support.filters import compile_filter
@@ -37,7 +37,7 @@ class Sample(msgspec.Struct):
     modify_index: Unsigned = 7
 
 
-class SampleView(View, frozen=True):
+class SampleObject(ApiObject, frozen=True):
     service_id: str
     weights: dict[str, int]
     meta: dict[str, Any]
@@ -74,16 +74,16 @@ def test_fields_can_be_left_out() -> None:
     assert list(schema["properties"]) == ["Name", "Size", "Key", "Tags", "ModifyIndex"]
 
 
-def test_filters_select_the_typed_fields_of_a_view() -> None:
+def test_filters_select_the_typed_fields_of_an_object() -> None:
     item = {"ServiceID": "a", "Weights": {"x": 1}, "Meta": {"x": 1}}
-    assert compile_filter("ServiceID == a and Weights.x == 1", SampleView)(item)
+    assert compile_filter("ServiceID == a and Weights.x == 1", SampleObject)(item)
     with pytest.raises(HttpError, match='Selector "Meta" is not valid'):
-        compile_filter("Meta.x == 1", SampleView)
+        compile_filter("Meta.x == 1", SampleObject)
 
 
-def test_a_derived_view_has_the_fields_of_its_record_in_their_order() -> None:
+def test_a_derived_object_has_the_fields_of_its_record_in_their_order() -> None:
     @derived_from(Sample, "key", "others", "tags", size="Bytes")
-    class Derived(View, frozen=True):
+    class Derived(ApiObject, frozen=True):
         port: int
 
     shown = msgspec.json.encode(Derived.of(Sample("a", Port(1)), port=1))
@@ -91,17 +91,17 @@ def test_a_derived_view_has_the_fields_of_its_record_in_their_order() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "view", "differences"),
+    ("kind", "shown", "differences"),
     [
-        (catalog.Node, catalog_views.NodeView, set()),
-        (catalog.Check, catalog_views.CheckView, set()),
-        (catalog.Service, catalog_views.NodeServiceView, {"name", "service", "node"}),
-        (catalog.ServiceAddress, catalog_views.AddressView, set()),
-        (catalog.ServicePort, catalog_views.PortView, set()),
-        (catalog.Weights, catalog_views.WeightsView, set()),
+        (catalog.Node, catalog_objects.NodeObject, set()),
+        (catalog.Check, catalog_objects.CheckObject, set()),
+        (catalog.Service, catalog_objects.NodeServiceObject, {"name", "service", "node"}),
+        (catalog.ServiceAddress, catalog_objects.AddressObject, set()),
+        (catalog.ServicePort, catalog_objects.PortObject, set()),
+        (catalog.Weights, catalog_objects.WeightsObject, set()),
     ],
 )
-def test_the_views_of_the_catalog_show_every_field(
-    kind: type[msgspec.Struct], view: type[View], differences: set[str]
+def test_the_objects_of_the_catalog_show_every_field(
+    kind: type[msgspec.Struct], shown: type[ApiObject], differences: set[str]
 ) -> None:
-    assert set(kind.__struct_fields__) ^ set(view.__struct_fields__) == differences
+    assert set(kind.__struct_fields__) ^ set(shown.__struct_fields__) == differences

@@ -121,8 +121,8 @@ async def test_only_the_first_cached_read_asks_a_server(scene: Scene, path: str)
 
 async def test_a_result_is_encoded_once(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     shown: list[object] = []
-    show = health.instance_view
-    monkeypatch.setattr(health, "instance_view", lambda row: shown.append(row) or show(row))
+    show = health.instance_object
+    monkeypatch.setattr(health, "instance_object", lambda row: shown.append(row) or show(row))
     view = await scene.view()
     for port in (2, 3):
         before = view.result

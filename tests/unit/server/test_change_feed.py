@@ -11,7 +11,7 @@ import pytest
 
 from registry.errors import NotLeader, PluginError
 from registry.hooks import Change, ChangeSink, CursorLost, Origin
-from registry.http.schemas.catalog_views import show_record
+from registry.http.schemas.catalog_objects import show_record
 from registry.runtime.backoff import Backoff
 from registry.server import change_feed
 from registry.server.change_feed import ChangeFeed

@@ -6,7 +6,7 @@ from typing import Final
 
 from registry.features.acl.calls import AclBootstrapCall, AclReplicationCall
 from registry.features.acl.http.common import AclRoutes
-from registry.features.acl.http.views import TokenObject, token_view
+from registry.features.acl.http.objects import TokenObject, token_object
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import ErrorResponse, rejections
@@ -17,7 +17,7 @@ from registry.http.schemas.body_readers import (
     object_schema,
     read_fields,
 )
-from registry.http.schemas.views import View, derived_from
+from registry.http.schemas.objects import ApiObject, derived_from
 from registry.values.acl import AclReplicationStatus
 from registry.values.times import time_text
 
@@ -38,7 +38,7 @@ class BootstrapTokenObject(TokenObject, frozen=True):
     last_success_ms="LastSuccess",
     last_error_ms="LastError",
 )
-class _ReplicationFacts(View, frozen=True):
+class _ReplicationFacts(ApiObject, frozen=True):
     last_success_ms: str
     last_error_ms: str
 
@@ -64,7 +64,7 @@ async def bootstrap(request: ApiRequest) -> BootstrapTokenObject:
     except BodyError as error:
         raise UNDECODABLE.error(error) from None
     token = await request.agent.backend.ask(AclBootstrapCall(**given))
-    return BootstrapTokenObject.of(token_view(token), id=token.secret_id)
+    return BootstrapTokenObject.of(token_object(token), id=token.secret_id)
 
 
 @routes.get("/v1/acl/replication", DATACENTER)

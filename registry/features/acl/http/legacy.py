@@ -18,14 +18,14 @@ from registry.http.operations import ErrorResponse, argument, rejections
 from registry.http.params import KNOWN_DATACENTER, READ
 from registry.http.reads import JsonList, ask, read_response, respond
 from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, read_fields
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.http.targets import write
 from registry.values.acl import Token
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
 
-class LegacyTokenObject(View, frozen=True):
+class LegacyTokenObject(ApiObject, frozen=True):
     id: str
     name: str
     type: str
@@ -50,7 +50,7 @@ _SET: Final[Parts] = (
 )
 
 
-def _view(token: Token) -> LegacyTokenObject:
+def _object(token: Token) -> LegacyTokenObject:
     return LegacyTokenObject.of(
         token, id=token.secret_id, name=token.description, type=legacy_type_of(token)
     )
@@ -104,11 +104,11 @@ async def info(request: ApiRequest) -> ReadResponse[list[LegacyTokenObject]]:
     """Return a legacy token in a list, which is empty if it does not exist."""
     query = GetOwnToken(secret=_SECRET.of(request))
     meta = await ask(request, query)
-    found = [_view(meta.value)] if meta.value and legacy_type_of(meta.value) else []
+    found = [_object(meta.value)] if meta.value and legacy_type_of(meta.value) else []
     return read_response(query, meta, found)
 
 
 @routes.get("/v1/acl/list", *READ)
 async def list_all(request: ApiRequest) -> ReadResponse[list[LegacyTokenObject]]:
     """List the legacy tokens with their secrets."""
-    return await respond(request, ListLegacyTokens(), JsonList(_view))
+    return await respond(request, ListLegacyTokens(), JsonList(_object))

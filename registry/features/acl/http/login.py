@@ -17,11 +17,11 @@ from registry.features.acl.http.common import (
     object_body,
     respond_with_one,
 )
-from registry.features.acl.http.views import (
+from registry.features.acl.http.objects import (
     TemplateVariablesObject,
     TokenObject,
-    token_view,
-    variables_view,
+    token_object,
+    variables_object,
 )
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.login import (
@@ -48,7 +48,7 @@ from registry.http.schemas.body_readers import (
     leaf,
     read_body,
 )
-from registry.http.schemas.views import View, derived_from
+from registry.http.schemas.objects import ApiObject, derived_from
 from registry.http.targets import in_datacenter, write
 from registry.state.base import ReadOptions
 from registry.values.decoding import MapKind
@@ -58,7 +58,7 @@ routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
 
 @derived_from(AclAuthMethod, "config")
-class ListedAuthMethodObject(View, frozen=True):
+class ListedAuthMethodObject(ApiObject, frozen=True):
     display_name: str | UnsetType
     description: str | UnsetType
     max_token_ttl_ns: str | UnsetType
@@ -72,11 +72,11 @@ class AuthMethodObject(ListedAuthMethodObject, frozen=True):
 
 
 @derived_from(BindingRule)
-class BindingRuleObject(View, frozen=True):
+class BindingRuleObject(ApiObject, frozen=True):
     bind_vars: TemplateVariablesObject | UnsetType
 
 
-def _listed_method_view(method: AclAuthMethod) -> ListedAuthMethodObject:
+def _listed_method_object(method: AclAuthMethod) -> ListedAuthMethodObject:
     ttl_ns = method.max_token_ttl_ns
     optional = ("display_name", "description", "token_locality", "token_name_format")
     return ListedAuthMethodObject.of(
@@ -86,13 +86,13 @@ def _listed_method_view(method: AclAuthMethod) -> ListedAuthMethodObject:
     )
 
 
-def _method_view(method: AclAuthMethod) -> AuthMethodObject:
+def _method_object(method: AclAuthMethod) -> AuthMethodObject:
     config = msgspec.json.decode(method.config)
-    return AuthMethodObject.of(_listed_method_view(method), config=config)
+    return AuthMethodObject.of(_listed_method_object(method), config=config)
 
 
-def _rule_view(rule: BindingRule) -> BindingRuleObject:
-    return BindingRuleObject.of(rule, bind_vars=variables_view(rule.bind_vars))
+def _rule_object(rule: BindingRule) -> BindingRuleObject:
+    return BindingRuleObject.of(rule, bind_vars=variables_object(rule.bind_vars))
 
 
 @leaf(type="object")
@@ -139,21 +139,21 @@ async def set_auth_method(request: ApiRequest) -> AuthMethodObject:
         if given.get("name", "") not in ("", name):
             raise _MISMATCH.error("AuthMethod Name")
         given["name"] = name
-    return _method_view(await write(request, SetAuthMethod(method=AclAuthMethod(**given))))
+    return _method_object(await write(request, SetAuthMethod(method=AclAuthMethod(**given))))
 
 
 @routes.get("/v1/acl/auth-method/", _NAME, *READ, _MISSING)
 async def get_auth_method(request: ApiRequest) -> ReadResponse[AuthMethodObject]:
     """Return an auth method."""
     return await respond_with_one(
-        request, GetAuthMethod(name=_NAME.of(request)), _method_view, _MISSING
+        request, GetAuthMethod(name=_NAME.of(request)), _method_object, _MISSING
     )
 
 
 @routes.get("/v1/acl/auth-methods", *READ)
 async def list_auth_methods(request: ApiRequest) -> ReadResponse[list[ListedAuthMethodObject]]:
     """List the auth methods, without their configuration."""
-    return await respond(request, ListAuthMethods(), JsonList(_listed_method_view))
+    return await respond(request, ListAuthMethods(), JsonList(_listed_method_object))
 
 
 @routes.delete("/v1/acl/auth-method/", _NAME, DATACENTER)
@@ -172,21 +172,21 @@ async def set_binding_rule(request: ApiRequest) -> BindingRuleObject:
     if given.pop("id", "") not in ("", rule_id):
         raise _MISMATCH.error("BindingRule ID")
     command = SetBindingRule(rule=BindingRule(id=rule_id, **given))
-    return _rule_view(await write(request, command))
+    return _rule_object(await write(request, command))
 
 
 @routes.get("/v1/acl/binding-rule/", _RULE_ID, *READ, _MISSING, NO_UUID)
 async def get_binding_rule(request: ApiRequest) -> ReadResponse[BindingRuleObject]:
     """Return a binding rule."""
     query = GetBindingRule(id=_RULE_ID.of(request))
-    return await respond_with_one(request, query, _rule_view, _MISSING)
+    return await respond_with_one(request, query, _rule_object, _MISSING)
 
 
 @routes.get("/v1/acl/binding-rules", *READ, _BY_METHOD)
 async def list_binding_rules(request: ApiRequest) -> ReadResponse[list[BindingRuleObject]]:
     """List the binding rules."""
     query = ListBindingRules(auth_method=_BY_METHOD.of(request))
-    return await respond(request, query, JsonList(_rule_view))
+    return await respond(request, query, JsonList(_rule_object))
 
 
 @routes.delete("/v1/acl/binding-rule/", _RULE_ID, DATACENTER, NO_UUID)
@@ -207,7 +207,7 @@ async def delete_binding_rule(request: ApiRequest) -> bool:
 async def login(request: ApiRequest) -> TokenObject:
     """Exchange a bearer token for an ACL token. This needs no permission."""
     given = await read_body(request, _LOGIN_FIELDS, "ACLLoginParams", BAD_LOGIN)
-    return token_view(await request.agent.backend.ask(LoginCall(**given)))
+    return token_object(await request.agent.backend.ask(LoginCall(**given)))
 
 
 @routes.post("/v1/acl/logout", DATACENTER, NOT_FOUND, DENIED)

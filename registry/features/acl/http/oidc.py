@@ -14,7 +14,7 @@ from registry.features.acl.http.common import (
     AclRoutes,
     object_body,
 )
-from registry.features.acl.http.views import TokenObject, token_view
+from registry.features.acl.http.objects import TokenObject, token_object
 from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import ListOidcMethods
 from registry.http.api import ApiRequest, ReadResponse
@@ -35,7 +35,7 @@ class AuthUrlObject(msgspec.Struct, frozen=True):
     url: str = msgspec.field(name="AuthURL")
 
 
-def _method_view(method: AclAuthMethod) -> OidcMethodObject:
+def _method_object(method: AclAuthMethod) -> OidcMethodObject:
     return OidcMethodObject(method.name, method.display_name)
 
 
@@ -46,7 +46,7 @@ _CALLBACK_FIELDS: Final = fields_of(OidcCallbackCall, "hop")
 @routes.get("/v1/acl/oidc/methods", *READ)
 async def list_oidc_methods(request: ApiRequest) -> ReadResponse[list[OidcMethodObject]]:
     """List the names of the auth methods of the type `oidc`, for a sign-in page."""
-    return await respond(request, ListOidcMethods(), JsonList(_method_view))
+    return await respond(request, ListOidcMethods(), JsonList(_method_object))
 
 
 @routes.post(
@@ -76,4 +76,4 @@ async def oidc_callback(request: ApiRequest) -> TokenObject:
     `Issuer` is the parameter `iss` of that redirect; send it if there is one.
     """
     given = await read_body(request, _CALLBACK_FIELDS, "ACLOIDCCallbackParams", BAD_LOGIN)
-    return token_view(await request.agent.backend.ask(OidcCallbackCall(**given)))
+    return token_object(await request.agent.backend.ask(OidcCallbackCall(**given)))

@@ -14,13 +14,13 @@ from registry.features.acl.http.common import (
     object_body,
     respond_with_one,
 )
-from registry.features.acl.http.views import (
+from registry.features.acl.http.objects import (
     ListedPolicyObject,
     PolicyObject,
     RoleObject,
-    listed_policy_view,
-    policy_view,
-    role_view,
+    listed_policy_object,
+    policy_object,
+    role_object,
 )
 from registry.features.acl.state.policies import (
     DeletePolicy,
@@ -86,14 +86,14 @@ async def set_policy(request: ApiRequest) -> PolicyObject:
     if given.get("id", "") not in ("", policy_id):
         raise _OTHER_ID.error("Policy") if policy_id else _ID_GIVEN.error()
     policy = msgspec.convert({**given, "id": policy_id}, Policy)
-    return policy_view(await write(request, SetPolicy(policy=policy)))
+    return policy_object(await write(request, SetPolicy(policy=policy)))
 
 
 @routes.get("/v1/acl/policy/", _POLICY_ID, *READ, NOT_FOUND, NO_UUID)
 async def get_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
     """Return a policy."""
     return await respond_with_one(
-        request, GetPolicy(link=AclLink(_POLICY_ID.of(request))), policy_view
+        request, GetPolicy(link=AclLink(_POLICY_ID.of(request))), policy_object
     )
 
 
@@ -102,13 +102,13 @@ async def get_named_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
     """Return the policy with a name."""
     # The Go client escapes the "/" of a name twice.
     query = GetPolicy(link=AclLink(name=unquote(_POLICY_NAME.of(request))))
-    return await respond_with_one(request, query, policy_view, _NO_NAME)
+    return await respond_with_one(request, query, policy_object, _NO_NAME)
 
 
 @routes.get("/v1/acl/policies", *READ)
 async def list_policies(request: ApiRequest) -> ReadResponse[list[ListedPolicyObject]]:
     """List the policies, without their rules."""
-    return await respond(request, ListPolicies(), JsonList(listed_policy_view))
+    return await respond(request, ListPolicies(), JsonList(listed_policy_object))
 
 
 @routes.delete("/v1/acl/policy/", _POLICY_ID, KNOWN_DATACENTER, NO_UUID, _BUILTIN)
@@ -127,27 +127,27 @@ async def set_role(request: ApiRequest) -> RoleObject:
     if given.get("id", "") not in ("", role_id):
         raise _OTHER_ID.error("Role")
     role = msgspec.convert({**given, "id": role_id}, AclRole)
-    return role_view(await write(request, SetRole(role=role)))
+    return role_object(await write(request, SetRole(role=role)))
 
 
 @routes.get("/v1/acl/role/", _ROLE_ID, *READ, _NO_ROLE, NO_UUID)
 async def get_role(request: ApiRequest) -> ReadResponse[RoleObject]:
     """Return a role."""
     query = GetRole(link=AclLink(_ROLE_ID.of(request)))
-    return await respond_with_one(request, query, role_view, _NO_ROLE)
+    return await respond_with_one(request, query, role_object, _NO_ROLE)
 
 
 @routes.get("/v1/acl/role/name/", _ROLE_NAME, *READ, _NO_ROLE)
 async def get_named_role(request: ApiRequest) -> ReadResponse[RoleObject]:
     """Return the role with a name."""
     query = GetRole(link=AclLink(name=_ROLE_NAME.of(request)))
-    return await respond_with_one(request, query, role_view, _NO_ROLE)
+    return await respond_with_one(request, query, role_object, _NO_ROLE)
 
 
 @routes.get("/v1/acl/roles", *READ, BY_POLICY)
 async def list_roles(request: ApiRequest) -> ReadResponse[list[RoleObject]]:
     """List the roles."""
-    return await respond(request, ListRoles(policy=BY_POLICY.of(request)), JsonList(role_view))
+    return await respond(request, ListRoles(policy=BY_POLICY.of(request)), JsonList(role_object))
 
 
 @routes.delete("/v1/acl/role/", _ROLE_ID, KNOWN_DATACENTER, NO_UUID)

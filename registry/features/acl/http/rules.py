@@ -18,7 +18,7 @@ from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, Body, ErrorResponse
 from registry.http.params import READ
 from registry.http.schemas.body_readers import STRICT_BODY, BodyError, record
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.values.decoding import ListKind
 
 routes = AclRoutes()
@@ -26,7 +26,7 @@ routes = AclRoutes()
 _REQUESTS_MAX: Final = 64
 
 
-class AuthorizationObject(View, frozen=True, kw_only=True, omit_defaults=True):
+class AuthorizationObject(ApiObject, frozen=True, kw_only=True, omit_defaults=True):
     resource: str
     segment: str = ""
     access: str

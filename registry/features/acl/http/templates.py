@@ -7,12 +7,12 @@ from typing import Final
 
 from registry.acl.templates import TEMPLATES, render_template, template_error
 from registry.features.acl.http.common import AclRoutes
-from registry.features.acl.http.views import PolicyObject, synthetic_policy_view
+from registry.features.acl.http.objects import PolicyObject, synthetic_policy_object
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import ErrorResponse, argument
 from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, read_fields
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.values.acl import TemplatedPolicy, TemplateVariables
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
@@ -33,14 +33,14 @@ _NAME_SCHEMA: Final = json.dumps(
 )
 
 
-class TemplateObject(View, frozen=True):
+class TemplateObject(ApiObject, frozen=True):
     template_name: str
     schema: str
     template: str
     description: str
 
 
-def _view(name: str) -> TemplateObject:
+def _object(name: str) -> TemplateObject:
     template = TEMPLATES[name]
     schema = _NAME_SCHEMA if template.needs_name else ""
     return TemplateObject(name, schema, template.rules, template.description)
@@ -58,13 +58,13 @@ async def _requested_name(request: ApiRequest) -> str:
 async def list_templates(request: ApiRequest) -> dict[str, TemplateObject]:
     """List the templates of policies, by name."""
     (await request.agent.permissions()).validate("acl", "", "read")
-    return {name: _view(name) for name in TEMPLATES}
+    return {name: _object(name) for name in TEMPLATES}
 
 
 @routes.get("/v1/acl/templated-policy/name/", _NAME, _UNKNOWN)
 async def get_template(request: ApiRequest) -> TemplateObject:
     """Return a template of policies."""
-    return _view(await _requested_name(request))
+    return _object(await _requested_name(request))
 
 
 @routes.post(
@@ -85,4 +85,4 @@ async def preview_template(request: ApiRequest) -> PolicyObject:
     policy = TemplatedPolicy(name, variables)
     if reason := template_error(policy):
         raise _INVALID.error(reason.removeprefix("validation error for templated policy "))
-    return synthetic_policy_view(render_template(policy))
+    return synthetic_policy_object(render_template(policy))

@@ -15,13 +15,13 @@ from registry.features.acl.http.common import (
     object_body,
     respond_with_one,
 )
-from registry.features.acl.http.policies import BY_POLICY, INVALID_LINKS
-from registry.features.acl.http.views import (
+from registry.features.acl.http.objects import (
     TokenObject,
-    expanded_token_view,
-    listed_token_view,
-    token_view,
+    expanded_token_object,
+    listed_token_object,
+    token_object,
 )
+from registry.features.acl.http.policies import BY_POLICY, INVALID_LINKS
 from registry.features.acl.state.tokens import (
     CloneToken,
     CreateToken,
@@ -125,7 +125,7 @@ async def set_token(request: ApiRequest) -> TokenObject:
     if token.local:  # only a global token may ignore an unknown datacenter
         request = in_datacenter(request, KNOWN_DATACENTER.of(request))
     command = _command(ACCESSOR.text_of(request), token, given.get("expiration_ttl", 0))
-    return token_view(await write(request, command))
+    return token_object(await write(request, command))
 
 
 def _command(path: str, token: Token, ttl_ns: int) -> CreateToken | CloneToken | UpdateToken:
@@ -143,7 +143,7 @@ async def get_token(request: ApiRequest) -> ReadResponse[TokenObject]:
     """Return a token. Only acl write shows its secret."""
     if _EXPANDED.of(request):
         return await _expanded(request, ACCESSOR.of(request))
-    return await respond_with_one(request, GetToken(accessor=ACCESSOR.of(request)), token_view)
+    return await respond_with_one(request, GetToken(accessor=ACCESSOR.of(request)), token_object)
 
 
 @routes.get("/v1/acl/token/self", *READ, _EXPANDED, NOT_FOUND)
@@ -151,7 +151,7 @@ async def get_own_token(request: ApiRequest) -> ReadResponse[TokenObject]:
     """Return the token of the request."""
     query = GetOwnToken(secret=request.token)
     if not _EXPANDED.of(request):
-        return await respond_with_one(request, query, token_view)
+        return await respond_with_one(request, query, token_object)
     own = (await ask(request, query, ReadOptions(mode=request.options.mode))).value
     if own is None:
         raise NOT_FOUND.error()
@@ -163,10 +163,10 @@ async def _expanded(request: ApiRequest, accessor: str) -> ReadResponse[TokenObj
     meta = await find_one(request, query)
     if meta.value.token.is_expired(now_ms()):
         raise NOT_FOUND.error()
-    view = await in_background(
-        lambda throttle: expanded_token_view(meta.value, config.acl.down_policy, config.node_name)
+    shown = await in_background(
+        lambda throttle: expanded_token_object(meta.value, config.acl.down_policy, config.node_name)
     )
-    return read_response(query, meta, view)
+    return read_response(query, meta, shown)
 
 
 @routes.get("/v1/acl/tokens", *READ, *_FILTERS, _SEVERAL_FILTERS)
@@ -178,7 +178,7 @@ async def list_tokens(request: ApiRequest) -> ReadResponse[list[TokenObject]]:
     query = ListTokens(
         at_ms=now_ms(), policy=policy, role=role, auth_method=method, service=service
     )
-    return await respond(request, query, JsonList(listed_token_view))
+    return await respond(request, query, JsonList(listed_token_object))
 
 
 @routes.delete("/v1/acl/token/", ACCESSOR, DATACENTER, *_UNDELETABLE)

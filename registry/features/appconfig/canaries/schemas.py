@@ -9,7 +9,7 @@ from msgspec import Meta, field
 from registry.features.appconfig.canaries.judging import DURATION_MS_MAX, Terms, duration_text
 from registry.features.appconfig.canaries.queries import Progress
 from registry.features.appconfig.canaries.starting import CHOSEN_MAX, SERVICES_MAX, CanaryRequest
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.values.durations import MILLISECOND, parse_duration
 from registry.values.times import time_text
 
@@ -18,7 +18,7 @@ _DEFAULT: Final = Terms()
 _Name = Annotated[str, Meta(min_length=1, max_length=512)]
 
 
-class CanaryBody(View, frozen=True, forbid_unknown_fields=True):
+class CanaryBody(ApiObject, frozen=True, forbid_unknown_fields=True):
     """One of `Percent`, `Count` and `Instances` (`ID` or `NODE/ID`) chooses the instances.
 
     They belong to `Services`, or else to the service with the name of their application.
@@ -57,7 +57,7 @@ def _milliseconds(name: str, text: str, least_ms: int) -> int:
     return duration_ms
 
 
-class CanaryInstanceObject(View, frozen=True):
+class CanaryInstanceObject(ApiObject, frozen=True):
     """`Running`: it reports the release. `Problem` is its last failure, `Error` its rejection."""
 
     application: str
@@ -72,7 +72,7 @@ class CanaryInstanceObject(View, frozen=True):
     error: str
 
 
-class CanaryObject(View, frozen=True):
+class CanaryObject(ApiObject, frozen=True):
     """`Ready` of the `Chosen` instances run the release with passing checks.
 
     `Phase` is waiting, baking or failing, and `Until` is when the verdict is due if nothing
@@ -95,7 +95,7 @@ class CanaryObject(View, frozen=True):
     instances: list[CanaryInstanceObject]
 
 
-def canary_view(progress: Progress) -> CanaryObject:
+def canary_object(progress: Progress) -> CanaryObject:
     instances = progress.instances
     return CanaryObject.of(
         progress,

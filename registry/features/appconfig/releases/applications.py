@@ -27,7 +27,7 @@ from registry.http.long_responses import set_list
 from registry.http.operations import Parameter
 from registry.http.params import READ
 from registry.http.reads import ask, read_response
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.state.acl.declarations import any_token, has_permission, unfiltered
 from registry.state.base import Listing
 from registry.state.kv import list_entries, table_index
@@ -131,7 +131,7 @@ def _with_release(
     return replace(app, time_ms=release.time_ms, message=release.message)
 
 
-class ApplicationObject(View, frozen=True, omit_defaults=True):
+class ApplicationObject(ApiObject, frozen=True, omit_defaults=True):
     """Without `HasDefault`, it can only be read with one of its `Profiles`.
 
     `Release` is the one that it is served, with its `Time` and `Message`. `Canary` is the number
@@ -147,7 +147,7 @@ class ApplicationObject(View, frozen=True, omit_defaults=True):
     message: str = ""
 
 
-def _view(app: Application) -> ApplicationObject:
+def _object(app: Application) -> ApplicationObject:
     time = time_text(app.time_ms, digits_min=3) if app.time_ms else ""
     return ApplicationObject.of(app, time=time)
 
@@ -169,6 +169,6 @@ async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObje
     paths = request.subjects
     response = read_response(query, meta, list[ApplicationObject]())
     await set_list(
-        response, meta.value, _view, lambda each: not paths or paths.allows(_subjects(each.name))
+        response, meta.value, _object, lambda each: not paths or paths.allows(_subjects(each.name))
     )
     return response

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from registry.errors import PermissionDenied
 from registry.features.appconfig.canaries.commands import AbortCanary, PromoteCanary
 from registry.features.appconfig.canaries.queries import GetCanary, Progress
-from registry.features.appconfig.canaries.schemas import CanaryBody, CanaryObject, canary_view
+from registry.features.appconfig.canaries.schemas import CanaryBody, CanaryObject, canary_object
 from registry.features.appconfig.layers.layout import ROOT, folder_of
 from registry.features.appconfig.layers.merging import Step
 from registry.features.appconfig.releases.applying import MESSAGE_CHARACTERS_MAX, ApplyRelease
@@ -54,7 +54,7 @@ from registry.http.operations import UINT64, ErrorResponse, Parameter, Parsed, a
 from registry.http.params import DATACENTER, READ, REASON, parse_uint
 from registry.http.reads import ask, read_response
 from registry.http.schemas.authors import AuthorObject
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.http.targets import origin_of, write
 from registry.runtime.background import in_background
 from registry.state.acl.declarations import has_permission
@@ -85,7 +85,7 @@ _FROM: Final = Parsed(
 )
 
 
-class ReleaseBody(View, frozen=True, forbid_unknown_fields=True):
+class ReleaseBody(ApiObject, frozen=True, forbid_unknown_fields=True):
     """Either `Applications` with their files, or `Rollback` with the number of a stored release.
 
     `Only` limits a rollback to one application. A plan ignores `Message`, `Base` and `Canary`.
@@ -100,7 +100,7 @@ class ReleaseBody(View, frozen=True, forbid_unknown_fields=True):
     canary: CanaryBody | None = None
 
 
-class ReleaseObject(View, frozen=True, omit_defaults=True):
+class ReleaseObject(ApiObject, frozen=True, omit_defaults=True):
     """`Changed` are those of its `Applications` that it has changed, at `Index`.
 
     `State` is applied, canary, promoted or aborted. The last two have a `Reason`. `Purged`: its
@@ -122,12 +122,12 @@ class ReleaseObject(View, frozen=True, omit_defaults=True):
     purged: bool = False
 
 
-class ReleaseContentObject(View, frozen=True):
+class ReleaseContentObject(ApiObject, frozen=True):
     release: ReleaseObject
     applications: dict[str, Documents]
 
 
-class ReleaseChangeObject(View, frozen=True):
+class ReleaseChangeObject(ApiObject, frozen=True):
     """`Action` is added, changed or removed. `Profile` is also `default` or `schema`.
 
     A value is missing if the name does not exist on that side, or if it contains a secret.
@@ -141,7 +141,7 @@ class ReleaseChangeObject(View, frozen=True):
     new: Any = UNSET
 
 
-class ReleaseDifferenceObject(View, frozen=True):
+class ReleaseDifferenceObject(ApiObject, frozen=True):
     """`More`: changes may be missing, because they are too many or the token may not read them."""
 
     changes: list[ReleaseChangeObject]
@@ -158,7 +158,7 @@ class ReleasePlanObject(ReleaseDifferenceObject, frozen=True):
     errors: list[str]
 
 
-class ReleaseReportObject(View, frozen=True, omit_defaults=True):
+class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
     """`Time` is missing for an instance that has not reported. `Canary`: it gets the canary."""
 
     node: str
@@ -171,7 +171,7 @@ class ReleaseReportObject(View, frozen=True, omit_defaults=True):
     time: str = ""
 
 
-class ReleaseStatusObject(View, frozen=True, omit_defaults=True):
+class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):
     """`Release` is what instances get, except for those of a running `Canary`."""
 
     release: int
@@ -179,7 +179,7 @@ class ReleaseStatusObject(View, frozen=True, omit_defaults=True):
     canary: CanaryObject | None = None
 
 
-def _release_view(release: Release) -> ReleaseObject:
+def _release_object(release: Release) -> ReleaseObject:
     author = AuthorObject.of(release.author) if release.author else None
     time = time_text(release.time_ms, digits_min=3)
     return ReleaseObject.of(
@@ -187,13 +187,13 @@ def _release_view(release: Release) -> ReleaseObject:
     )
 
 
-def _change_view(change: Change) -> ReleaseChangeObject:
+def _change_object(change: Change) -> ReleaseChangeObject:
     action = "added" if change.old is None else "removed" if change.new is None else "changed"
     old, new = (msgspec.Raw(raw) if raw else UNSET for raw in (change.old, change.new))
     return ReleaseChangeObject.of(change, action=action, old=old, new=new)
 
 
-async def _status_view(app: str, status: Status) -> ReleaseStatusObject:
+async def _status_object(app: str, status: Status) -> ReleaseStatusObject:
     instances = status.canary.instances if status.canary else ()
     chosen = {(each.node, each.instance) for each in instances if each.application == app}
 
@@ -203,12 +203,12 @@ async def _status_view(app: str, status: Status) -> ReleaseStatusObject:
         is_chosen = (report.node, report.instance) in chosen
         return ReleaseReportObject.of(report, time=time, health=health, canary=is_chosen)
 
-    rows = await _views(show, zip(status.reports, status.health, strict=True))
-    canary = canary_view(status.canary) if status.canary else None
+    rows = await _objects(show, zip(status.reports, status.health, strict=True))
+    canary = canary_object(status.canary) if status.canary else None
     return ReleaseStatusObject(status.release, rows, canary)
 
 
-async def _views(show: Callable[[Any], T], rows: Iterable[Any]) -> list[T]:
+async def _objects(show: Callable[[Any], T], rows: Iterable[Any]) -> list[T]:
     return await in_background(lambda throttle: list(map(show, throttle.through(rows))))
 
 
@@ -317,7 +317,7 @@ async def _errors_of_leader(
 
 async def _shown_changes(request: ApiRequest, difference: Difference) -> list[ReleaseChangeObject]:
     request.declare(_subjects({each.application: None for each in difference.changes}))
-    return await _views(_change_view, difference.changes)
+    return await _objects(_change_object, difference.changes)
 
 
 @routes.put("/v1/release/apply", *_PROPOSAL, _WRONG, _CONFLICT)
@@ -346,7 +346,7 @@ async def apply(request: ApiRequest) -> ReleaseObject | None:
         origin=origin_of(request, body.message),
     )
     release: Release | None = await write(request, command)
-    return None if release is None else _release_view(release)
+    return None if release is None else _release_object(release)
 
 
 # Canaries
@@ -365,7 +365,7 @@ async def canary(request: ApiRequest) -> ReadResponse[CanaryObject]:
         raise to_error(meta.value, tuple(index_headers(meta)))
     found: Progress = meta.value
     request.declare(_subjects(found.applications))
-    return read_response(query, meta, canary_view(found))
+    return read_response(query, meta, canary_object(found))
 
 
 _ENDING: Final = (_NUMBER, DATACENTER, REASON, _NO_NUMBER, _UNKNOWN, _CONFLICT)
@@ -376,7 +376,7 @@ async def _end(request: ApiRequest, kind: type[PromoteCanary | AbortCanary]) -> 
     found: Progress = await _ask(request, GetCanary(number=number))
     request.declare(_subjects(found.applications))
     command = kind(number=number, reason=reason, origin=origin_of(request, reason))
-    return _release_view(await write(request, command))
+    return _release_object(await write(request, command))
 
 
 @routes.put("/v1/release/promote/", *_ENDING, _WRONG)
@@ -412,7 +412,7 @@ async def list_(request: ApiRequest) -> ReadResponse[list[ReleaseObject]]:
     meta = await ask(request, query)
     paths = request.subjects
     shown = (each for each in meta.value if not paths or paths.allows(_subjects(each.applications)))
-    return read_response(query, meta, await _views(_release_view, shown))
+    return read_response(query, meta, await _objects(_release_object, shown))
 
 
 @routes.get("/v1/release/info/", _NUMBER, *READ, _ONLY, _NO_NUMBER, _UNKNOWN)
@@ -428,7 +428,7 @@ async def info(request: ApiRequest) -> ReadResponse[ReleaseContentObject]:
 
 def _content(stored: StoredRelease, step: Step) -> ReleaseContentObject:
     files = {app: documents_from(tree, step) for app, tree in unpack(stored.trees, step).items()}
-    return ReleaseContentObject(_release_view(stored.release), files)
+    return ReleaseContentObject(_release_object(stored.release), files)
 
 
 @routes.get("/v1/release/diff/", _NUMBER, *READ, _ONLY, _FROM, _NO_NUMBER, _UNKNOWN)
@@ -456,7 +456,7 @@ async def purge(request: ApiRequest) -> ReleaseObject:
     release = next((it for it in await _ask(request, ListReleases()) if it.number == number), None)
     request.declare(_subjects(accepted(release or unknown_release(number)).applications))
     command = PurgeRelease(number=number, origin=origin_of(request, REASON.of(request) or ""))
-    return _release_view(await write(request, command))
+    return _release_object(await write(request, command))
 
 
 # Instances
@@ -472,4 +472,4 @@ async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
     query = ReleaseStatus(app=_APPLICATION.of(request))
     request.declare([*_subjects([query.app]), *subjects.of_service(query.app)])
     meta = await ask(request, query)
-    return read_response(query, meta, await _status_view(query.app, meta.value))
+    return read_response(query, meta, await _status_object(query.app, meta.value))

@@ -28,7 +28,7 @@ from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.errors import accepted
 from registry.http.operations import ErrorResponse, argument
 from registry.http.reads import ask
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions, Refused
 
@@ -41,7 +41,7 @@ _NO_INSTANCE: Final = ErrorResponse(404, "node … has no service instance …")
 _TOO_MANY: Final = ErrorResponse(400, "an instance reports about at most … applications")
 
 
-class RunningBody(View, frozen=True):
+class RunningBody(ApiObject, frozen=True):
     """`Release` is 0 or null without one. `Error` says why a newer configuration was rejected.
 
     With `Repeated`, the agent writes the report only if the servers have the instance without it.

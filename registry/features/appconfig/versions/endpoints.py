@@ -47,7 +47,7 @@ from registry.http.params import (
 )
 from registry.http.reads import ask, read_response
 from registry.http.schemas.authors import AuthorObject
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.http.targets import origin_of, with_origin, write
 from registry.state.kv import KvEntry, plain_value
 from registry.values.durations import DURATION, MILLISECOND, format_duration, parse_duration
@@ -58,7 +58,7 @@ routes = Routes(is_namespaced=True)
 LIMIT: Final = 50
 
 
-class KeyVersionObject(View, frozen=True):
+class KeyVersionObject(ApiObject, frozen=True):
     """A write or a deletion. `Time` is null for a write from before the key had versions.
 
     `Value` is null for a deletion, a secret and an erased value. `Author` needs acl read, except
@@ -78,7 +78,7 @@ class KeyVersionObject(View, frozen=True):
     reason: str
 
 
-class KeyHistoryObject(View, frozen=True):
+class KeyHistoryObject(ApiObject, frozen=True):
     """`Next` and `NextKey` are the `to` and `start` of the next page, and null at the end.
 
     `Kept` is false if changes of the key, or of some keys with the prefix, leave no versions.
@@ -91,7 +91,7 @@ class KeyHistoryObject(View, frozen=True):
     next_key: str | None
 
 
-class KeyDifferenceObject(View, frozen=True):
+class KeyDifferenceObject(ApiObject, frozen=True):
     """A side is null where the key did not exist or, with `Unknown`, its version is trimmed."""
 
     key: str
@@ -100,7 +100,7 @@ class KeyDifferenceObject(View, frozen=True):
     unknown: bool
 
 
-class KeyDifferencesObject(View, frozen=True):
+class KeyDifferencesObject(ApiObject, frozen=True):
     """`Next` is the `start` of the next page, null at the end. `Index` is the cluster's last."""
 
     differences: list[KeyDifferenceObject]
@@ -108,7 +108,7 @@ class KeyDifferencesObject(View, frozen=True):
     index: int
 
 
-class RollbackStepObject(View, frozen=True):
+class RollbackStepObject(ApiObject, frozen=True):
     """The change of a key: "set" to the version of `Index`, or "delete"."""
 
     key: str
@@ -116,12 +116,12 @@ class RollbackStepObject(View, frozen=True):
     index: int | None
 
 
-class LeftKeyObject(View, frozen=True):
+class LeftKeyObject(ApiObject, frozen=True):
     key: str
     reason: str
 
 
-class KeyRollbackObject(View, frozen=True):
+class KeyRollbackObject(ApiObject, frozen=True):
     """`Operations` has the first 1000 of `Count` changes, and `Left` the first of `LeftCount` keys
     that `partial` has left as they are. `Done` is false for a dry run."""
 
@@ -133,13 +133,13 @@ class KeyRollbackObject(View, frozen=True):
     done: bool
 
 
-class PurgeObject(View, frozen=True):
+class PurgeObject(ApiObject, frozen=True):
     """`Versions` counts those whose values were erased."""
 
     versions: int
 
 
-class VersionedPrefixObject(View, frozen=True):
+class VersionedPrefixObject(ApiObject, frozen=True):
     """The whole prefix can be rolled back to `SinceIndex` or `SinceTime` at the earliest. Both are
     null while its existing keys are copied."""
 
@@ -148,7 +148,7 @@ class VersionedPrefixObject(View, frozen=True):
     since_time: str | None
 
 
-class VersioningObject(View, frozen=True):
+class VersioningObject(ApiObject, frozen=True):
     """`Bytes` is the size of the replaced versions, which `BytesMax` limits."""
 
     prefixes: list[VersionedPrefixObject]
@@ -235,7 +235,7 @@ def _keys(request: ApiRequest) -> dict[str, Any]:
     return {"key": key, "is_prefix": is_prefix}
 
 
-def _version_view(found: Revision) -> KeyVersionObject:
+def _version_object(found: Revision) -> KeyVersionObject:
     version = found.version
     has_value = not (version.is_deletion or version.is_secret or found.is_erased)
     return KeyVersionObject.of(
@@ -279,7 +279,7 @@ async def history(request: ApiRequest) -> ApiResponse:
     meta = await ask(request, query)
     page: VersionPage = accepted(meta.value)
     index, key = (page.following[0], _text(page.following[1])) if page.following else (None, None)
-    versions = list(map(_version_view, page.revisions))
+    versions = list(map(_version_object, page.revisions))
     found = KeyHistoryObject(_text(query.key), page.is_kept, versions, index, key)
     return read_response(query, meta, found)
 
@@ -289,7 +289,7 @@ async def _one_version(request: ApiRequest, key: bytes, at: Point) -> ApiRespons
     if found is None:
         raise _ABSENT.error(key)
     if not _RAW.of(request):
-        return json_response(_version_view(found))
+        return json_response(_version_object(found))
     query = OldEntry(key=key, index=found.version.index, reveals=request.agent.config.acl.enabled)
     entry: KvEntry | None = (await ask(request, query)).value
     if entry is None:
@@ -314,8 +314,8 @@ async def purge(request: ApiRequest) -> PurgeObject:
         command = replace(command, start=purged.next_key)
 
 
-def _difference_view(found: Difference) -> KeyDifferenceObject:
-    before, after = (_version_view(it) if it else None for it in (found.before, found.after))
+def _difference_object(found: Difference) -> KeyDifferenceObject:
+    before, after = (_version_object(it) if it else None for it in (found.before, found.after))
     return KeyDifferenceObject(_text(found.key), before, after, found.is_unknown)
 
 
@@ -336,7 +336,7 @@ async def compare(request: ApiRequest) -> ReadResponse[KeyDifferencesObject]:
     page: DifferencePage = accepted(meta.value)
     following = None if page.next_key is None else _text(page.next_key)
     found = KeyDifferencesObject(
-        list(map(_difference_view, page.differences)), following, page.index
+        list(map(_difference_object, page.differences)), following, page.index
     )
     return read_response(query, meta, found)
 
@@ -401,7 +401,7 @@ _AGE_MAX: Final = Parsed(
 )
 
 
-def _versioning_view(found: Versioning) -> VersioningObject:
+def _versioning_object(found: Versioning) -> VersioningObject:
     prefixes = [
         VersionedPrefixObject(_text(name), since.index, _time(since.time_ms))
         if since
@@ -417,7 +417,7 @@ def _versioning_view(found: Versioning) -> VersioningObject:
 @routes.get(_SETTINGS, DATACENTER, *CONSISTENCY, ErrorResponse(409, "…"))
 async def versioning(request: ApiRequest) -> VersioningObject:
     """Show the prefixes whose keys have versions, and the limits. It needs operator read."""
-    return _versioning_view(accepted((await ask(request, GetVersioning())).value))
+    return _versioning_object(accepted((await ask(request, GetVersioning())).value))
 
 
 @routes.put(
@@ -439,4 +439,4 @@ async def change_versioning(request: ApiRequest) -> VersioningObject:
         age_ms_max=_AGE_MAX.of(request),
         bytes_max=_BYTES_MAX.of(request),
     )
-    return _versioning_view(await write(request, with_origin(request, command)))
+    return _versioning_object(await write(request, with_origin(request, command)))

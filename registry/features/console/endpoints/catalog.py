@@ -17,11 +17,11 @@ from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import ErrorResponse
 from registry.http.params import FILTER, READ
 from registry.http.reads import JsonList, apply_filter, ask, read_response, respond, valid_filter
-from registry.http.schemas.catalog_views import (
-    InstanceView,
-    instance_view,
+from registry.http.schemas.catalog_objects import (
+    InstanceObject,
+    instance_object,
 )
-from registry.http.schemas.overviews import SUMMARIES, UiNodeView, encode_summaries, node_view
+from registry.http.schemas.overviews import SUMMARIES, UiNodeObject, encode_summaries, node_object
 from registry.state.catalog.health import AllHealth, NodeHealth
 from registry.state.catalog.summaries import ServiceSummary, SumUpServices, sum_up
 from registry.values.catalog import InstanceHealth
@@ -30,28 +30,28 @@ routes = Routes(is_namespaced=True)
 
 
 @routes.get("/v1/internal/ui/nodes", *READ, FILTER)
-async def nodes(request: ApiRequest) -> ReadResponse[list[UiNodeView]]:
+async def nodes(request: ApiRequest) -> ReadResponse[list[UiNodeObject]]:
     """List the nodes with their services and checks."""
     request.declare(subjects.of_node(""))
-    return await respond(request, NodeHealth(), JsonList(node_view, UiNodeView))
+    return await respond(request, NodeHealth(), JsonList(node_object, UiNodeObject))
 
 
 @routes.get("/v1/internal/ui/node/", NODE_NAME, *READ, ErrorResponse(404))
-async def node(request: ApiRequest) -> ReadResponse[UiNodeView]:
+async def node(request: ApiRequest) -> ReadResponse[UiNodeObject]:
     """Show a node with its services and checks."""
     query = NodeHealth(node=NODE_NAME.of(request))
     request.declare(subjects.of_node(query.node))
     meta = await ask(request, query)
     if not meta.value:
         raise HttpError(404, "", tuple(index_headers(meta)))
-    return read_response(query, meta, node_view(meta.value[0]))
+    return read_response(query, meta, node_object(meta.value[0]))
 
 
 @routes.get("/v1/internal/ui/instances", *READ, FILTER)
-async def instances(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
+async def instances(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     """List the instances of all services with their health."""
     request.declare(subjects.of_service(""))
-    return await respond(request, AllHealth(), JsonList(instance_view, InstanceView))
+    return await respond(request, AllHealth(), JsonList(instance_object, InstanceObject))
 
 
 @routes.get("/v1/internal/ui/services", *READ, FILTER, SUMMARIES)
@@ -63,10 +63,10 @@ async def services(request: ApiRequest) -> ApiResponse:
         meta = await ask(request, all_services, takes_pages=True)
         return read_response(all_services, meta, await encode_summaries(meta, iter))
     query = AllHealth()
-    fits = await valid_filter(request, InstanceView)
+    fits = await valid_filter(request, InstanceObject)
     meta = await ask(request, query, takes_pages=True)
 
     def sum_up_matching(found: Iterable[InstanceHealth]) -> Iterator[ServiceSummary]:
-        return sum_up(each for each in found if apply_filter(fits, (instance_view(each),)))
+        return sum_up(each for each in found if apply_filter(fits, (instance_object(each),)))
 
     return read_response(query, meta, await encode_summaries(meta, sum_up_matching))

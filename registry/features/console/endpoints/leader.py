@@ -11,7 +11,7 @@ from registry.errors import NoLeader, NotLeader, TokenNotFound
 from registry.http import subjects
 from registry.http.api import ApiRequest, Routes
 from registry.http.params import CONSISTENCY, DATACENTER
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.membership.addresses import format_address
 from registry.raft.shell.reports import NEVER_MS, LogStatus
 from registry.state.base import ReadOptions
@@ -26,7 +26,7 @@ _PeerStatus = Literal["alive", "leaving", "left", "failed", "missing", "unknown"
 _Cause = Literal["quorum", "engine", "takeover", "refusal", "no-server"]
 
 
-class PeerObject(View, frozen=True):
+class PeerObject(ApiObject, frozen=True):
     """`Status` is that of gossip, "missing" if gossip does not list the server, or "unknown"."""
 
     name: str
@@ -34,7 +34,7 @@ class PeerObject(View, frozen=True):
     status: _PeerStatus
 
 
-class OutageObject(View, frozen=True):
+class OutageObject(ApiObject, frozen=True):
     """`Cause` is "quorum", "engine" (unavailable), "takeover" (new servers wait for the log in an
     engine), "refusal" (the server has stopped answering) or "no-server" (none answers this agent).
 
@@ -47,7 +47,7 @@ class OutageObject(View, frozen=True):
     servers: list[PeerObject]
 
 
-class LeaderObject(View, frozen=True):
+class LeaderObject(ApiObject, frozen=True):
     outage: OutageObject | None
 
 

@@ -30,7 +30,7 @@ from registry.http.operations import (
 from registry.http.params import CONSISTENCY, DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 from registry.server.peers.members import server_of
 from registry.state.catalog.queries import CountUsage
 from registry.state.level import HISTORY_LEVEL
@@ -45,11 +45,11 @@ _KEY_PLUGINS = {"appconfig"}
 _SESSION = Parameter("session", "The ID of the session.")
 
 
-class OverviewObject(View, frozen=True):
+class OverviewObject(ApiObject, frozen=True):
     waits_for_restart: tuple[str, ...]
 
 
-class ExpiryObject(View, frozen=True):
+class ExpiryObject(ApiObject, frozen=True):
     node: str
     is_authority: bool
     at_s: int
@@ -60,7 +60,7 @@ class WaitObject(TypedDict):
     Count: int
 
 
-class ServerObject(View, frozen=True):
+class ServerObject(ApiObject, frozen=True):
     id: str
     name: str
     address: str
@@ -75,19 +75,19 @@ class ServerObject(View, frozen=True):
     log_engine: EngineConditionObject | UnsetType
 
 
-class SampleObject(View, frozen=True):
+class SampleObject(ApiObject, frozen=True):
     age_ms: int
     commit_index: int
     lag_entries: dict[str, int]
 
 
-class ClusterObject(View, frozen=True):
+class ClusterObject(ApiObject, frozen=True):
     leader: str
     term: int
     servers: list[ServerObject]
 
 
-class TotalsObject(View, frozen=True):
+class TotalsObject(ApiObject, frozen=True):
     """Totals. `HasMoreKeys`: counting stopped at `Keys`, and there may be more."""
 
     nodes: int
@@ -101,7 +101,7 @@ _AccessControl = Literal["off", "enforce", "observe"]
 _Timeline = Literal["on", "off", "waiting"]
 
 
-class StartObject(View, frozen=True):
+class StartObject(ApiObject, frozen=True):
     """`AccessControl` is "off", "enforce" or "observe".
 
     `KeyPlugins` names the features in use among those that the page of keys needs. `Version`

@@ -14,7 +14,7 @@ from registry.http.endpoints.kv import key_json
 from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
 from registry.http.params import CONSISTENCY, DATACENTER, READ, parse_uint
 from registry.http.reads import ask, read_response
-from registry.http.schemas.views import View
+from registry.http.schemas.objects import ApiObject
 
 routes = Routes(is_namespaced=True)
 
@@ -35,7 +35,7 @@ class FoundObject(TypedDict):
     More: bool
 
 
-class PlaceObject(View, frozen=True):
+class PlaceObject(ApiObject, frozen=True):
     """A node has no `Service`, and a service has no `Node`. An instance has both.
 
     `Field` says what matches: "id", "check", "address", "name", "tag" or "meta". `Exact`: the text
@@ -50,7 +50,7 @@ class PlaceObject(View, frozen=True):
     exact: bool
 
 
-class PlacesObject(View, frozen=True):
+class PlacesObject(ApiObject, frozen=True):
     found: list[PlaceObject]
     more: bool
 

@@ -3,12 +3,12 @@
 import { worst, type Health } from "./health";
 import type { Api } from "./schema";
 
-export type Check = Api["CheckView"];
-export type Service = Api["NodeServiceView"];
+export type Check = Api["CheckObject"];
+export type Service = Api["NodeServiceObject"];
 
 /** An instance of a service, with its own checks and those of its node. */
-export type Instance = Api["InstanceView"];
-export type Node = Api["UiNodeView"];
+export type Instance = Api["InstanceObject"];
+export type Node = Api["UiNodeObject"];
 
 export const GOSSIP_CHECK = "serfHealth";
 const NODE_MAINTENANCE = "_node_maintenance";

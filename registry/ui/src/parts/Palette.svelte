@@ -103,7 +103,7 @@
     hasChosen = false;
     // If these requests fail, the palette still offers pages and recent items.
     get<Record<string, string[]>>("/v1/catalog/services").then(({ value }) => (services = Object.keys(value)), () => {});
-    get<Api["NodeView"][]>("/v1/catalog/nodes").then(({ value }) => (nodes = value.map((each) => each.Node)), () => {});
+    get<Api["NodeObject"][]>("/v1/catalog/nodes").then(({ value }) => (nodes = value.map((each) => each.Node)), () => {});
     get<string[]>("/v1/catalog/datacenters").then(({ value }) => (datacenters = value), () => {});
   });
 

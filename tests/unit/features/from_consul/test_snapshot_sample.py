@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from registry.agent.snapshot_file import read_archive, write_archive
 from registry.app.snapshot_records import read_rows, read_state
-from registry.features.acl.http.views import token_view
+from registry.features.acl.http.objects import token_object
 from registry.runtime.background import Unthrottled
 from registry.state.acl.setup import BUILTIN_RULES
 from registry.state.acl.tables import TOKENS, content_hash
@@ -126,7 +126,7 @@ def test_the_token_with_an_end_is_converted_on_any_date(tmp_path: Path) -> None:
         read_state(archive, state)
         rows = [row for row in read_rows([state.read()]) if row.type == "ACLToken"]
     (token,) = (TOKENS.decode(row.value) for row in rows if EXPIRING in row.name)
-    shown = json.loads(msgspec.json.encode(token_view(token)))
+    shown = json.loads(msgspec.json.encode(token_object(token)))
     assert shown == ANSWERS[f"/v1/acl/token/{EXPIRING}"]["body"]
     # Replication compares this hash with that of a datacenter whose version drops the two fields.
     assert content_hash(token) == content_hash(replace(token, consul_hash=b"", time_details=None))

@@ -47,7 +47,7 @@ from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import OneMember
 from registry.values.coordinates import Coordinate
-from registry.values.watch_views import event_index
+from registry.values.watch_types import event_index
 from support.state import Replica
 from support.waiting import until
 from support.wire import connect

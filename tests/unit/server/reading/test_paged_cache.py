@@ -19,7 +19,7 @@ from registry.http import formatting
 from registry.http.api import JSON_TYPE, ApiResponse
 from registry.http.formatting import format_body
 from registry.http.long_responses import set_list
-from registry.http.schemas.catalog_views import check_view
+from registry.http.schemas.catalog_objects import check_object
 from registry.server import long_reads
 from registry.server.reading import paged_cache
 from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
@@ -127,8 +127,8 @@ async def test_a_compressed_page_is_right_in_each_place_and_format() -> None:
     for node in range(10):
         for pretty in (False, True, False):
             _, pages = await cache.find(ALL_CHECKS, ALL_PERMISSIONS)
-            expected = await body_of(replica.ask(ALL_CHECKS), check_view, pretty=pretty)
-            assert await body_of(pages, check_view, pretty=pretty, encoding="gzip") == expected
+            expected = await body_of(replica.ask(ALL_CHECKS), check_object, pretty=pretty)
+            assert await body_of(pages, check_object, pretty=pretty, encoding="gzip") == expected
         replica.apply(Deregister(node=register(node).node))
 
 

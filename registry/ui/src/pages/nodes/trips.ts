@@ -3,7 +3,7 @@
 import { get, path } from "../../lib/api";
 import type { Api } from "../../lib/schema";
 
-type Coordinate = Api["CoordinateView"];
+type Coordinate = Api["CoordinateObject"];
 
 export interface Trip {
   node: string;
@@ -12,7 +12,7 @@ export interface Trip {
 
 async function coordinateOf(node: string): Promise<Coordinate | undefined> {
   // An unknown node is answered with 404.
-  const found = await get<Api["NodeCoordinateView"][]>(path("/v1/coordinate/node", node)).catch(() => null);
+  const found = await get<Api["NodeCoordinateObject"][]>(path("/v1/coordinate/node", node)).catch(() => null);
   return found?.value[0]?.Coord;
 }
 
@@ -26,7 +26,7 @@ function seconds(a: Coordinate, b: Coordinate): number {
 export async function tripsToServers(node: string): Promise<Trip[]> {
   const from = await coordinateOf(node);
   if (!from) return [];
-  const { value } = await get<Api["ServiceNodeView"][]>("/v1/catalog/service/consul");
+  const { value } = await get<Api["ServiceNodeObject"][]>("/v1/catalog/service/consul");
   const others = value.filter((each) => each.Node !== node);
   const trips = await Promise.all(
     others.map(async ({ Node }) => {

@@ -92,7 +92,7 @@ def endpoint(kind: str, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     }
 
 
-def view(kind: str, answer: Any) -> Any:
+def for_handler(kind: str, answer: Any) -> Any:
     """The data for the handler, from the endpoint's JSON (None for a 404)."""
     match kind:
         case "key":
@@ -120,7 +120,7 @@ def _instance(entry: Mapping[str, Any]) -> dict[str, Any]:
     service = {name: given[name] for name in _SERVICE_ORDER if name in given} | given
     for name in ("Proxy", "Connect"):  # these come last
         service[name] = service.pop(name, {})
-    return {**entry, "Service": service, "Checks": view("checks", entry["Checks"])}
+    return {**entry, "Service": service, "Checks": for_handler("checks", entry["Checks"])}
 
 
 def _check(check: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """Nodes, services and checks of the catalog in the API's JSON format.
 
 The order of fields, and whether an unset field is null, empty or absent, are the same as in Consul.
-These views are written out, because that is the fastest way to fill them. A test makes
+These objects are written out, because that is the fastest way to fill them. A test makes
 sure that they show every field of the records.
 """
 
@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.http.schemas.mesh_settings import ConnectSettings, ProxySettings, proxy_view
-from registry.http.schemas.views import View
+from registry.http.schemas.mesh_settings import ConnectSettings, ProxySettings, proxy_object
+from registry.http.schemas.objects import ApiObject
 from registry.redaction import MASK, redact_url, redact_urls, sounds_secret
 from registry.state.catalog.queries import ServiceInstance
 from registry.values.api_names import api_name
@@ -31,40 +31,40 @@ from registry.values.catalog import (
 from registry.values.durations import format_duration
 
 
-class LocalityView(View, frozen=True):
+class LocalityObject(ApiObject, frozen=True):
     region: str
     zone: str
 
 
-class NodeView(View, frozen=True):
+class NodeObject(ApiObject, frozen=True):
     id: str
     node: str
     address: str
     datacenter: str
     tagged_addresses: dict[str, str] | None
     meta: dict[str, str] | None
-    locality: LocalityView | UnsetType
+    locality: LocalityObject | UnsetType
     create_index: int
     modify_index: int
 
 
-class AddressView(View, frozen=True):
+class AddressObject(ApiObject, frozen=True):
     address: str
     port: int
 
 
-class WeightsView(View, frozen=True):
+class WeightsObject(ApiObject, frozen=True):
     passing: int
     warning: int
 
 
-class PortView(View, frozen=True):
+class PortObject(ApiObject, frozen=True):
     name: str
     port: int
     default: bool
 
 
-class CheckView(View, frozen=True):
+class CheckObject(ApiObject, frozen=True):
     node: str
     check_id: str
     name: str
@@ -80,7 +80,7 @@ class CheckView(View, frozen=True):
     modify_index: int
 
 
-class NodeServiceView(View, frozen=True):
+class NodeServiceObject(ApiObject, frozen=True):
     """A service in the list of its node."""
 
     kind: str | UnsetType
@@ -88,13 +88,13 @@ class NodeServiceView(View, frozen=True):
     service: str
     tags: tuple[str, ...] | None
     address: str
-    tagged_addresses: dict[str, AddressView] | UnsetType
+    tagged_addresses: dict[str, AddressObject] | UnsetType
     meta: dict[str, str] | None
     port: int
-    ports: list[PortView] | UnsetType
+    ports: list[PortObject] | UnsetType
     socket_path: str | UnsetType
-    locality: LocalityView | UnsetType
-    weights: WeightsView
+    locality: LocalityObject | UnsetType
+    weights: WeightsObject
     enable_tag_override: bool
     proxy: ProxySettings
     connect: ConnectSettings
@@ -102,7 +102,7 @@ class NodeServiceView(View, frozen=True):
     modify_index: int
 
 
-class ServiceNodeView(View, frozen=True):
+class ServiceNodeObject(ApiObject, frozen=True):
     """A service instance combined with the fields of its node."""
 
     id: str
@@ -116,13 +116,13 @@ class ServiceNodeView(View, frozen=True):
     service_name: str
     service_tags: tuple[str, ...]
     service_address: str
-    service_tagged_addresses: dict[str, AddressView] | UnsetType
-    service_weights: WeightsView
+    service_tagged_addresses: dict[str, AddressObject] | UnsetType
+    service_weights: WeightsObject
     service_meta: dict[str, str]
     service_port: int
-    service_ports: list[PortView] | UnsetType
+    service_ports: list[PortObject] | UnsetType
     service_socket_path: str | UnsetType
-    service_locality: LocalityView | UnsetType
+    service_locality: LocalityObject | UnsetType
     service_enable_tag_override: bool
     service_proxy: ProxySettings
     service_connect: ConnectSettings
@@ -130,40 +130,40 @@ class ServiceNodeView(View, frozen=True):
     modify_index: int
 
 
-class InstanceView(View, frozen=True):
-    node: NodeView
-    service: NodeServiceView
-    checks: list[CheckView]
+class InstanceObject(ApiObject, frozen=True):
+    node: NodeObject
+    service: NodeServiceObject
+    checks: list[CheckObject]
 
 
-class NodeServicesView(View, frozen=True):
-    node: NodeView
-    services: dict[str, NodeServiceView]
+class NodeServicesObject(ApiObject, frozen=True):
+    node: NodeObject
+    services: dict[str, NodeServiceObject]
 
 
-class NodeServiceListView(View, frozen=True):
-    node: NodeView | None
-    services: list[NodeServiceView] | None
+class NodeServiceListObject(ApiObject, frozen=True):
+    node: NodeObject | None
+    services: list[NodeServiceObject] | None
 
 
-def node_view(node: Node) -> NodeView:
-    return NodeView(
+def node_object(node: Node) -> NodeObject:
+    return NodeObject(
         node.id,
         node.node,
         node.address,
         node.datacenter,
         node.tagged_addresses,
         node.meta,
-        locality_view(node.locality),
+        locality_object(node.locality),
         node.create_index,
         node.modify_index,
     )
 
 
-def service_view(service: Service, *, null_tags: bool = False) -> NodeServiceView:
+def service_object(service: Service, *, null_tags: bool = False) -> NodeServiceObject:
     """Return a service as JSON object. With `null_tags`, missing tags are null instead of []."""
     weights = service.weights or Weights()
-    return NodeServiceView(
+    return NodeServiceObject(
         service.kind or UNSET,
         service.id,
         service.name,
@@ -172,41 +172,41 @@ def service_view(service: Service, *, null_tags: bool = False) -> NodeServiceVie
         _addresses(service),
         service.meta,
         service.port,
-        ports_view(service.ports),
+        ports_object(service.ports),
         service.socket_path or UNSET,
-        locality_view(service.locality),
-        WeightsView(weights.passing, weights.warning),
+        locality_object(service.locality),
+        WeightsObject(weights.passing, weights.warning),
         service.enable_tag_override,
-        proxy_view(service.proxy),
+        proxy_object(service.proxy),
         service.connect or {},
         service.create_index,
         service.modify_index,
     )
 
 
-def _addresses(service: Service) -> dict[str, AddressView] | UnsetType:
+def _addresses(service: Service) -> dict[str, AddressObject] | UnsetType:
     if not service.tagged_addresses:
         return UNSET
     return {
-        name: AddressView(each.address, each.port)
+        name: AddressObject(each.address, each.port)
         for name, each in service.tagged_addresses.items()
     }
 
 
-def locality_view(locality: Locality | None) -> LocalityView | UnsetType:
-    return UNSET if locality is None else LocalityView(locality.region, locality.zone)
+def locality_object(locality: Locality | None) -> LocalityObject | UnsetType:
+    return UNSET if locality is None else LocalityObject(locality.region, locality.zone)
 
 
-def ports_view(ports: Sequence[ServicePort] | None) -> list[PortView] | UnsetType:
+def ports_object(ports: Sequence[ServicePort] | None) -> list[PortObject] | UnsetType:
     if not ports:
         return UNSET
-    return [PortView(each.name, each.port, each.default) for each in ports]
+    return [PortObject(each.name, each.port, each.default) for each in ports]
 
 
-def service_node_view(found: ServiceInstance) -> ServiceNodeView:
+def service_node_object(found: ServiceInstance) -> ServiceNodeObject:
     node, service = found.node, found.service
     weights = service.weights or Weights()
-    return ServiceNodeView(
+    return ServiceNodeObject(
         node.id,
         service.node,
         node.address,
@@ -219,22 +219,22 @@ def service_node_view(found: ServiceInstance) -> ServiceNodeView:
         service.tags or (),
         service.address,
         _addresses(service),
-        WeightsView(weights.passing, weights.warning),
+        WeightsObject(weights.passing, weights.warning),
         service.meta or {},
         service.port,
-        ports_view(service.ports),
+        ports_object(service.ports),
         service.socket_path or UNSET,
-        locality_view(service.locality),
+        locality_object(service.locality),
         service.enable_tag_override,
-        proxy_view(service.proxy),
+        proxy_object(service.proxy),
         service.connect or {},
         service.create_index,
         service.modify_index,
     )
 
 
-def check_view(check: Check, *, null_tags: bool = False) -> CheckView:
-    return CheckView(
+def check_object(check: Check, *, null_tags: bool = False) -> CheckObject:
+    return CheckObject(
         check.node,
         check.check_id,
         check.name,
@@ -245,17 +245,17 @@ def check_view(check: Check, *, null_tags: bool = False) -> CheckView:
         check.service_name,
         check.service_tags if null_tags else check.service_tags or (),
         check.type,
-        definition_view(check.definition),
+        definition_object(check.definition),
         check.create_index,
         check.modify_index,
     )
 
 
-def instance_view(found: InstanceHealth) -> InstanceView:
-    return InstanceView(
-        node_view(found.node),
-        service_view(found.service),
-        [check_view(check) for check in found.checks],
+def instance_object(found: InstanceHealth) -> InstanceObject:
+    return InstanceObject(
+        node_object(found.node),
+        service_object(found.service),
+        [check_object(check) for check in found.checks],
     )
 
 
@@ -267,7 +267,7 @@ _TIMES = {name for name in _NAMES if name.endswith("_ns")} - {"ttl_ns"}
 _NO_SPEC = CheckSpec()
 
 
-def definition_view(spec: CheckSpec) -> dict[str, Any]:
+def definition_object(spec: CheckSpec) -> dict[str, Any]:
     """Return the fields of a check's definition that are set, without credentials."""
     if spec == _NO_SPEC:
         return {}
@@ -292,7 +292,7 @@ def definition_view(spec: CheckSpec) -> dict[str, Any]:
 def show_record(record: Node | Service | Check) -> Any:
     """Return plain data for change sinks of plugins. A service also has the name of its `Node`."""
     if isinstance(record, Node):
-        return msgspec.to_builtins(node_view(record))
+        return msgspec.to_builtins(node_object(record))
     if isinstance(record, Service):
-        return {"Node": record.node, **msgspec.to_builtins(service_view(record))}
-    return msgspec.to_builtins(check_view(record))
+        return {"Node": record.node, **msgspec.to_builtins(service_object(record))}
+    return msgspec.to_builtins(check_object(record))

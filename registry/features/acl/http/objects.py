@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from registry.acl.templates import RenderedPolicy, rendered_policies
 from registry.features.acl.state.tokens import ExpandedToken
-from registry.http.schemas.views import View, derived_from
+from registry.http.schemas.objects import ApiObject, derived_from
 from registry.state.acl.tables import content_hash
 from registry.values.acl import (
     DISPLAY_FIELDS,
@@ -28,44 +28,44 @@ from registry.values.times import time_text
 
 
 @derived_from(AclLink)
-class AclLinkObject(View, frozen=True):
+class AclLinkObject(ApiObject, frozen=True):
     pass
 
 
 @derived_from(ServiceIdentity)
-class ServiceIdentityObject(View, frozen=True):
+class ServiceIdentityObject(ApiObject, frozen=True):
     datacenters: tuple[str, ...] | UnsetType
 
 
 @derived_from(NodeIdentity)
-class NodeIdentityObject(View, frozen=True):
+class NodeIdentityObject(ApiObject, frozen=True):
     pass
 
 
 @derived_from(TemplateVariables)
-class TemplateVariablesObject(View, frozen=True):
+class TemplateVariablesObject(ApiObject, frozen=True):
     pass
 
 
 @derived_from(TemplatedPolicy)
-class TemplatedPolicyObject(View, frozen=True):
+class TemplatedPolicyObject(ApiObject, frozen=True):
     template_variables: TemplateVariablesObject | UnsetType
     datacenters: tuple[str, ...] | UnsetType
 
 
 @derived_from(Policy, *DISPLAY_FIELDS)
-class PolicyObject(View, frozen=True):
+class PolicyObject(ApiObject, frozen=True):
     datacenters: tuple[str, ...] | UnsetType
     hash: bytes
 
 
 @derived_from(Policy, "rules", *DISPLAY_FIELDS)
-class ListedPolicyObject(View, frozen=True):
+class ListedPolicyObject(ApiObject, frozen=True):
     datacenters: tuple[str, ...] | None
     hash: bytes
 
 
-class _Holder(View, frozen=True):
+class _Holder(ApiObject, frozen=True):
     policies: list[AclLinkObject] | UnsetType
     service_identities: list[ServiceIdentityObject] | UnsetType
     node_identities: list[NodeIdentityObject] | UnsetType
@@ -107,11 +107,11 @@ class ExpandedTokenObject(TokenObject, frozen=True):
     namespace_default_role_ids: None
 
 
-def policy_view(policy: Policy) -> PolicyObject:
+def policy_object(policy: Policy) -> PolicyObject:
     return PolicyObject.of(policy, datacenters=policy.datacenters or UNSET, hash=_hash(policy))
 
 
-def synthetic_policy_view(rendered: RenderedPolicy) -> PolicyObject:
+def synthetic_policy_object(rendered: RenderedPolicy) -> PolicyObject:
     """An identity or a templated policy in the form of a policy, which is not stored."""
     digest = hashlib.sha256(repr(rendered).encode()).hexdigest()[:32]
     policy = Policy(
@@ -121,19 +121,19 @@ def synthetic_policy_view(rendered: RenderedPolicy) -> PolicyObject:
         rules=rendered.rules,
         datacenters=rendered.datacenters,
     )
-    return policy_view(policy)
+    return policy_object(policy)
 
 
-def listed_policy_view(policy: Policy) -> ListedPolicyObject:
+def listed_policy_object(policy: Policy) -> ListedPolicyObject:
     scope = policy.datacenters or None
     return ListedPolicyObject.of(policy, datacenters=scope, hash=_hash(policy))
 
 
-def role_view(role: AclRole) -> RoleObject:
+def role_object(role: AclRole) -> RoleObject:
     return RoleObject.of(role, **_holder_fields(role))
 
 
-def token_view(token: Token) -> TokenObject:
+def token_object(token: Token) -> TokenObject:
     details = token.time_details or TimeDetails()
     expires = time_text(token.expires_ms, token.expires_zone_s, details.expires_rest_ns)
     return TokenObject.of(
@@ -150,21 +150,21 @@ def token_view(token: Token) -> TokenObject:
     )
 
 
-def listed_token_view(token: Token) -> TokenObject:
+def listed_token_object(token: Token) -> TokenObject:
     secret = token.secret_id or UNSET
     return replace(
-        token_view(token), secret_id=secret, rules=UNSET, legacy=bool(token.rules) or UNSET
+        token_object(token), secret_id=secret, rules=UNSET, legacy=bool(token.rules) or UNSET
     )
 
 
-def expanded_token_view(found: ExpandedToken, down_policy: str, node: str) -> ExpandedTokenObject:
+def expanded_token_object(found: ExpandedToken, down_policy: str, node: str) -> ExpandedTokenObject:
     holders: list[Token | AclRole] = [found.token, *found.roles]
     rendered = dict.fromkeys(each for holder in holders for each in rendered_policies(holder))
-    policies = [*map(policy_view, found.policies), *map(synthetic_policy_view, rendered)]
+    policies = [*map(policy_object, found.policies), *map(synthetic_policy_object, rendered)]
     return ExpandedTokenObject.of(
-        token_view(found.token),
+        token_object(found.token),
         expanded_policies=policies or None,
-        expanded_roles=list(map(role_view, found.roles)) or None,
+        expanded_roles=list(map(role_object, found.roles)) or None,
         default_policy=found.default_policy,
         down_policy=down_policy,
         resolved_by_agent=node,
@@ -173,7 +173,7 @@ def expanded_token_view(found: ExpandedToken, down_policy: str, node: str) -> Ex
     )
 
 
-def variables_view(variables: TemplateVariables | None) -> TemplateVariablesObject | UnsetType:
+def variables_object(variables: TemplateVariables | None) -> TemplateVariablesObject | UnsetType:
     return UNSET if variables is None else TemplateVariablesObject.of(variables)
 
 
@@ -185,7 +185,7 @@ def _holder_fields(holder: Token | AclRole) -> dict[str, Any]:
     templated = [
         TemplatedPolicyObject.of(
             each,
-            template_variables=variables_view(each.template_variables),
+            template_variables=variables_object(each.template_variables),
             datacenters=each.datacenters or UNSET,
         )
         for each in holder.templated_policies

@@ -10,35 +10,38 @@ import msgspec
 from registry.values.api_names import api_name
 
 
-class View(msgspec.Struct, frozen=True, gc=False, rename=api_name):
+class ApiObject(msgspec.Struct, frozen=True, gc=False, rename=api_name):
     """An object in a response. Its fields are encoded in the order of their definition."""
 
     @classmethod
     def of(cls, source: object, **stated: Any) -> Self:
-        """Return the view with these fields; all others are the attributes of `source`."""
+        """Return the object with these fields; all others are the attributes of `source`."""
         others = (name for name in cls.__struct_fields__ if name not in stated)
         return cls(**{name: getattr(source, name) for name in others}, **stated)
 
 
-_View = TypeVar("_View", bound=View)
+_Object = TypeVar("_Object", bound=ApiObject)
 
 
 def derived_from(
     record: type[msgspec.Struct], *without: str, **names: str
-) -> Callable[[type[_View]], type[_View]]:
-    """Return a decorator that gives a view the fields of a record in their order, `without` some.
+) -> Callable[[type[_Object]], type[_Object]]:
+    """Return a decorator that gives an object the fields of a record in their order, `without`
+    some.
 
     The class states only the fields that it adds or that have another type, and `names` those with
-    another name in the API. A new field of the record is shown without a change of the view.
+    another name in the API. A new field of the record is shown without a change of the object.
     """
 
-    def derive(view: type[_View]) -> Any:
-        hints = get_type_hints(record) | get_type_hints(view)
+    def derive(stated: type[_Object]) -> Any:
+        hints = get_type_hints(record) | get_type_hints(stated)
         fields = [
             (name, hints[name], msgspec.field(name=names.get(name)))
-            for name in dict.fromkeys(record.__struct_fields__ + view.__struct_fields__)
+            for name in dict.fromkeys(record.__struct_fields__ + stated.__struct_fields__)
             if name not in without
         ]
-        return msgspec.defstruct(view.__name__, fields, bases=(View,), module=view.__module__)
+        return msgspec.defstruct(
+            stated.__name__, fields, bases=(ApiObject,), module=stated.__module__
+        )
 
     return derive
