@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -40,6 +40,7 @@ from registry.features.acl.state.login import (
 from registry.hooks import LoginClaims, LoginRefused, LoginType
 from registry.plugins.browser_login import BrowserLoginType, LoginCallback, LoginStart
 from registry.runtime.background import in_background
+from registry.server.acl.secondary import SecondaryAcl
 from registry.server.host import ReplicatedState, ServerPlugins
 from registry.server.writing.steps import WriteStep, preparation
 from registry.state.base import Command, ReadOptions, Refused
@@ -60,12 +61,6 @@ START_LENGTH_MAX: Final = 1 << 10
 BROWSER_TOKEN_TTL_NS: Final = 8 * 3600 * SECOND
 
 
-class Secondary(Protocol):
-    """The access control of a datacenter that is not the primary."""
-
-    def validate_local_tokens(self) -> None: ...
-
-
 class Logins:
     """Exists on servers with access control."""
 
@@ -74,7 +69,7 @@ class Logins:
         state: ReplicatedState,
         plugins: Callable[[], ServerPlugins],
         datacenter: str,
-        secondary: Secondary | None,
+        secondary: SecondaryAcl | None,
     ) -> None:
         self._state, self._datacenter, self._secondary = state, datacenter, secondary
         self._plugins = plugins

@@ -32,7 +32,7 @@ _RELAYED_MAX: Final = 1024
 class SecondaryAcl:
     """Connects one server with the primary datacenter.
 
-    Implements `access.authorizer.GrantSource` and `writing.authorization.Primary`.
+    Implements `authorizer.GrantSource`.
     """
 
     def __init__(

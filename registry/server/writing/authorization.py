@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 from msgspec.structs import replace
 
 from registry.errors import SecretUnavailable
 from registry.server.acl.authorizer import Authorizer, ResolvedToken
 from registry.server.acl.mixed import AclModeCheck
+from registry.server.acl.secondary import SecondaryAcl
 from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState
 from registry.server.secrets.keeper import SecretKeeper
@@ -21,13 +22,6 @@ from registry.server.writing.steps import Proceed, Write
 from registry.state.acl.rechecked import CheckedPermissions
 from registry.state.base import Command, ReadOptions
 from registry.state.txn import Txn, TxnOutcome, carries_secret
-
-
-class Primary(Protocol):
-    """The primary datacenter, as a server of another one sees it."""
-
-    def is_for_primary(self, command: Command) -> bool: ...
-    async def write_in_primary(self, command: Command, token: str) -> Any: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +32,7 @@ class Authorization:
     state: ReplicatedState
     authorizer: Authorizer
     #: None in the primary datacenter.
-    primary: Primary | None
+    primary: SecondaryAcl | None
 
     async def run(self, write: Write, proceed: Proceed) -> Any:
         """Pass on what the token allows, and return what it may see. Raises `PermissionDenied`."""
