@@ -64,7 +64,7 @@ $(VENV)/.test-all: $(VENV)/.test $(VENV)/.docs
 # An environment of its own, with the lowest version of each dependency.
 $(VENV)/lowest/.test: pyproject.toml | $(VENV)/.test
 	$(PYTHON) -m venv --clear $(VENV)/lowest
-	PYTHONPATH=tests $(BIN)/python -m support.requirements lowest >$(VENV)/lowest/constraints.txt
+	PYTHONPATH=tests $(BIN)/python -m support.project.requirements lowest >$(VENV)/lowest/constraints.txt
 	$(EDITABLE) $(VENV)/lowest/bin/python -m pip install --quiet \
 		--constraint $(VENV)/lowest/constraints.txt \
 		--editable '.[grpc]' packaging pytest pytest-asyncio pytest-timeout pytest-xdist \
@@ -81,10 +81,10 @@ shop: $(VENV)/.run  ## start the example shop, in which a bad release rolls itse
 dist: $(BIN)/python  ## build the wheels of the agent, the plugins and the client, in dist
 	$(INSTALL) 'setuptools>=77'
 	rm -rf dist && mkdir dist
-	@PYTHONPATH=tests $(BIN)/python -m support.dist dist
+	@PYTHONPATH=tests $(BIN)/python -m support.project.dist dist
 
 docs: $(VENV)/.docs  ## build the manual as a site, in build/docs/site
-	@PYTHONPATH=tests $(BIN)/python -m support.manual build/docs
+	@PYTHONPATH=tests $(BIN)/python -m support.project.manual build/docs
 
 docs-serve: docs  ## read the manual on http://127.0.0.1:8000 (stop it with Ctrl-C)
 	$(BIN)/python -m http.server --bind 127.0.0.1 --directory build/docs/site $(DOCS_PORT)
@@ -110,7 +110,7 @@ test-simulated: $(VENV)/.test-all
 		status=$$?; echo "$$output"; exit $$status
 
 campaign: $(VENV)/.test  ## a long randomized test, with new seeds: NAME=crash SCALE=0.1; without NAME, the list
-	@PYTHONPATH=tests $(BIN)/python -m support.campaigns '$(NAME)' '$(SCALE)' $(ARGS)
+	@PYTHONPATH=tests $(BIN)/python -m support.runs.campaigns '$(NAME)' '$(SCALE)' $(ARGS)
 
 test-lowest: $(VENV)/lowest/.test  ## a short part of the tests with the lowest versions that are allowed
 	$(VENV)/lowest/bin/python -m pytest $(PYTEST_ARGS) $(LOWEST_TESTS)
@@ -119,7 +119,7 @@ constraints: $(BIN)/python  ## take the newest versions into use, here and for t
 	$(BIN)/python -m pip install --quiet --upgrade setuptools
 	$(EDITABLE) $(BIN)/python -m pip install --quiet --upgrade --upgrade-strategy eager \
 		--editable '.[test,check]' $(EDITABLE_PLUGINS)
-	PYTHONPATH=tests $(BIN)/python -m support.requirements installed >constraints.txt
+	PYTHONPATH=tests $(BIN)/python -m support.project.requirements installed >constraints.txt
 
 check: lint types layers ui-types  ## linters, types and layer contracts
 

@@ -14,7 +14,7 @@ import uvloop
 from hypothesis import HealthCheck, settings
 
 from registry import builtins
-from support import seeds
+from support.runs import seeds
 
 builtins.register_state()
 
@@ -46,9 +46,9 @@ SLOW = [
 
 pytest_plugins = [
     "registry.testing.pytest_plugin",
-    "support.file_times",
-    "support.installed_plugins",
-    "support.selection",
+    "support.runs.file_times",
+    "support.plugins.installed_plugins",
+    "support.runs.selection",
 ]
 
 

@@ -23,7 +23,7 @@ from playwright.sync_api import (
 from registry.features.console.files import BUILT
 from registry.testing.agent_thread import AgentThread
 from registry.testing.process import AgentProcess
-from support import shop
+from support.inputs import shop
 
 #: Time limit for a page to show its content. Tests in parallel open many pages at once.
 PATIENCE_MS = 15_000

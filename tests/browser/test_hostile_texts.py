@@ -16,7 +16,7 @@ from playwright.sync_api import Page, expect
 
 from registry.client import key_path
 from registry.testing.process import AgentProcess, wait_until
-from support.hostile_names import HOSTILE_NAMES
+from support.inputs.hostile_names import HOSTILE_NAMES
 
 MARKUP = "<img src=x onerror=alert(1)>"
 

@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from registry.testing.process import AgentProcess
-from support import shop
+from support.inputs import shop
 
 
 @pytest.fixture(scope="module")

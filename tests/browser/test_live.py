@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from playwright.sync_api import Page, expect
 
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import assert_in_time
+from support.runs.campaign import assert_in_time
 
 
 def test_a_critical_check_appears_within_a_second(page: Page, agent: AgentProcess) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from playwright.sync_api import Page, expect
 
-from support.switched_engine import agent_with_engine
+from support.log_engines.switched_engine import agent_with_engine
 
 
 def test_the_pages_explain_an_outage_of_the_engine(

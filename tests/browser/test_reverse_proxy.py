@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from registry.testing.process import AgentProcess
-from support.reverse_proxy import reverse_proxy
+from support.http_api.reverse_proxy import reverse_proxy
 
 PLUGIN = """
 from registry.hooks import UiPanel, hookimpl

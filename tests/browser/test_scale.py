@@ -19,8 +19,8 @@ from registry.state.catalog.commands import Register
 from registry.state.kv import KvSet
 from registry.testing.process import AgentProcess, wait_until
 from registry.values.catalog import Check, Service
-from support.campaign import assert_in_time, size
-from support.turns import fill_store
+from support.runs.campaign import assert_in_time, size
+from support.timing.turns import fill_store
 
 pytestmark = pytest.mark.timeout(1200)
 

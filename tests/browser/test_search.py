@@ -9,7 +9,7 @@ from playwright.sync_api import Page, expect
 
 from browser.test_pages import assert_accessible
 from registry.testing.process import AgentProcess, wait_until
-from support import shop
+from support.inputs import shop
 
 
 def paste(page: Page, text: str, first: str) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from registry.testing.process import AgentProcess
-from support.client_packages import CLIENTS, INSTALL_SECONDS, install, need
+from support.platforms.client_packages import CLIENTS, INSTALL_SECONDS, install, need
 
 GO_TEST = ("test", "-buildvcs=false", "-c", "-o", "calls", ".")
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from registry.testing.process import AgentProcess, wait_until
-from support.issuer import Issuer
+from support.access.issuer import Issuer
 
 pytestmark = pytest.mark.slow
 

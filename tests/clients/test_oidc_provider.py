@@ -17,9 +17,9 @@ import httpx
 import pytest
 
 from registry.testing.process import wait_until
-from support.guarded import GuardedThread
+from support.access.guarded import GuardedThread
+from support.access.oidc_provider import SECRET, running_provider
 from support.leaks.cluster import guarded_cluster
-from support.oidc_provider import SECRET, running_provider
 
 pytestmark = pytest.mark.slow
 

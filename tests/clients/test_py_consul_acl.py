@@ -9,7 +9,7 @@ import pytest
 from consul.exceptions import ACLPermissionDenied, ConsulException
 
 from registry.testing.process import AgentProcess
-from support.issuer import Issuer
+from support.access.issuer import Issuer
 
 SECRET = "2b778dd9-f5f1-4f29-b4b4-9a5fa948757a"
 

@@ -10,7 +10,7 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import ClusterOnChosenEngine
+from support.log_engines.chosen_engine import ClusterOnChosenEngine
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,7 @@ import pytest
 
 from registry.client import ApiError
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import assert_in_time
+from support.runs.campaign import assert_in_time
 
 #: The agent loads an edited file within a second; the rest is a reserve for busy machines.
 PICKED_UP_S = 10.0

@@ -21,9 +21,9 @@ from registry.http import openapi
 from registry.http.operations import JSON_MEDIA, matches
 from registry.http.routing import Router
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import assert_in_time, size
-from support.endpoints import TABLES
-from support.seeds import seed_from
+from support.http_api.endpoints import TABLES
+from support.runs.campaign import assert_in_time, size
+from support.runs.seeds import seed_from
 
 ROUNDS = size(600, 20_000)
 SEED = seed_from("REGISTRY_BAD_INPUT_SEED")

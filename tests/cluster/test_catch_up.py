@@ -24,8 +24,8 @@ from registry.errors import StorageError
 from registry.state.kv import list_entries
 from registry.storage.rocks import RocksStore
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import IS_LONG, assert_in_time, size
-from support.waiting import until
+from support.runs.campaign import IS_LONG, assert_in_time, size
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -15,8 +15,8 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import wait_until
-from support.chosen_engine import ClusterOnChosenEngine
-from support.kv_load import RetryingClient
+from support.loads.kv_load import RetryingClient
+from support.log_engines.chosen_engine import ClusterOnChosenEngine
 
 pytestmark = pytest.mark.slow
 

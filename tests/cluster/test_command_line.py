@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from registry.testing.process import AgentProcess, wait_until
-from support.commands import command
+from support.agents.commands import command
 
 pytestmark = pytest.mark.slow
 

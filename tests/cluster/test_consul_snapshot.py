@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from registry.testing.process import AgentProcess
-from support.campaign import size
-from support.consul_archives import Record, key, node, write_records
+from support.from_consul.consul_archives import Record, key, node, write_records
+from support.runs.campaign import size
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 

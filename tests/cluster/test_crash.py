@@ -15,8 +15,8 @@ import pytest
 
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import size
-from support.seeds import seed_from
+from support.runs.campaign import size
+from support.runs.seeds import seed_from
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from registry.state.kv import ENTRIES
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import ClusterOnChosenEngine
+from support.log_engines.chosen_engine import ClusterOnChosenEngine
 
 TOKENS = {"initial_management": "root", "default": "root"}
 CONFIG = {"acl": {"enabled": True, "default_policy": "deny", "tokens": TOKENS}}

@@ -16,7 +16,7 @@ from dns.rcode import Rcode
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum
+from support.log_engines.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum
 
 pytestmark = pytest.mark.slow
 

@@ -37,8 +37,8 @@ from registry.state.kv import KvSet
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from registry.values.catalog import Check, Service
-from support.campaign import IS_LONG, assert_in_time, size
-from support.turns import LoopProbe, fill_store
+from support.runs.campaign import IS_LONG, assert_in_time, size
+from support.timing.turns import LoopProbe, fill_store
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(600)]
 

@@ -21,10 +21,10 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import assert_in_time, size
-from support.chosen_engine import CHOSEN, ClusterOnChosenEngine
-from support.kv_load import KvLoad
-from support.seeds import seed_from
+from support.loads.kv_load import KvLoad
+from support.log_engines.chosen_engine import CHOSEN, ClusterOnChosenEngine
+from support.runs.campaign import assert_in_time, size
+from support.runs.seeds import seed_from
 
 pytestmark = pytest.mark.slow
 

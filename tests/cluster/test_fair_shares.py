@@ -16,7 +16,7 @@ import pytest
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES, AgentProcess, wait_until
-from support.authorities import FileAuthority
+from support.access.authorities import FileAuthority
 
 STATUS = b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n"
 

@@ -30,8 +30,8 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from registry.testing.process import AgentProcess
-from support.campaign import size
-from support.seeds import seed_from
+from support.runs.campaign import size
+from support.runs.seeds import seed_from
 
 REQUESTS = size(500, 20_000)
 SEED = seed_from("REGISTRY_FUZZ_SEED")

@@ -57,8 +57,8 @@ from registry.testing.ports import free_ports
 from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
 from registry.values.recorder import NullRecorder
-from support.gossip_profiles import CONSUL_DEV
-from support.waiting import until
+from support.gossip.gossip_profiles import CONSUL_DEV
+from support.timing.waiting import until
 
 KEY, OTHER_KEY = b"k" * 16, b"o" * 32
 QUICK = msgspec.structs.replace(CONSUL_DEV.serf, leave_propagate_delay_ms=50)

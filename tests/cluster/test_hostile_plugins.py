@@ -38,8 +38,8 @@ from registry.hooks import (
 )
 from registry.plugins import collection, isolation, lifecycle
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.campaign import assert_in_time
-from support.waiting import until
+from support.runs.campaign import assert_in_time
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.slow
 

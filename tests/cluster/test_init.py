@@ -26,7 +26,7 @@ from registry.rpc.connection import dial
 from registry.rpc.stream import Hello
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
-from support.secure_agents import security_of
+from support.access.secure_agents import security_of
 
 SERVER, CLIENT = LOCAL_SERVERS[0].address, "127.0.0.14"
 

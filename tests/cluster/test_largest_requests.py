@@ -20,8 +20,8 @@ from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from registry.values import limits
-from support.largest_requests import Shape, costliest_filter, send, shapes_of, tiny_chunks
-from support.packages import PLUGINS
+from support.inputs.largest_requests import Shape, costliest_filter, send, shapes_of, tiny_chunks
+from support.plugins.packages import PLUGINS
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(900)]
 

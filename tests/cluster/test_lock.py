@@ -23,9 +23,9 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import size
-from support.chosen_engine import ClusterOnChosenEngine
-from support.seeds import seed_from
+from support.log_engines.chosen_engine import ClusterOnChosenEngine
+from support.runs.campaign import size
+from support.runs.seeds import seed_from
 
 pytestmark = pytest.mark.slow
 

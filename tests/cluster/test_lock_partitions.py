@@ -20,8 +20,8 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.netns import NamespaceNetwork, unavailable_reason
-from support.stubborn import family
+from support.agents.stubborn import family
+from support.network.netns import NamespaceNetwork, unavailable_reason
 
 #: The command with a TTL of 3 s.
 QUICK = """

@@ -28,11 +28,11 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import size
-from support.chosen_engine import ClusterOnChosenEngine
-from support.kv_load import KvLoad, RetryingClient
-from support.seeds import seed_from
-from support.waiting import until
+from support.loads.kv_load import KvLoad, RetryingClient
+from support.log_engines.chosen_engine import ClusterOnChosenEngine
+from support.runs.campaign import size
+from support.runs.seeds import seed_from
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -1,6 +1,6 @@
 """Three servers and two client agents in network namespaces, with network failures between them.
 
-Real agents with default ports have their own addresses; `support.netns` cuts, delays and
+Real agents with default ports have their own addresses; `support.network.netns` cuts, delays and
 impairs the links. Meanwhile a client at every agent writes and reads the same key. The history of
 that key must be linearizable: no default or consistent read may be stale on any side of a
 partition, and no acknowledged write may be lost.
@@ -27,11 +27,11 @@ import pytest
 from registry.client import ApiError, Response
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import IS_LONG, assert_in_time
-from support.frame_relay import Link
-from support.linearizability import NEVER, Operation, explain_violation
-from support.netns import NamespaceNetwork, unavailable_reason
-from support.seeds import seed_from
+from support.loads.linearizability import NEVER, Operation, explain_violation
+from support.network.frame_relay import Link
+from support.network.netns import NamespaceNetwork, unavailable_reason
+from support.runs.campaign import IS_LONG, assert_in_time
+from support.runs.seeds import seed_from
 
 SEED = seed_from("REGISTRY_NETWORK_SEED")
 

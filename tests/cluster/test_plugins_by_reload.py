@@ -34,7 +34,7 @@ from registry.hooks import (
 )
 from registry.testing.change_recorder import ChangeRecorder
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.waiting import until
+from support.timing.waiting import until
 
 
 class Settings(msgspec.Struct, frozen=True):

@@ -14,9 +14,9 @@ import pytest
 
 from registry.errors import PermissionDenied, TokenNotFound, Unavailable
 from registry.plugin_api import Api, Rule
-from support.acting_plugin import ActingPlugin
-from support.guarded import ACL, ROOT, Guarded, guarded_agent
-from support.waiting import until
+from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
+from support.plugins.acting_plugin import ActingPlugin
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.slow
 

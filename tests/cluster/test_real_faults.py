@@ -20,13 +20,13 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import rpc_address
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import size
-from support.history_load import HistoryClient, HistoryLoad, wait_for_equal_state
-from support.netns import NamespaceNetwork, unavailable_reason
+from support.loads.history_load import HistoryClient, HistoryLoad, wait_for_equal_state
+from support.loads.recording import Recorder
+from support.network.netns import NamespaceNetwork, unavailable_reason
 from support.real_faults.faults import RealFaults
 from support.real_faults.report import FaultTimeline
-from support.recording import Recorder
-from support.seeds import seed_from
+from support.runs.campaign import size
+from support.runs.seeds import seed_from
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import pytest
 
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import assert_in_time
+from support.runs.campaign import assert_in_time
 
 pytestmark = pytest.mark.campaign
 

@@ -19,9 +19,9 @@ from registry.runtime.background import in_background
 from registry.state.backup.dump import StateDump, write_dump
 from registry.state.kv import KvSet
 from registry.testing.process import AgentProcess
-from support.campaign import size
-from support.seeds import seed_from
-from support.state import Replica
+from support.agents.state import Replica
+from support.runs.campaign import size
+from support.runs.seeds import seed_from
 
 pytestmark = pytest.mark.slow
 

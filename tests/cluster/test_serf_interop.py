@@ -36,8 +36,8 @@ from registry.membership.shell.pool import GossipPool
 from registry.state.regexp import compile_pattern
 from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
-from support.gossip_profiles import SERF_LOCAL
-from support.waiting import until
+from support.gossip.gossip_profiles import SERF_LOCAL
+from support.timing.waiting import until
 
 SERF = shutil.which("serf")
 

@@ -29,9 +29,9 @@ from registry.state.base import ReadOptions
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports
-from support.campaign import assert_in_time, size
-from support.seeds import seed_from
-from support.waiting import until
+from support.runs.campaign import assert_in_time, size
+from support.runs.seeds import seed_from
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +54,7 @@ class ServerProcess:
                 [
                     sys.executable,
                     "-m",
-                    "support.server_process",
+                    "support.agents.server_process",
                     f"--id={self.id}",
                     f"--data={self._root}",
                     *self._peers,

@@ -22,7 +22,7 @@ import pytest
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import size
+from support.runs.campaign import size
 
 pytestmark = pytest.mark.slow
 

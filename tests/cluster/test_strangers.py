@@ -31,10 +31,10 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import assert_in_time, size
-from support.chosen_engine import ClusterOnChosenEngine
-from support.seeds import seed_from
-from support.steady_load import SteadyLoad
+from support.loads.steady_load import SteadyLoad
+from support.log_engines.chosen_engine import ClusterOnChosenEngine
+from support.runs.campaign import assert_in_time, size
+from support.runs.seeds import seed_from
 from support.strangers import Stranger, Target, dns, gossip, http, server_port
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone]

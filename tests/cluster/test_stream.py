@@ -12,8 +12,8 @@ import pytest
 from registry.client.event_stream import StreamEvent
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum
-from support.mirror import Mirror
+from support.http_api.mirror import Mirror
+from support.log_engines.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum
 
 pytestmark = pytest.mark.slow
 

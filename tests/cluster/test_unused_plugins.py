@@ -16,8 +16,8 @@ from registry.hooks import HttpRoute, hookimpl
 from registry.plugins import record, threads
 from registry.testing.in_process import agent_in_process
 from registry.testing.process import AgentProcess
-from support.packages import PLUGIN_NAMES
-from support.waiting import until
+from support.plugins.packages import PLUGIN_NAMES
+from support.timing.waiting import until
 
 LARGE_LIBRARIES = {"asyncpg", "grpc", "httpx", "jsonschema_rs", "lightkube", "sqlite3", "yaml"}
 

@@ -12,7 +12,7 @@ from registry.cli.main import main
 from registry.client import Client, Settings
 from registry.runtime.wall_clock import now_ms
 from registry.testing.process import wait_until
-from support.guarded import ROOT
+from support.access.guarded import ROOT
 from support.leaks.cluster import guarded_cluster
 
 

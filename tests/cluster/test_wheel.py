@@ -12,8 +12,8 @@ import pytest
 from registry import __version__
 from registry.features.console.files import BUILT, POLICY
 from registry.testing.process import AgentProcess
-from support.dist import PROJECTS, build_wheel, copy_sources, package_of
-from support.packages import REPOSITORY, install_from
+from support.plugins.packages import REPOSITORY, install_from
+from support.project.dist import PROJECTS, build_wheel, copy_sources, package_of
 
 pytestmark = pytest.mark.slow
 

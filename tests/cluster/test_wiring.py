@@ -20,8 +20,8 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import SPARE_SERVERS, ClusterOnChosenEngine, chosen_arguments
-from support.commands import command
+from support.agents.commands import command
+from support.log_engines.chosen_engine import SPARE_SERVERS, ClusterOnChosenEngine, chosen_arguments
 
 KEY, OTHER_KEY, WRONG_KEY = (b64encode(bytes([byte]) * 32).decode() for byte in b"kow")
 

@@ -18,7 +18,7 @@ import pytest
 from registry.client import ApiError, Client, Settings
 from registry.testing.agent_cluster import loopback_address
 from registry.testing.process import AgentProcess, wait_until
-from support.commands import command
+from support.agents.commands import command
 
 pytestmark = pytest.mark.slow
 

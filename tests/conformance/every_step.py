@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from conformance import replay
-from support.campaign import IS_CAMPAIGN
+from support.runs.campaign import IS_CAMPAIGN
 
 Case = dict[str, Any]
 Step = dict[str, Any]

@@ -35,9 +35,9 @@ from conformance.recordings import (
 from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster, Host
 from registry.testing.process import AgentProcess
-from support import comparing_agent
-from support.campaign import IS_LONG, size
-from support.chosen_engine import CHOSEN, ClusterOnChosenEngine, chosen_arguments
+from support.http_api import comparing_agent
+from support.log_engines.chosen_engine import CHOSEN, ClusterOnChosenEngine, chosen_arguments
+from support.runs.campaign import IS_LONG, size
 
 KIT = Path(__file__).resolve().parent
 ROUNDS = size(1, 3)

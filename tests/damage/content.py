@@ -10,7 +10,7 @@ from typing import Any
 
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.testing.process import wait_until
-from support.authorities import ENCRYPT, OTHER_KEY
+from support.access.authorities import ENCRYPT, OTHER_KEY
 
 ROOT, DEFAULT_TOKEN = "root", "11111111-2222-3333-4444-555555555555"
 ROTATED_KEY = b64encode(OTHER_KEY).decode()

@@ -7,7 +7,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from registry.agent.data_directory import LAYOUT_FILE
-from support.campaign import size
+from support.runs.campaign import size
 
 #: Positions for each file in `make campaign NAME=damage`; 0 selects the short form.
 ROUNDS = size(0, 10)

@@ -42,10 +42,10 @@ from registry.storage.rocks import RocksStore
 from registry.testing.agent_cluster import loopback_address
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
-from support.authorities import VERIFY, FileAuthority
-from support.secure_agents import member
-from support.seeds import seed_from
-from support.waiting import until
+from support.access.authorities import VERIFY, FileAuthority
+from support.access.secure_agents import member
+from support.runs.seeds import seed_from
+from support.timing.waiting import until
 
 
 class Victim:

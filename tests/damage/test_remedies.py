@@ -22,7 +22,7 @@ from damage.files import (
 )
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.seeds import seed_from
+from support.runs.seeds import seed_from
 
 pytestmark = pytest.mark.slow
 

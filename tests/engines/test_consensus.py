@@ -17,9 +17,9 @@ from registry.raft.shell.settings import RaftSettings
 from registry.state.base import ReadOptions
 from registry.state.kv import KvCas, KvGet, KvSet
 from registry.state.level import CONFIG_LEVEL, state_level
-from support.chosen_engine import new_name, shared_engine
-from support.servers import LocalCluster, LocalServer, cluster_of
-from support.waiting import until
+from support.agents.servers import LocalCluster, LocalServer, cluster_of
+from support.log_engines.chosen_engine import new_name, shared_engine
+from support.timing.waiting import until
 
 #: For tests in which the leader must stay. A longer timeout would delay the first election.
 steady_leader = pytest.mark.parametrize("timing", [RaftSettings.scaled(2)], ids=["steady"])

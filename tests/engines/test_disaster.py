@@ -21,12 +21,12 @@ import pytest
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.testing.agent_cluster import AgentCluster, rpc_address
 from registry.testing.process import AgentProcess, wait_until
-from support.authorities import ENCRYPT, VERIFY, FileAuthority
-from support.campaign import IS_LONG, assert_in_time, size
-from support.chosen_engine import skip_without
-from support.engines import RunningEngine, running_engine
-from support.kv_load import KvLoad
-from support.waiting import until
+from support.access.authorities import ENCRYPT, VERIFY, FileAuthority
+from support.loads.kv_load import KvLoad
+from support.log_engines.chosen_engine import skip_without
+from support.log_engines.engines import RunningEngine, running_engine
+from support.runs.campaign import IS_LONG, assert_in_time, size
+from support.timing.waiting import until
 
 KEYS = size(500, 100_000)
 SERVING_S_MAX = 30.0

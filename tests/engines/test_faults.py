@@ -24,10 +24,7 @@ from registry.client import ApiError
 from registry.hooks import LogTrimmed
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by, loopback_address
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import assert_in_time, size
-from support.chosen_engine import skip_without
-from support.engines import RunningEngine, engine_of, running_engine
-from support.history_load import (
+from support.loads.history_load import (
     READS,
     WRITES,
     HistoryClient,
@@ -35,7 +32,10 @@ from support.history_load import (
     receipt_operations,
     wait_for_equal_state,
 )
-from support.seeds import seed_from
+from support.log_engines.chosen_engine import skip_without
+from support.log_engines.engines import RunningEngine, engine_of, running_engine
+from support.runs.campaign import assert_in_time, size
+from support.runs.seeds import seed_from
 
 ROUNDS = size(1, 30)
 SEED = seed_from("REGISTRY_ENGINE_SEED")

@@ -12,9 +12,9 @@ import pytest
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import name_argument, shared_engine
-from support.netns import NamespaceNetwork, unavailable_reason
-from support.tunnels import tunnels
+from support.log_engines.chosen_engine import name_argument, shared_engine
+from support.network.netns import NamespaceNetwork, unavailable_reason
+from support.network.tunnels import tunnels
 
 CONFIG = {"performance": {"raft_multiplier": 1}}
 

@@ -9,9 +9,9 @@ from pathlib import Path
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import skip_without
-from support.engines import running_engine
-from support.history_load import wait_for_equal_state
+from support.loads.history_load import wait_for_equal_state
+from support.log_engines.chosen_engine import skip_without
+from support.log_engines.engines import running_engine
 
 CONFIG = {"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}}
 KEYS = [f"lost/{number:02}" for number in range(20)]

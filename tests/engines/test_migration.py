@@ -15,12 +15,12 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import IS_LONG, assert_in_time
-from support.chosen_engine import name_argument, shared_engine
-from support.engines import engine_of
-from support.history_load import HistoryLoad, wait_for_equal_state
-from support.kv_load import RetryingClient
-from support.seeds import seed_from
+from support.loads.history_load import HistoryLoad, wait_for_equal_state
+from support.loads.kv_load import RetryingClient
+from support.log_engines.chosen_engine import name_argument, shared_engine
+from support.log_engines.engines import engine_of
+from support.runs.campaign import IS_LONG, assert_in_time
+from support.runs.seeds import seed_from
 
 SEED = seed_from("REGISTRY_ENGINE_SEED")
 ROUTE = ["postgres", "etcd", "raft", *(["etcd", "postgres", "raft"] if IS_LONG else [])]

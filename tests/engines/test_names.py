@@ -9,8 +9,8 @@ import pytest
 
 from registry.client import ApiError
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import new_name, shared_engine
-from support.engines import RunningEngine
+from support.log_engines.chosen_engine import new_name, shared_engine
+from support.log_engines.engines import RunningEngine
 
 CONFIG = {"performance": {"raft_multiplier": 1}}
 

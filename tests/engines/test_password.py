@@ -14,8 +14,8 @@ import pytest
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import skip_without
-from support.engines import running_engine
+from support.log_engines.chosen_engine import skip_without
+from support.log_engines.engines import running_engine
 
 ROOT = {"token": "root"}
 ACL = {"enabled": True, "default_policy": "allow", "tokens": {"master": "root"}}

@@ -11,9 +11,9 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import skip_without
-from support.engines import RunningEngine, running_engine
-from support.history_load import HistoryLoad, wait_for_equal_state
+from support.loads.history_load import HistoryLoad, wait_for_equal_state
+from support.log_engines.chosen_engine import skip_without
+from support.log_engines.engines import RunningEngine, running_engine
 
 CONFIG = {"performance": {"raft_multiplier": 1}}
 

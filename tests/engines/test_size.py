@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 
 from registry.testing.agent_cluster import AgentCluster
-from support.campaign import size
-from support.chosen_engine import skip_without
-from support.engines import RunningEngine, running_engine
-from support.kv_load import RetryingClient
+from support.loads.kv_load import RetryingClient
+from support.log_engines.chosen_engine import skip_without
+from support.log_engines.engines import RunningEngine, running_engine
+from support.runs.campaign import size
 
 SECONDS = size(30, 1800)
 SHARE = min(1.0, SECONDS / 1800)

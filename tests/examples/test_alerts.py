@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 
-from support.client_packages import need
+from support.platforms.client_packages import need
 
 ROOT = Path(__file__).resolve().parents[2]
 ALERTS = ROOT / "examples/deploy/monitoring/alerts.yml"

@@ -14,7 +14,7 @@ import yaml
 
 from registry.cli.container import command_line
 from registry.testing.process import wait_until
-from support.netns import NamespaceNetwork, unavailable_reason
+from support.network.netns import NamespaceNetwork, unavailable_reason
 
 COMPOSE = Path(__file__).resolve().parents[2] / "examples" / "docker-compose" / "docker-compose.yml"
 SERVICES = yaml.safe_load(COMPOSE.read_text())["services"]

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from support.guarded import guarded_agent
+from support.access.guarded import guarded_agent
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "fastapi_app" / "directory.py"
 

@@ -1,4 +1,4 @@
-"""The Helm chart, with Helm and a real API server. Its pods run as processes (`support.pods`)."""
+"""The Helm chart, with Helm and a real API server. `support.platforms.pods` runs its pods."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ import yaml
 from cryptography import x509
 
 import registry
-from support.chosen_engine import shared_engine
-from support.kube import KubeApiServer, kube_program, running_kube
-from support.netns import NamespaceNetwork, unavailable_reason
-from support.packages import REPOSITORY
-from support.pods import Kubelet, Pod
-from support.tunnels import tunnels
+from support.log_engines.chosen_engine import shared_engine
+from support.network.netns import NamespaceNetwork, unavailable_reason
+from support.network.tunnels import tunnels
+from support.platforms.kube import KubeApiServer, kube_program, running_kube
+from support.platforms.pods import Kubelet, Pod
+from support.plugins.packages import REPOSITORY
 
 pytestmark = pytest.mark.slow
 

@@ -21,10 +21,10 @@ from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.testing.memory_engine import LogInMemory
 from registry.testing.process import free_ports
 from registry.values.metric_specs import MetricSpec
-from support.authorities import VERIFY, FileAuthority
-from support.client_packages import need
-from support.guarded import ACL, AS_ROOT, Guarded
-from support.waiting import until
+from support.access.authorities import VERIFY, FileAuthority
+from support.access.guarded import ACL, AS_ROOT, Guarded
+from support.platforms.client_packages import need
+from support.timing.waiting import until
 
 FOLDER = Path(__file__).resolve().parents[2] / "examples/deploy/monitoring"
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from support.manual import DOCS
-from support.terminal import Step, follow, steps
+from support.project.manual import DOCS
+from support.project.terminal import Step, follow, steps
 
 PAGES = [
     "tutorial.md",

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.waiting import until
+from support.timing.waiting import until
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "plugins"
 

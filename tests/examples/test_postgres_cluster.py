@@ -15,7 +15,7 @@ import httpx
 import psutil
 import pytest
 
-from support.packages import PLUGINS, REPOSITORY, install
+from support.plugins.packages import PLUGINS, REPOSITORY, install
 
 sys.path.append(str(PLUGINS / "registry-postgres"))
 

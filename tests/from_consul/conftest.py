@@ -1,4 +1,4 @@
-"""Tests with a real Consul. `tests/support/consul.py` finds the program and starts its agents."""
+"""Tests with a real Consul. `support.from_consul.consul` finds it and starts its agents."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Generator
 
 import pytest
 
-from support.consul import ConsulAgent
+from support.from_consul.consul import ConsulAgent
 
 
 @pytest.hookimpl(wrapper=True)

@@ -17,7 +17,7 @@ import pytest
 
 from registry.client import Client, Settings
 from registry.testing.process import AgentProcess, wait_until
-from support.consul import MASTER_TOKEN, ConsulAgent, joining, the_consul, use_token
+from support.from_consul.consul import MASTER_TOKEN, ConsulAgent, joining, the_consul, use_token
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ import pytest
 
 from registry.client import ApiError, Client, Settings
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
-from support.consul import (
+from support.from_consul.consul import (
     MASTER_TOKEN,
     ConsulAgent,
     FleetSecurity,

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from registry.testing.process import AgentProcess, wait_until
-from support.consul import MASTER_TOKEN, ConsulAgent, FleetSecurity, joining, use_token
+from support.from_consul.consul import MASTER_TOKEN, ConsulAgent, FleetSecurity, joining, use_token
 
 pytestmark = pytest.mark.slow
 

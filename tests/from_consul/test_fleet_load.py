@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from registry.testing.process import wait_until
-from support.consul_fleet import Fleet
+from support.from_consul.consul_fleet import Fleet
 
 pytestmark = pytest.mark.slow
 

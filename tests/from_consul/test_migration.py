@@ -14,11 +14,11 @@ import pytest
 
 from registry.testing.agent_cluster import rpc_address
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
-from support.authorities import OTHER_KEY
-from support.campaign import assert_in_time
-from support.consul import MASTER_TOKEN, joining, the_consul
-from support.consul_fleet import NODE_META, Fleet
-from support.fleet_load import FleetLoad, HeldLock, eventually
+from support.access.authorities import OTHER_KEY
+from support.from_consul.consul import MASTER_TOKEN, joining, the_consul
+from support.from_consul.consul_fleet import NODE_META, Fleet
+from support.loads.fleet_load import FleetLoad, HeldLock, eventually
+from support.runs.campaign import assert_in_time
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(600)]
 

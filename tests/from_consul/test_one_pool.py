@@ -9,8 +9,8 @@ import pytest
 from registry.client import ApiError
 from registry.testing.agent_cluster import alive_seen_by
 from registry.testing.process import AgentProcess, wait_until
-from support.authorities import ENCRYPT
-from support.consul import ConsulAgent, joining
+from support.access.authorities import ENCRYPT
+from support.from_consul.consul import ConsulAgent, joining
 
 pytestmark = pytest.mark.slow
 

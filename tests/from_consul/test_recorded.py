@@ -22,8 +22,8 @@ from conformance.every_step import Case, EveryStep, Outcome, shortfalls, summary
 from conformance.recordings import must_run_alone
 from registry.client import ApiError
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
-from support.campaign import IS_LONG
-from support.consul import ConsulAgent, joining, the_consul, use_token
+from support.from_consul.consul import ConsulAgent, joining, the_consul, use_token
+from support.runs.campaign import IS_LONG
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone]
 

@@ -21,8 +21,8 @@ from registry.cli.main import main
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.command_line import Outcome
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
-from support.authorities import OTHER_KEY
-from support.consul import MASTER_TOKEN, ConsulCluster, FleetSecurity, use_token
+from support.access.authorities import OTHER_KEY
+from support.from_consul.consul import MASTER_TOKEN, ConsulCluster, FleetSecurity, use_token
 
 pytestmark = pytest.mark.slow
 

@@ -18,9 +18,9 @@ from registry.client import ApiError
 from registry.testing.agent_cluster import loopback_address
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
-from support.authorities import ENCRYPT, VERIFY, FileAuthority
-from support.consul import ConsulAgent, consul_version, joining
-from support.waiting import until
+from support.access.authorities import ENCRYPT, VERIFY, FileAuthority
+from support.from_consul.consul import ConsulAgent, consul_version, joining
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ import pytest
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.packages import PLUGINS
+from support.plugins.packages import PLUGINS
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,15 @@ import pytest
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES, AgentProcess, wait_until
-from support.clouds import aws_client, pod, run_instance, serve_moto, serve_stub, write_kubeconfig
-from support.packages import install
+from support.platforms.clouds import (
+    aws_client,
+    pod,
+    run_instance,
+    serve_moto,
+    serve_stub,
+    write_kubeconfig,
+)
+from support.plugins.packages import install
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ import pytest
 
 from registry import __version__
 from registry.testing.process import AgentProcess, wait_until
-from support.packages import PLUGIN_NAMES, ignore_plugins, install
+from support.plugins.packages import PLUGIN_NAMES, ignore_plugins, install
 
 PACKAGE = Path(__file__).resolve().parents[2] / "plugins" / "registry-dns-check"
 CHECK = {

@@ -10,9 +10,9 @@ import pytest
 from registry import hooks
 from registry.client import ApiError
 from registry.testing.pytest_plugin import StartAgent
-from support.manual import DOCS
-from support.packages import PLUGINS
-from support.terminal import section
+from support.plugins.packages import PLUGINS
+from support.project.manual import DOCS
+from support.project.terminal import section
 
 
 def test_the_guide_lists_every_hook() -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from registry.testing.process import AgentProcess, wait_until
-from support.packages import install_from, install_registry
+from support.plugins.packages import install_from, install_registry
 
 
 class Site:

@@ -44,8 +44,8 @@ from unittest.mock import patch
 from registry.features.elections import endpoints
 from registry.features.elections.state import CountElection, GetElections
 from registry.server.reading.reads import Reads
-from support.servers import client_of
-from support.waiting import until
+from support.agents.servers import client_of
+from support.timing.waiting import until
 
 async def main():
     async with agent_in_process() as server:

@@ -18,8 +18,8 @@ from registry.runtime.background import in_background
 from registry.state.backup.dump import StateDump
 from registry.testing.agent_cluster import loopback_address
 from registry.testing.process import AgentProcess, wait_until
-from support.issuer import Issuer
-from support.state import Replica
+from support.access.issuer import Issuer
+from support.agents.state import Replica
 
 pytestmark = pytest.mark.slow
 

@@ -39,8 +39,8 @@ from registry.state.kv import KvGet, KvReap, KvRelease, KvSet
 from registry.state.level import RaiseLevel
 from registry.values.catalog import Service
 from registry.values.gossip_keys import KeyOperation
-from support.guarded import ACL, ROOT, Guarded, guarded_agent, rules
-from support.waiting import until
+from support.access.guarded import ACL, ROOT, Guarded, guarded_agent, rules
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -14,8 +14,8 @@ from registry.features.queries.execution import FailoverCall
 from registry.features.queries.state import ExecuteQuery
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
-from support.guarded import ROOT, Guarded, guarded_agent
-from support.waiting import until
+from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,8 @@ from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import PermissionDenied
 from registry.state.catalog.commands import Deregister, Register
-from support.guarded import ROOT, Guarded, guarded_agent
-from support.waiting import until
+from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 
 from registry.testing.process import wait_until
-from support.guarded import GuardedThread
+from support.access.guarded import GuardedThread
 from support.leaks.canaries import Site, fill, new_site, plant
 from support.leaks.cluster import guarded_cluster
 from support.leaks.operations import ROWS, AccessRow

@@ -11,7 +11,7 @@ import pytest
 from registry.cli.main import main
 from registry.testing.command_line import Outcome
 from registry.testing.process import wait_until
-from support.guarded import ROOT, GuardedThread, guarded_thread, rules
+from support.access.guarded import ROOT, GuardedThread, guarded_thread, rules
 
 FILTERED, MAYBE = "x-consul-results-filtered-by-acls", "x-registry-results-may-be-filtered"
 

@@ -21,11 +21,11 @@ from registry.server.acl import secondary
 from registry.server.server import Server
 from registry.state.acl.replicas import Replicas, StoreReplicas
 from registry.state.base import Refused
-from support.authorities import FileAuthority
-from support.guarded import ACL, guarded_agent
-from support.secure_agents import security_of
-from support.state import Replica
-from support.waiting import until
+from support.access.authorities import FileAuthority
+from support.access.guarded import ACL, guarded_agent
+from support.access.secure_agents import security_of
+from support.agents.state import Replica
+from support.timing.waiting import until
 
 ALONE = ("-server", "-bootstrap")
 

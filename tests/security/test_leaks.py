@@ -18,12 +18,12 @@ from registry.state.acl.declarations import any_token
 from registry.state.key_listings import KvKeys
 from registry.state.kv import KvGet, KvSet
 from registry.testing.process import wait_until
-from support.campaign import size
-from support.guarded import ROOT
+from support.access.guarded import ROOT
 from support.leaks.canaries import SHOWN_BY, fill
 from support.leaks.cluster import guarded_cluster
 from support.leaks.search import ALL_ROWS, LeakSearch, canaries_in
-from support.seeds import seed_from
+from support.runs.campaign import size
+from support.runs.seeds import seed_from
 
 REQUESTS = size(300, 20_000)
 SEED = seed_from("REGISTRY_LEAK_SEED")

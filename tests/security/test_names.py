@@ -16,8 +16,8 @@ from registry.client import Client, key_path
 from registry.testing.agent_thread import agent_thread
 from registry.testing.plain_http import plain_client
 from registry.testing.process import wait_until
-from support.guarded import guarded_agent
-from support.hostile_names import HOSTILE_NAMES
+from support.access.guarded import guarded_agent
+from support.inputs.hostile_names import HOSTILE_NAMES
 
 each_name = pytest.mark.parametrize("name", HOSTILE_NAMES)
 

@@ -15,8 +15,8 @@ from registry.plugin_api import Api, Rule
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
-from support.acting_plugin import EVERYTHING, ActingPlugin
-from support.guarded import ROOT, Guarded, rules
+from support.access.guarded import ROOT, Guarded, rules
+from support.plugins.acting_plugin import EVERYTHING, ActingPlugin
 
 pytestmark = pytest.mark.slow
 

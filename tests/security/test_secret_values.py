@@ -30,7 +30,7 @@ from registry.server import long_reads
 from registry.server.secrets.encryption import Encryptor
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
-from support.guarded import ACL, ROOT, GuardedThread, guarded_thread
+from support.access.guarded import ACL, ROOT, GuardedThread, guarded_thread
 from support.leaks.cluster import guarded_cluster, new_key, write_keys
 
 TEXT = os.urandom(12).hex()  # random, so that compression cannot hide it in a file

@@ -13,7 +13,7 @@ import pytest
 from registry.cli.main import main
 from registry.hooks import DiscoveryFailed, DiscoveryProvider, hookimpl
 from registry.testing.in_process import agent_in_process
-from support.waiting import until
+from support.timing.waiting import until
 
 SECRET = "s3cret"
 

@@ -22,8 +22,8 @@ from registry.config.loading import load_config
 from registry.testing.agent_thread import AgentThread, agent_thread
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
-from support.authorities import FileAuthority
-from support.commands import command
+from support.access.authorities import FileAuthority
+from support.agents.commands import command
 
 INPUTS = Path(__file__).with_name("inputs")
 TOKEN = "11111111-1111-4111-8111-111111111111"

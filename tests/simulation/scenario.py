@@ -32,7 +32,7 @@ from simulation.workloads.backups import Backups
 from simulation.world.process import running
 from simulation.world.scheduler import Scheduler
 from simulation.world.substitutes import substituted
-from support.safety_rules import without
+from support.runs.safety_rules import without
 
 #: Steps of the workloads around each fault and election. Steps at quiet times find little.
 _BURST_STEPS = 4

@@ -15,8 +15,8 @@ from registry.membership.serf.queries import NewQuery
 from registry.membership.serf.values import QueryAnswer, QueryClosed, UserEvent
 from registry.state.regexp import compile_pattern
 from registry.values.members import MemberStatus
-from support.gossip_network import GossipNetwork
-from support.gossip_profiles import CONSUL_LAN, SERF_LOCAL, Profile
+from support.gossip.gossip_network import GossipNetwork
+from support.gossip.gossip_profiles import CONSUL_LAN, SERF_LOCAL, Profile
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from simulation.checks.leaders import Leaders
 from simulation.checks.quorums import Quorums
 from simulation.cluster.consensus import CoreState
 from simulation.cluster.store import StoreDisk
-from support.raft_cores import configuration_of, log_of
+from support.consensus.raft_cores import configuration_of, log_of
 
 OLD, PENDING, NEW = (configuration_of(*"abc", learners="l", index=index) for index in (1, 7, 8))
 LEADER = CoreState(2, True, 9, 3, 2, 3, OLD, None)

@@ -17,9 +17,9 @@ import pytest
 from registry.membership.swim.config import SwimConfig
 from registry.membership.swim.wire import NodeState
 from registry.values.members import MemberStatus
-from support.campaign import IS_LONG
-from support.gossip_profiles import CONSUL_DEV, SERF_LOCAL
-from support.swim import SimulatedNode, SwimPool
+from support.gossip.gossip_profiles import CONSUL_DEV, SERF_LOCAL
+from support.gossip.swim import SimulatedNode, SwimPool
+from support.runs.campaign import IS_LONG
 
 pytestmark = pytest.mark.slow
 

@@ -1,4 +1,4 @@
-"""What only the registry's own tests use: simulations, loads, networks and hostile peers.
+"""What only the registry's own tests use, in one folder for each subject.
 
 What authors of plugins use, too, is in `registry.testing`.
 """

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from registry import __version__
-from support.requirements import installed, lowest, of_image
+from support.project.requirements import installed, lowest, of_image
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 

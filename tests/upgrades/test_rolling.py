@@ -18,10 +18,10 @@ from registry.client import ApiError
 from registry.server.leader import REAP_INTERVAL_SECONDS
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from support.campaign import IS_LONG, size
-from support.history_load import HistoryLoad, wait_for_equal_state
-from support.kv_load import RetryingClient
-from support.seeds import seed_from
+from support.loads.history_load import HistoryLoad, wait_for_equal_state
+from support.loads.kv_load import RetryingClient
+from support.runs.campaign import IS_LONG, size
+from support.runs.seeds import seed_from
 from support.upgrades.stored import answers_now, config_for, fill, level_of_state
 from support.upgrades.versions import (
     NEW_QUERY,

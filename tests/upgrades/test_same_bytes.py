@@ -17,9 +17,9 @@ import pytest
 
 from registry.state.level import RaiseLevel, needed_level
 from registry.state.machine import encode_command
-from support.random_commands import RandomCommands
-from support.seeds import seed_from
-from support.state import START_MS
+from support.agents.state import START_MS
+from support.inputs.random_commands import RandomCommands
+from support.runs.seeds import seed_from
 from support.upgrades.versions import RELEASE_LEVEL, Version, present_version, released_version
 
 pytestmark = pytest.mark.slow

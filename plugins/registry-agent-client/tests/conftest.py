@@ -17,7 +17,7 @@ from registry_agent_client import Registry
 
 from registry.client import Client
 from registry.testing.agent_thread import agent_thread
-from support.cable import Cable, cable_to
+from support.network.cable import Cable, cable_to
 
 
 @pytest.fixture(autouse=True)

@@ -23,8 +23,8 @@ from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
-from support.guarded import ROOT, guarded_thread
-from support.waiting import until
+from support.access.guarded import ROOT, guarded_thread
+from support.timing.waiting import until
 
 PACKAGE = Path(__file__).resolve().parents[1]
 README = (PACKAGE / "README.md").read_text()

@@ -26,9 +26,9 @@ from registry.cli.holders import LockHolder
 from registry.client import Client
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
-from support.cable import Cable
-from support.consul import ConsulAgent
-from support.waiting import until
+from support.from_consul.consul import ConsulAgent
+from support.network.cable import Cable
+from support.timing.waiting import until
 
 #: For a lock or a service that must outlast any stall of the machine.
 LONG = "60s"

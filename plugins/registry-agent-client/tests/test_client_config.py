@@ -22,8 +22,8 @@ from registry_agent_client import (
 from registry_agent_client.conversion import convert
 
 from registry.client import Client
-from support.cable import Cable
-from support.waiting import until
+from support.network.cable import Cable
+from support.timing.waiting import until
 
 
 @dataclass

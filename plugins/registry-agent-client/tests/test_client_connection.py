@@ -18,8 +18,8 @@ from registry_agent_client.timing import seconds
 from registry.client import Client
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
-from support.authorities import FileAuthority
-from support.cable import Cable
+from support.access.authorities import FileAuthority
+from support.network.cable import Cable
 
 
 def test_the_package_imports_nothing_of_the_server() -> None:

@@ -27,8 +27,8 @@ from registry_backup.status import Backup, Failure, Status
 
 from registry.errors import DiskFull
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.guarded import ACL, Guarded
-from support.waiting import until
+from support.access.guarded import ACL, Guarded
+from support.timing.waiting import until
 
 
 def section(directory: Path, **more: Any) -> dict[str, Any]:

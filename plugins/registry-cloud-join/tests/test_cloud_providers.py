@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from support.authorities import FileAuthority
-from support.clouds import (
+from support.access.authorities import FileAuthority
+from support.platforms.clouds import (
     Stub,
     aws_client,
     pod,

@@ -12,7 +12,7 @@ from registry_consul_bridge.methods import CallError
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule, parse_rules
-from support.bridge_calls import Bridge, bridged
+from support.from_consul.bridge_calls import Bridge, bridged
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 RULES = """

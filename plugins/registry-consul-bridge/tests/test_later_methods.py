@@ -6,7 +6,7 @@ from typing import Any
 
 from registry_consul_bridge import codec
 
-from support.bridge_calls import bridged
+from support.from_consul.bridge_calls import bridged
 from support.leaks.cluster import GOSSIP_KEY, new_key
 
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from registry_consul_bridge.methods import METHODS, CallError, absent
 
-from support.bridge_calls import bridged
+from support.from_consul.bridge_calls import bridged
 
 _CLIENT_METHODS = {
     "ACL": """Apply AuthMethodDelete AuthMethodList AuthMethodRead AuthMethodSet Authorize

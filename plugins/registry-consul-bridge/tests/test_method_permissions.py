@@ -13,16 +13,16 @@ import pytest
 from registry_consul_bridge import codec
 from registry_consul_bridge.methods import METHODS, CallError, absent, answer
 
-from support.bridge_calls import caller
-from support.campaign import size
-from support.guarded import ACL, ROOT, guarded_thread
+from support.access.guarded import ACL, ROOT, guarded_thread
+from support.from_consul.bridge_calls import caller
 from support.leaks import canaries
 from support.leaks.canaries import Site, fill
 from support.leaks.cluster import GOSSIP_KEY, new_key, write_keys
 from support.leaks.oracle import OracleRule, permits
 from support.leaks.search import LeakSearch, canaries_in
-from support.plugin_context import ContextKeeper
-from support.seeds import seed_from
+from support.plugins.plugin_context import ContextKeeper
+from support.runs.campaign import size
+from support.runs.seeds import seed_from
 
 pytestmark = pytest.mark.slow
 

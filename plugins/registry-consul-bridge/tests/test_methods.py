@@ -20,7 +20,7 @@ from registry.errors import LeaderRateLimited, NoLeader, Overloaded, RateLimited
 from registry.http.api import HttpError
 from registry.http.errors import to_response
 from registry.plugin_api import RelayedResponse
-from support.bridge_calls import Bridge, bridged, caller
+from support.from_consul.bridge_calls import Bridge, bridged, caller
 
 ALL_BYTES = bytes(range(256))
 ODD_KEYS = ("a?b=c", "50%", "%2F", "a//b", "a/../b", "/lead", "ü/日本", "a b#c", "a\nb", "\udcff")

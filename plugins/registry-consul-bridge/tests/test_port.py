@@ -26,9 +26,9 @@ from registry.errors import ConfigError
 from registry.plugins.settings import read_settings
 from registry.runtime.certificates import new_key
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.authorities import ENCRYPT, VERIFY, FileAuthority
-from support.guarded import guarded_agent
-from support.waiting import until
+from support.access.authorities import ENCRYPT, VERIFY, FileAuthority
+from support.access.guarded import guarded_agent
+from support.timing.waiting import until
 
 BRIDGE = {"consul-bridge": registry_consul_bridge}
 UNPROTECTED = "the gossip key does not protect"

@@ -17,7 +17,7 @@ from registry_consul_bridge.yamux import ACK, DATA, FIN, GO_AWAY, HEAD, PING, RS
 
 from registry.errors import Overloaded
 from registry.plugin_api import RelayedResponse
-from support.waiting import until
+from support.timing.waiting import until
 
 BYTES_MAX = 600_000
 

@@ -19,7 +19,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import registry_eureka
 
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.waiting import until
+from support.timing.waiting import until
 
 JSON = {"Accept": "application/json"}
 ONE = "/eureka/apps/SHOP/host:shop:8080"

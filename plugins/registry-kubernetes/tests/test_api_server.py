@@ -27,10 +27,10 @@ from registry.features.kubernetes import login
 from registry.testing.agent_thread import AgentThread, agent_thread
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES, wait_until
-from support.campaign import assert_in_time, size
-from support.guarded import ACL, ROOT
-from support.kube import ADMIN_TOKEN, KubeApiServer, running_kube
-from support.packages import PLUGINS, REPOSITORY
+from support.access.guarded import ACL, ROOT
+from support.platforms.kube import ADMIN_TOKEN, KubeApiServer, running_kube
+from support.plugins.packages import PLUGINS, REPOSITORY
+from support.runs.campaign import assert_in_time, size
 
 pytestmark = pytest.mark.slow
 

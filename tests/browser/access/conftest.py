@@ -13,7 +13,7 @@ from browser.access.users import MASTER, client_of
 from browser.test_pages import PHONE, UNREACHABLE, WIDE, assert_accessible
 from registry.client import Client
 from registry.testing.process import AgentProcess
-from support import shop
+from support.inputs import shop
 
 PLUGIN = """
 from registry.features.acl.state import tokens

@@ -13,7 +13,7 @@ from browser.access.users import MASTER, client_of, create_token, open_as, press
 from browser.test_pages import PAGES
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
-from support import shop
+from support.inputs import shop
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ from playwright.sync_api import Page, Route, expect
 from browser.access.users import client_of, press
 from registry.client import Client
 from registry.testing.process import AgentProcess, wait_until
-from support.client_packages import INSTALL_SECONDS
-from support.oidc_provider import SECRET, running_provider
+from support.access.oidc_provider import SECRET, running_provider
+from support.platforms.client_packages import INSTALL_SECONDS
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(INSTALL_SECONDS + 300)]
 

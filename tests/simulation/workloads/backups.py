@@ -15,7 +15,7 @@ from simulation.cluster.archives import Rows, archive_of, key_row, rows_of
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.http import Reply
 from simulation.workloads.base import Workload
-from support.linearizability import NEVER, Operation, explain_violation
+from support.loads.linearizability import NEVER, Operation, explain_violation
 
 _FOLDER = "backups/"
 _LISTING = f"/v1/kv/{_FOLDER}?recurse"

@@ -7,7 +7,7 @@ import itertools
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 from simulation.workloads.base import Workload
-from support.linearizability import NEVER, Operation, explain_violation
+from support.loads.linearizability import NEVER, Operation, explain_violation
 
 
 class Registers(Workload):

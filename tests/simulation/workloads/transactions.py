@@ -6,7 +6,7 @@ import itertools
 
 from simulation.cluster.cluster import Cluster
 from simulation.workloads.base import Workload
-from support.recording import Recorder
+from support.loads.recording import Recorder
 
 
 class TransactionHistories(Workload):

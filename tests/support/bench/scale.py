@@ -14,13 +14,13 @@ from pathlib import Path
 
 import uvloop
 
+from support.access.secure_agents import security_of
 from support.bench import data, scenes
 from support.bench.agents import Fleet, cpu_seconds
 from support.bench.results import ScaleResult, Spread
 from support.bench.runs import describe
 from support.bench.sides import Side
 from support.bench.subscribers import Subscriber
-from support.secure_agents import security_of
 
 NAME = "scale"
 

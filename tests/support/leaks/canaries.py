@@ -17,7 +17,7 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from support.guarded import GuardedThread
+from support.access.guarded import GuardedThread
 from support.leaks.cluster import GOSSIP_KEY, new_key
 
 Site = dict[str, str]

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from registry.testing.process import wait_until
-from support.guarded import ACL, GuardedThread, guarded_thread
+from support.access.guarded import ACL, GuardedThread, guarded_thread
 
 
 def new_key() -> str:

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from random import Random
 
 from registry.testing.process import wait_until
-from support.guarded import ROOT, GuardedThread, HttpReply
+from support.access.guarded import ROOT, GuardedThread, HttpReply
 from support.leaks.canaries import SECRETS, SHOWN_BY, Site, fill, new_site, plant
 from support.leaks.cluster import GOSSIP_KEY
 from support.leaks.operations import READ_TRICKS, ROWS, TRICKS, AccessRow

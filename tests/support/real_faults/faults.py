@@ -18,8 +18,8 @@ from pathlib import Path
 from registry.client import AgentUnreachable
 from registry.testing.agent_cluster import rpc_address
 from registry.testing.process import AgentProcess, wait_until
-from support.frame_relay import Link
-from support.netns import NamespaceNetwork
+from support.network.frame_relay import Link
+from support.network.netns import NamespaceNetwork
 
 #: With the cause that the server must log when it exits; "" if it must survive.
 DISK_FAULTS = {

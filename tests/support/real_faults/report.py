@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator, Sequence
 from html import escape
 
-from support.history_load import TimedAttempt
+from support.loads.history_load import TimedAttempt
 
 _ROW_S, _PIXELS_PER_S = 30, 38
 _HEAD = """<!doctype html><html lang="en"><meta charset="utf-8"><title>Real faults</title><style>

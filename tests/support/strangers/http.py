@@ -6,7 +6,7 @@ import time
 from contextlib import ExitStack
 
 from registry.testing.agent_cluster import loopback_address
-from support.endpoints import TABLES
+from support.http_api.endpoints import TABLES
 from support.strangers import HOLD_S, Stranger, Target, dial, drain, many, push
 
 GET = b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -23,8 +23,8 @@ from registry.http import openapi
 from registry.http.app import build_routes
 from registry.http.extensions import http_hook
 from registry.testing.serving import make_facade
-from support.manual import DOCS
-from support.public_api import public_modules
+from support.plugins.public_api import public_modules
+from support.project.manual import DOCS
 from support.upgrades.stored import DIRECTORY, RELEASE
 
 Interface = dict[str, set[str]]

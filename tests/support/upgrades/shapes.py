@@ -42,7 +42,7 @@ from registry.state.machine import SCHEMA
 from registry.state.tables import PlainRows, Table
 from registry.storage.keys import STATE
 from registry.values.levels import level_of_field
-from support.packages import REPOSITORY
+from support.plugins.packages import REPOSITORY
 
 RECORD = REPOSITORY / "tests/upgrades/testdata/shapes.txt"
 

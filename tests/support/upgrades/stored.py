@@ -35,7 +35,7 @@ from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch
 from registry.testing.agent_thread import AgentThread, agent_thread
 from registry.testing.process import AgentProcess
-from support.packages import REPOSITORY
+from support.plugins.packages import REPOSITORY
 
 DIRECTORY = REPOSITORY / "tests/upgrades/testdata"
 

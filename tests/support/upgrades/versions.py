@@ -21,7 +21,7 @@ from registry.storage.keys import STATE
 from registry.storage.rocks import RocksStore
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
 from registry.testing.process import AgentProcess, wait_until
-from support.packages import REPOSITORY
+from support.plugins.packages import REPOSITORY
 
 #: The commit and the feature level of the last release, 1.0.0.
 RELEASE_COMMIT, RELEASE_LEVEL = "cbd31d57", 3

@@ -13,7 +13,7 @@ from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.rules import RULES_LENGTH_MAX, AclRule, parse_rules, rules_error
 from registry.errors import PermissionDenied
 from registry.rpc.faults import error_of, fault_of
-from support.campaign import assert_in_time
+from support.runs.campaign import assert_in_time
 
 WRITE_ALL = 'key_prefix "" { policy = "write" } '
 SECRETS = 'key_prefix "a" { policy = "read" secrets = "read" } '

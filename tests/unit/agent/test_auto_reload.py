@@ -16,7 +16,7 @@ from registry.runtime.certificates import new_authority, new_key
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
-from support.waiting import until
+from support.timing.waiting import until
 
 
 def new_pair() -> tuple[str, str]:

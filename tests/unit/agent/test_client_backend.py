@@ -31,8 +31,7 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.testing.ports import free_ports
-from support.campaign import assert_in_time
-from support.servers import (
+from support.agents.servers import (
     DATACENTER,
     LONG_HOLD_S,
     LocalCluster,
@@ -40,7 +39,8 @@ from support.servers import (
     client_of,
     cluster_of,
 )
-from support.waiting import until
+from support.runs.campaign import assert_in_time
+from support.timing.waiting import until
 
 HOLD_S = 2.0
 

@@ -11,7 +11,7 @@ from registry.agent.gossip import cluster_file
 from registry.agent.gossip.cluster_file import ClusterFile
 from registry.membership.agent_tags import SERVER_ROLE, with_cluster
 from registry.values.members import Member
-from support.waiting import until
+from support.timing.waiting import until
 
 CLUSTER = "adf4238a-882b-9ddc-4a9d-5b6758e4159e"
 SERVER = Member("s1", "10.0.0.1", 8301, with_cluster({"role": SERVER_ROLE}, CLUSTER))

@@ -25,7 +25,7 @@ from registry.errors import Unavailable
 from registry.hooks import DiscoveryFailed, DiscoveryProvider
 from registry.values.durations import SECOND
 from registry.values.members import Member, MemberStatus
-from support.waiting import until
+from support.timing.waiting import until
 
 
 class Pool:

@@ -24,8 +24,8 @@ from registry.errors import (
 from registry.hooks import CallHandler, PluginContext, hookimpl
 from registry.plugins import calls
 from registry.testing.in_process import agent_in_process
-from support.guarded import ACL, ROOT, guarded_agent
-from support.waiting import until
+from support.access.guarded import ACL, ROOT, guarded_agent
+from support.timing.waiting import until
 
 
 class Greeting(msgspec.Struct):

@@ -15,8 +15,8 @@ from registry.errors import LeaderRateLimited, RateLimited
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.guarded import AS_ROOT, guarded_agent
-from support.servers import LocalServer, client_of, cluster_of
+from support.access.guarded import AS_ROOT, guarded_agent
+from support.agents.servers import LocalServer, client_of, cluster_of
 
 READ, WRITE = KvGet(key=b"a"), KvSet(key=b"a", value=b"1")
 STALE = ReadOptions(mode="stale")

@@ -11,7 +11,7 @@ from registry.calls.dumps import DumpCall
 from registry.runtime.background import WORKERS, in_background
 from registry.state.backup.dump import StateDump
 from registry.testing.consensus import InstantBackend
-from support.waiting import until
+from support.timing.waiting import until
 
 
 async def test_the_dump_is_closed_if_the_caller_is_cancelled_before_a_thread_is_free() -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from registry.testing.agent_thread import AgentThread, agent_thread
 from registry.testing.command_line import RunCommand
-from support.issuer import Issuer
+from support.access.issuer import Issuer
 
 Acl = Callable[[str], Any]
 

@@ -12,7 +12,7 @@ from registry.client import ApiError
 from registry.errors import NotServing
 from registry.testing.command_line import Outcome, RunCommand, Stub
 from registry.testing.process import wait_until
-from support.switched_engine import agent_with_engine
+from support.log_engines.switched_engine import agent_with_engine
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ import pytest
 
 from registry.testing.command_line import command_process
 from registry.testing.process import AgentProcess, wait_until
-from support.stubborn import family
+from support.agents.stubborn import family
 
 HUP, QUIT, TERM, KILL = signal.SIGHUP, signal.SIGQUIT, signal.SIGTERM, signal.SIGKILL
 

@@ -10,7 +10,7 @@ import pytest
 from registry.client.connector import Connector, Settings
 from registry.testing.command_line import RunCommand
 from registry.testing.process import AgentProcess
-from support.reverse_proxy import reverse_proxy
+from support.http_api.reverse_proxy import reverse_proxy
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from registry.config.reload_plan import RELOADABLE
 from registry.http.openapi import forms_of
 from registry.http.routing import Router
 from registry.testing.command_line import RunCommand
-from support.endpoints import TABLES
+from support.http_api.endpoints import TABLES
 
 
 @cache

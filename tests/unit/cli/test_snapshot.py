@@ -18,7 +18,7 @@ from registry.cli.commands.snapshot import progress_text, verify
 from registry.errors import Corrupt
 from registry.testing.command_line import RunCommand, Stub, StubRequest
 from registry.testing.process import AgentProcess
-from support.consul_archives import key, write_records
+from support.from_consul.consul_archives import key, write_records
 
 OF_CONSUL = Path(__file__).parents[1] / "features/from_consul/testdata/consul-1.8.4.snap"
 META = {"Version": 1, "ID": "2-7-1", "Index": 7, "Term": 2, "Size": 5}

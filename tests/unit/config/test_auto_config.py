@@ -10,7 +10,7 @@ import pytest
 from registry.config.loading import load_config
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
-from support.authorities import FileAuthority
+from support.access.authorities import FileAuthority
 
 KEY = "AAAAAAAAAAAAAAAAAAAAAA=="
 RECEIVED = {

@@ -12,8 +12,8 @@ from registry.agent.process.banner import start_banner
 from registry.config.flags import AgentFlags
 from registry.config.loading import LoadedConfig, load_flags
 from registry.errors import ConfigError
-from support.authorities import ENCRYPT, VERIFY, FileAuthority
-from support.secure_agents import member
+from support.access.authorities import ENCRYPT, VERIFY, FileAuthority
+from support.access.secure_agents import member
 
 ACL = {"acl": {"enabled": True, "default_policy": "deny"}}
 NO_CERTIFICATE = {"cert_file": "", "key_file": ""}

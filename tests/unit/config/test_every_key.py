@@ -35,8 +35,8 @@ from registry.config.loading import LoadedConfig, load_flags
 from registry.config.merging import merged
 from registry.config.web_ui import serves_ui
 from registry.features.dns.rules import Rules
-from support.authorities import FileAuthority
-from support.secure_agents import config_of
+from support.access.authorities import FileAuthority
+from support.access.secure_agents import config_of
 
 TESTS = Path(__file__).parents[2]
 HOST = HostFacts("box", (Interface(name="eth0", address="10.0.0.5"),))

@@ -17,8 +17,8 @@ from registry.config.reload_plan import plan_reload
 from registry.config.tls import server_context
 from registry.errors import ConfigError
 from registry.http.schemas.debug_config import debug_config
-from support.authorities import FileAuthority
-from support.secure_agents import config_of
+from support.access.authorities import FileAuthority
+from support.access.secure_agents import config_of
 
 #: The suites that today's Consul documents.
 SUITES = [

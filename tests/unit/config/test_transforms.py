@@ -15,8 +15,8 @@ from registry.plugins import Plugins
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
-from support.local_agent import make_local, make_sync
-from support.manual_clock import ManualClock
+from support.agents.local_agent import make_local, make_sync
+from support.timing.manual_clock import ManualClock
 
 
 class Transforms:

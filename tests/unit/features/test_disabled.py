@@ -20,7 +20,7 @@ from registry.features.exec.jobs import RemoteExec
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
-from support.waiting import until
+from support.timing.waiting import until
 
 ACL = {"enabled": True, "tokens": {"master": "root", "default": "root"}}
 

@@ -12,7 +12,7 @@ from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.features.queries.state import CreateQuery
 from registry.state.base import Command
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.guarded import Guarded
+from support.access.guarded import Guarded
 
 PATHS = (
     "/v1/query",

@@ -1,5 +1,5 @@
 """These tests use a real HTTP server whose backend commits at once."""
 
-from support.http_fixtures import client, serve, server
+from support.http_api.http_fixtures import client, serve, server
 
 __all__ = ["client", "serve", "server"]

@@ -29,9 +29,9 @@ from registry.testing import storage
 from registry.testing.ports import free_ports
 from registry.testing.serving import make_facade, serving
 from registry.values.limits import HEAD, URL
-from support.secure_agents import config_of
-from support.waiting import until
-from support.wire import connect
+from support.access.secure_agents import config_of
+from support.http_api.wire import connect
+from support.timing.waiting import until
 
 GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n"
 CLOSE = b"\r\nConnection: close\r\n\r\n"

@@ -21,10 +21,10 @@ from registry.http.routing import Router
 from registry.http.server import HttpServer
 from registry.runtime import listener, open_files
 from registry.testing.serving import make_facade
-from support.authorities import FileAuthority
-from support.secure_agents import config_of
-from support.waiting import until
-from support.wire import Wire, connect
+from support.access.authorities import FileAuthority
+from support.access.secure_agents import config_of
+from support.http_api.wire import Wire, connect
+from support.timing.waiting import until
 
 GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n"
 PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 400000\r\n\r\n"

@@ -19,8 +19,8 @@ from registry.http.schemas.catalog_objects import (
 )
 from registry.server.reading import filters
 from registry.server.reading.filters import DEPTH_MAX, LENGTH_MAX
-from support.campaign import assert_in_time
-from support.filters import compile_filter
+from support.http_api.filters import compile_filter
+from support.runs.campaign import assert_in_time
 
 PREFIX = "Failed to create boolean expression evaluator: "
 

@@ -18,9 +18,9 @@ import dns.asyncquery
 import dns.message
 import pytest
 
-from support.guarded import ACL, ROOT, Guarded, guarded_agent
-from support.seeds import seed_from
-from support.waiting import until
+from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
+from support.runs.seeds import seed_from
+from support.timing.waiting import until
 
 SEED = seed_from("REGISTRY_CACHE_SEED")
 

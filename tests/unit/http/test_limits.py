@@ -20,7 +20,7 @@ from registry.http.bodies import decode_json
 from registry.http.endpoints import agent_services
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values import limits
-from support.largest_requests import Shape, send, tiny_chunks
+from support.inputs.largest_requests import Shape, send, tiny_chunks
 
 REGISTER = "/v1/agent/service/register"
 NAME, KEY, LIST = limits.NAME.maximum, limits.KEY.maximum, limits.LIST.maximum

@@ -30,9 +30,9 @@ from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade
-from support.endpoints import TABLES
-from support.local_agent import make_local, make_sync
-from support.manual_clock import ManualClock
+from support.agents.local_agent import make_local, make_sync
+from support.http_api.endpoints import TABLES
+from support.timing.manual_clock import ManualClock
 
 #: Parameters that `pipeline` reads for every request.
 RIM = {"pretty", "cached", "token"}

@@ -35,9 +35,9 @@ from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import NoDatacenters, make_facade, serving
-from support.guarded import ROOT, guarded_agent
-from support.plugin_context import mark_started
-from support.waiting import until
+from support.access.guarded import ROOT, guarded_agent
+from support.plugins.plugin_context import mark_started
+from support.timing.waiting import until
 
 Serve = Callable[..., Awaitable[httpx.AsyncClient]]
 

@@ -17,7 +17,7 @@ from registry.plugin_api import RelayedRequest, RelayedResponse
 from registry.runtime.pacing import pacer
 from registry.testing.in_process import agent_in_process
 from registry.values.acl import ANONYMOUS_ACCESSOR
-from support.plugin_context import ContextKeeper
+from support.plugins.plugin_context import ContextKeeper
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 CLIENT = "192.0.2.7"

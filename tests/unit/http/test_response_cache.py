@@ -28,14 +28,14 @@ from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvGet, KvReap, KvSet
 from registry.state.machine import encode_command
 from registry.testing.in_process import agent_in_process
 from registry.testing.serving import make_facade, serving
-from support.guarded import ROOT, Guarded, guarded_agent, rules
+from support.access.guarded import ROOT, Guarded, guarded_agent, rules
+from support.agents.servers import cluster_of
+from support.agents.state import START_MS
+from support.http_api.wire import Wire, WireResponse, connect
+from support.inputs.random_commands import RandomCommands
 from support.leaks.cluster import new_key, write_keys
-from support.random_commands import RandomCommands
-from support.seeds import seed_from
-from support.servers import cluster_of
-from support.state import START_MS
-from support.waiting import until
-from support.wire import Wire, WireResponse, connect
+from support.runs.seeds import seed_from
+from support.timing.waiting import until
 
 SEED = seed_from("REGISTRY_CACHE_SEED")
 

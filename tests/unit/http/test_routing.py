@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
 from registry.http.routing import Router, clean_path, is_printable, location
-from support.endpoints import TABLES
+from support.http_api.endpoints import TABLES
 
 
 async def handler(request: ApiRequest) -> ApiResponse:

@@ -24,8 +24,8 @@ from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import NoDatacenters, make_facade
-from support.endpoints import TABLES
-from support.wire import connect
+from support.http_api.endpoints import TABLES
+from support.http_api.wire import connect
 
 NAMESPACES = "Namespaces are a Consul Enterprise feature"
 

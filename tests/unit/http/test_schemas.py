@@ -19,7 +19,7 @@ from registry.http.schemas.body_readers import (
 from registry.http.schemas.objects import ApiObject, derived_from
 from registry.values import catalog
 from registry.values.bounds import Unsigned
-from support.filters import compile_filter
+from support.http_api.filters import compile_filter
 
 
 class Port(msgspec.Struct):

@@ -11,7 +11,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from registry.config.values import AgentConfig, HttpConfig
 from registry.http.server import HttpServer
-from support.waiting import until
+from support.timing.waiting import until
 
 BLOCKING = b"GET /v1/kv/a?index=999 HTTP/1.1\r\nHost: a\r\n\r\n"
 

@@ -14,7 +14,7 @@ from registry.state.kv import KvSet
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade
-from support.endpoints import TABLES
+from support.http_api.endpoints import TABLES
 
 routes = Routes()
 

@@ -17,8 +17,8 @@ from registry.config.error_collector import InvalidKey
 from registry.config.tls import server_context
 from registry.http.server import HttpServer
 from registry.testing.serving import make_facade
-from support.authorities import FileAuthority
-from support.secure_agents import config_of
+from support.access.authorities import FileAuthority
+from support.access.secure_agents import config_of
 
 
 @pytest.fixture(scope="module")

@@ -30,9 +30,9 @@ from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
 from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
-from support.guarded import guarded_agent, rules
-from support.servers import LocalCluster, LocalServer, client_of, cluster_of
-from support.waiting import until
+from support.access.guarded import guarded_agent, rules
+from support.agents.servers import LocalCluster, LocalServer, client_of, cluster_of
+from support.timing.waiting import until
 
 WEB = "/v1/health/service/web"
 

@@ -21,7 +21,7 @@ from registry.hooks import (
     hookimpl,
 )
 from registry.plugins import Plugins
-from support.plugin_context import mark_started
+from support.plugins.plugin_context import mark_started
 
 Definition = Any
 

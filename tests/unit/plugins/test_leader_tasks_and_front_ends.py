@@ -17,7 +17,7 @@ from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.record import PluginRecord
 from registry.plugins.supervisor import Supervisor
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.waiting import until
+from support.timing.waiting import until
 
 
 class Settings(msgspec.Struct, frozen=True):

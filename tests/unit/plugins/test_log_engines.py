@@ -19,7 +19,7 @@ from registry.plugins import Plugins
 from registry.raft.shell.engine.ownership.names import NAMES_LOG
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
-from support.waiting import until
+from support.timing.waiting import until
 
 
 class Settings(msgspec.Struct):

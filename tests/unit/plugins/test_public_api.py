@@ -15,9 +15,9 @@ import pytest
 from registry import builtins
 from registry.cli.commands import new_plugin
 from registry.plugins.collection import HOOK_NAMES
-from support.manual import DOCS
-from support.packages import PLUGINS, REPOSITORY
-from support.public_api import PublicModule, public_modules
+from support.plugins.packages import PLUGINS, REPOSITORY
+from support.plugins.public_api import PublicModule, public_modules
+from support.project.manual import DOCS
 
 PUBLIC = public_modules()
 

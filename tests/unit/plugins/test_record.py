@@ -24,8 +24,8 @@ from registry.plugins.record import (
 )
 from registry.plugins.threads import OUTSTANDING_MAX
 from registry.runtime.shares import current_caller
-from support.campaign import assert_in_time
-from support.wire import outcome_of
+from support.http_api.wire import outcome_of
+from support.runs.campaign import assert_in_time
 
 HOOK = "registry_something"
 

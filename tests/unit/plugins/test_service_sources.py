@@ -13,7 +13,7 @@ import pytest
 
 from registry.hooks import PluginContext, ServiceSource, SourcedService, hookimpl
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.waiting import until
+from support.timing.waiting import until
 
 WEB, DB = SourcedService(name="web", port=80), SourcedService(name="db", status="warning")
 

@@ -12,7 +12,7 @@ from registry.plugins import supervisor
 from registry.plugins.record import HookEvent, PluginRecord
 from registry.plugins.supervisor import Supervisor
 from registry.runtime.backoff import Backoff
-from support.waiting import until
+from support.timing.waiting import until
 
 
 @pytest.fixture

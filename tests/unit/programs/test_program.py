@@ -13,7 +13,7 @@ from registry.programs import program as module
 from registry.programs.guardian import now
 from registry.programs.program import Program
 from registry.testing.process import wait_until
-from support.stubborn import family, is_running
+from support.agents.stubborn import family, is_running
 
 
 def output_of(tmp_path: Path, *words: str, **environment: str) -> str:

@@ -38,9 +38,9 @@ from registry.raft.progress import ProgressState
 from registry.raft.ready import RaftRole
 from registry.raft.replica import PendingWrite, Writes
 from registry.raft.transfer import TransferInProgress
-from support.memory_log import MemoryLog
-from support.raft_cores import Cores, configuration_entry, configuration_of, log_of
-from support.safety_rules import without
+from support.consensus.memory_log import MemoryLog
+from support.consensus.raft_cores import Cores, configuration_entry, configuration_of, log_of
+from support.runs.safety_rules import without
 
 T = 20
 

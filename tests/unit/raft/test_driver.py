@@ -47,8 +47,8 @@ from registry.storage.keys import STATE, decode_u64, encode_u64
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Snapshot, Staged, Store, prefix_stop
-from support.local_network import LocalNetwork
-from support.waiting import until
+from support.consensus.local_network import LocalNetwork
+from support.timing.waiting import until
 
 FAST = RaftSettings(election_timeout_ms=100)
 #: Long enough that a leader keeps its role when a busy machine, or a thousand writes at once, delay

@@ -39,8 +39,8 @@ from registry.raft.messages import (
 from registry.raft.ready import RaftRole, ReadState
 from registry.raft.shell.reports import EngineHealth
 from registry.raft.transfer import TransferInProgress
-from support.memory_log import MemoryLog
-from support.raft_cores import configuration_of, log_of
+from support.consensus.memory_log import MemoryLog
+from support.consensus.raft_cores import configuration_of, log_of
 
 T, SEAL = 20, 5
 SEGMENT = Segment(1, "engine", "log", LogPosition(2, SEAL))

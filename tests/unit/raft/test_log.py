@@ -10,8 +10,8 @@ from registry.errors import LocalProtocolError
 from registry.raft.invariants import InvariantViolated
 from registry.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog
 from registry.raft.messages import Entry, LogPosition, SnapshotMeta
-from support.memory_log import MemoryLog
-from support.raft_cores import configuration_of, log_of
+from support.consensus.memory_log import MemoryLog
+from support.consensus.raft_cores import configuration_of, log_of
 
 UNLIMITED = 1 << 40
 

@@ -22,7 +22,7 @@ from registry.raft.membership import (
     voter_ids,
 )
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, VotingRole
-from support.raft_cores import configuration_of
+from support.consensus.raft_cores import configuration_of
 
 #: Voters a and b and learner c; appended at index 4.
 CURRENT = configuration_of("a", "b", learners="c", index=4)

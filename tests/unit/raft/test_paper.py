@@ -25,8 +25,8 @@ from registry.raft.messages import (
 )
 from registry.raft.ready import RaftRole
 from registry.raft.shell.group_commit import must_sync
-from support.memory_log import MemoryLog
-from support.raft_cores import Cores, configuration_of, log_of
+from support.consensus.memory_log import MemoryLog
+from support.consensus.raft_cores import Cores, configuration_of, log_of
 
 FOLLOWER, PRE, CANDIDATE, LEADER = (
     RaftRole.FOLLOWER,

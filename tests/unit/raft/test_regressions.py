@@ -43,9 +43,9 @@ from registry.raft.messages import (
 )
 from registry.raft.progress import ProgressState
 from registry.raft.ready import RaftRole, Ready
-from support.memory_log import MemoryLog
-from support.raft_cores import Cores, configuration_of, log_of
-from support.safety_rules import without
+from support.consensus.memory_log import MemoryLog
+from support.consensus.raft_cores import Cores, configuration_of, log_of
+from support.runs.safety_rules import without
 
 LEADER, FOLLOWER = RaftRole.LEADER, RaftRole.FOLLOWER
 T = 20

@@ -1,4 +1,4 @@
-"""Leaving out safety rules in this process (`support.safety_rules`) and in a copy."""
+"""Leaving out safety rules in this process (`support.runs.safety_rules`) and in a copy."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from mutations.rule import Rule
 from mutations.runner import NotCaughtError, run_in, violation
 from mutations.table import RULES
 from registry.raft.core import RaftCore
-from support.safety_rules import without
+from support.runs.safety_rules import without
 
 
 @pytest.mark.parametrize("rule", RULES)

@@ -28,10 +28,10 @@ from registry.raft.shell.cross_segment import CrossSegmentMessages
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.transfer import TransferInProgress
 from registry.state.kv import KvSet
-from support.memory_log import MemoryLog
-from support.raft_cores import Cores, configuration_of, log_of
-from support.servers import cluster_of
-from support.waiting import until
+from support.agents.servers import cluster_of
+from support.consensus.memory_log import MemoryLog
+from support.consensus.raft_cores import Cores, configuration_of, log_of
+from support.timing.waiting import until
 
 SEAL = LogPosition(2, 3)
 OWN, LATER = TERMS_PER_SEGMENT, 2 * TERMS_PER_SEGMENT + 1

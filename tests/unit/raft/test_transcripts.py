@@ -27,8 +27,8 @@ import pytest
 from registry.errors import RegistryError
 from registry.raft.membership import AddLearner, ConfigChange, Demote, Promote, Remove
 from registry.raft.messages import AnyMessage
-from support.raft_cores import Cores, log_of
-from support.transcripts import play
+from support.consensus.raft_cores import Cores, log_of
+from support.runs.transcripts import play
 
 TESTDATA = Path(__file__).parent / "testdata"
 SWITCHES = {"on": True, "off": False}

@@ -32,8 +32,8 @@ from registry.rpc.server import Caller, RpcServer, RpcServerSettings
 from registry.rpc.stream import PREFACE, ConnectionLimits, Hello, Side, Stream
 from registry.runtime import shares
 from registry.values.recorder import NullRecorder
-from support.waiting import until
-from support.wire import outcome_of
+from support.http_api.wire import outcome_of
+from support.timing.waiting import until
 
 CLIENT = Hello("dc1", "client")
 SERVER = Hello("dc1", "server")

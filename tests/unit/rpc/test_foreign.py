@@ -25,10 +25,10 @@ from registry.rpc.server import RpcServer, RpcServerSettings
 from registry.rpc.stream import PREFACE, Hello
 from registry.testing.in_process import agent_in_process
 from registry.values.recorder import NullRecorder
-from support.authorities import FileAuthority
-from support.local_agent import running
-from support.manual import DOCS
-from support.waiting import until
+from support.access.authorities import FileAuthority
+from support.agents.local_agent import running
+from support.project.manual import DOCS
+from support.timing.waiting import until
 
 Serve = Callable[[ForeignConnection], Awaitable[None]]
 

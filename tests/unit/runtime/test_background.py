@@ -18,7 +18,7 @@ from registry.runtime.background import (
     file_in_background,
     in_background,
 )
-from support.waiting import until
+from support.timing.waiting import until
 
 
 async def test_the_result_and_the_error_reach_the_caller() -> None:

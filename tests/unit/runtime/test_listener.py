@@ -10,7 +10,7 @@ import pytest
 
 from registry.runtime import open_files
 from registry.runtime.listener import Accepted, Listener
-from support.waiting import until
+from support.timing.waiting import until
 
 TOTAL = 64
 

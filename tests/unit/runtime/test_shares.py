@@ -12,8 +12,8 @@ import pytest
 from registry.errors import Overloaded
 from registry.runtime import shares
 from registry.runtime.shares import Budget, CallBudget, Claim, caller_at, current_caller
-from support.waiting import until
-from support.wire import outcome_of
+from support.http_api.wire import outcome_of
+from support.timing.waiting import until
 
 LARGE = 500_000
 

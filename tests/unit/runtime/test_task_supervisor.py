@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from registry.runtime.task_supervisor import TaskSupervisor
-from support.waiting import until
+from support.timing.waiting import until
 
 
 class Serving:

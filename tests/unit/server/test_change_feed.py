@@ -22,8 +22,8 @@ from registry.state.changes import LAST, Cursor
 from registry.state.kv import TREE_KEYS_MAX, KvDelete, KvDeleteTree, KvSet
 from registry.state.sinks import sink_cursor
 from registry.values.catalog import Check, Service
-from support.state import START_MS, Replica
-from support.waiting import until
+from support.agents.state import START_MS, Replica
+from support.timing.waiting import until
 
 
 class Recording:

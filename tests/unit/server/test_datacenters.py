@@ -19,9 +19,9 @@ from registry.state.catalog.coordinates import NodeCoordinate
 from registry.state.kv import KvGet, KvSet
 from registry.values.coordinates import Coordinate
 from registry.values.members import Member, MemberStatus
-from support.local_agent import running
-from support.pool import server_member
-from support.servers import DATACENTER, LocalCluster, cluster_of
+from support.agents.local_agent import running
+from support.agents.servers import DATACENTER, LocalCluster, cluster_of
+from support.gossip.pool import server_member
 
 HERE = "dc0"
 

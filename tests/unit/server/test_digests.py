@@ -22,8 +22,8 @@ from registry.state.kv import ENTRIES, KvSet
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch, Reader, Snapshot
-from support.servers import LocalCluster, LocalServer, cluster_of
-from support.waiting import until
+from support.agents.servers import LocalCluster, LocalServer, cluster_of
+from support.timing.waiting import until
 
 # The digest
 

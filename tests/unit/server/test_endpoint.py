@@ -22,7 +22,7 @@ from registry.server.digests.calls import CompareCall, DigestCall, FindingsCall
 from registry.server.peers import peer_authenticator
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import encode_command, encode_query
-from support.servers import LocalCluster, cluster_of
+from support.agents.servers import LocalCluster, cluster_of
 from support.strangers.server_port import server_methods
 
 EXTREMES = (0, 1, -1, 2**31, 2**63 - 1, -(2**63), 2**64 - 1)

@@ -17,8 +17,8 @@ from registry.server.consensus import log_status
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
-from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, client_of, cluster_of
-from support.waiting import until
+from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, client_of, cluster_of
+from support.timing.waiting import until
 
 KEY, STALE = KvGet(key=b"a"), ReadOptions(mode="stale")
 

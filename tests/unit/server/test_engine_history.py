@@ -18,8 +18,8 @@ from registry.raft.shell.settings import RaftSettings
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
-from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
-from support.waiting import until
+from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -30,8 +30,8 @@ from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Reader
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
-from support.servers import LocalCluster, cluster_of
-from support.waiting import until
+from support.agents.servers import LocalCluster, cluster_of
+from support.timing.waiting import until
 
 SHORT_LOG = RaftSettings(
     election_timeout_ms=300,

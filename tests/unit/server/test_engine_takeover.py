@@ -32,8 +32,8 @@ from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
 from registry.testing.ports import free_ports
-from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
-from support.waiting import until
+from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
+from support.timing.waiting import until
 
 slow = pytest.mark.slow  # a server counts as dead after 1.8 s
 

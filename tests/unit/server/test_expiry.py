@@ -10,7 +10,7 @@ import pytest
 
 from registry.errors import Overloaded
 from registry.server.expiry import GROUP_LOCKS_MAX, GROUP_MAX, RETRY_SECONDS, SessionTimers
-from support.waiting import until
+from support.timing.waiting import until
 
 TTL = 10.0
 #: How many iterations of the event loop are enough to propose everything that can be proposed.

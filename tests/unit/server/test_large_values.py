@@ -12,7 +12,7 @@ from registry.state.base import WriteOrigin
 from registry.state.kv import KvSet
 from registry.state.txn import KvOperation, Txn
 from registry.values.value_room import LARGEST
-from support.servers import cluster_of
+from support.agents.servers import cluster_of
 
 RAISED = RaftSettings(election_timeout_ms=300, entry_bytes_max=LARGEST.entry_bytes)
 LARGE = bytes(3 << 20)

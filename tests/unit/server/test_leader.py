@@ -32,9 +32,9 @@ from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
 from registry.values.members import MemberStatus
-from support.hosts import attach, server_without_agent, settings_of
-from support.pool import FakePool, client_member, server_id, server_member
-from support.waiting import until
+from support.agents.hosts import attach, server_without_agent, settings_of
+from support.gossip.pool import FakePool, client_member, server_id, server_member
+from support.timing.waiting import until
 
 ME = server_id("a")
 

@@ -15,8 +15,8 @@ from registry.state.kv import KvGet
 from registry.state.level import FEATURE_LEVEL
 from registry.values.levels import Need
 from registry.values.members import Member, MemberStatus
-from support.pool import server_id
-from support.servers import client_of, cluster_of
+from support.agents.servers import client_of, cluster_of
+from support.gossip.pool import server_id
 
 SERVERS = tuple(RaftServer(server_id(name), f"{name}:8300") for name in "ab")
 

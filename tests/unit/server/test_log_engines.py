@@ -16,8 +16,8 @@ from registry.server.peers.raft_transport import RpcTransport
 from registry.state.base import ReadOptions
 from registry.state.kv import KvCas, KvGet, KvSet
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
-from support.servers import LocalCluster, LocalServer, cluster_of
-from support.waiting import until
+from support.agents.servers import LocalCluster, LocalServer, cluster_of
+from support.timing.waiting import until
 
 SHORT_LOG = RaftSettings(
     election_timeout_ms=300,

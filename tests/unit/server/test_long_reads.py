@@ -29,8 +29,8 @@ from registry.state.kv import KvSet
 from registry.state.pages import PAGE_BYTES, Pages, encode_pages
 from registry.testing.consensus import AlwaysLeader
 from registry.values.catalog import Check, Service
-from support.servers import LocalCluster, cluster_of
-from support.state import Replica
+from support.agents.servers import LocalCluster, cluster_of
+from support.agents.state import Replica
 
 ROWS = 100
 

@@ -15,8 +15,8 @@ from registry.errors import EngineUnavailable, PermissionDenied, RegistryError, 
 from registry.raft.membership import Seal
 from registry.raft.shell.reports import FollowerView, LogStatus
 from registry.testing.memory_engine import MemoryEngine
-from support.servers import LocalCluster, cluster_of
-from support.waiting import until
+from support.agents.servers import LocalCluster, cluster_of
+from support.timing.waiting import until
 
 
 @pytest.fixture

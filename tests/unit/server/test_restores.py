@@ -19,9 +19,9 @@ from registry.state.kv import ENTRIES, KvCas, KvGet, KvSet
 from registry.state.machine import encode_command
 from registry.storage.store import Batch
 from registry.values.catalog import Check
-from support.servers import LocalServer, cluster_of, steady_cluster_of
-from support.state import Replica, checksum
-from support.waiting import until
+from support.agents.servers import LocalServer, cluster_of, steady_cluster_of
+from support.agents.state import Replica, checksum
+from support.timing.waiting import until
 
 KEY = KvGet(key=b"a")
 

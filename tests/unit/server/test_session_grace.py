@@ -8,8 +8,8 @@ from registry.server.cluster.reconcile import ORPHAN_GRACE_S
 from registry.state.catalog.commands import Register
 from registry.state.sessions import SessionCreate
 from registry.values.catalog import SERF_CHECK_ID, Check
-from support.servers import cluster_of
-from support.waiting import until
+from support.agents.servers import cluster_of
+from support.timing.waiting import until
 
 TTL_S = 600
 

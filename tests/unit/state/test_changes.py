@@ -24,7 +24,7 @@ from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import prefix_stop
 from registry.values.catalog import Check
-from support.state import START_MS, Replica, checksum
+from support.agents.state import START_MS, Replica, checksum
 
 BEGIN = Cursor(0, LAST)
 

@@ -36,9 +36,9 @@ from registry.state.recent_queries import ChangedAfter
 from registry.state.results import decode_result, encode_result
 from registry.state.sessions import SessionList, SessionsWithTtl
 from registry.storage.memory import MemoryStore
-from support.campaign import assert_in_time
-from support.extremes import extreme, some_state
-from support.state import START_MS, checksum
+from support.agents.state import START_MS, checksum
+from support.inputs.extremes import extreme, some_state
+from support.runs.campaign import assert_in_time
 
 #: Queries that together read the whole state.
 EVERYTHING: tuple[Query, ...] = (

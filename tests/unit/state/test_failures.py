@@ -17,7 +17,7 @@ from registry.state.kv import KvGet, KvSet
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.machine import SCHEMA, SKIPPED, ApplyFailure, StateMachine, encode_command
 from registry.storage.memory import MemoryStore
-from support.state import Replica, checksum
+from support.agents.state import Replica, checksum
 
 #: The tags of level 1. A new command needs a higher level; otherwise servers of older versions
 #: would have to stop when they receive it.

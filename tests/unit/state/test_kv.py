@@ -24,7 +24,7 @@ from registry.state.kv import (
     next_reap_ms,
 )
 from registry.state.topics import Topic, kv_topic, kv_tree_topic
-from support.state import Replica
+from support.agents.state import Replica
 
 U64_MAX = (1 << 64) - 1
 

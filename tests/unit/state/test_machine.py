@@ -40,7 +40,7 @@ from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Staged, prefix_stop
 from registry.values.catalog import Check
-from support.state import START_MS, Replica, checksum
+from support.agents.state import START_MS, Replica, checksum
 
 KEYS = st.sampled_from([b"a", b"a/b", b"a/b/c", b"b", b"\xff"])
 SESSION = "00000000-0000-0000-0000-00000000000"

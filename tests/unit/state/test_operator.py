@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from registry.state.operator import UNSET_INDEX, AutopilotSettings, GetAutopilot, SetAutopilot
-from support.state import Replica
+from support.agents.state import Replica
 
 
 @pytest.mark.parametrize(

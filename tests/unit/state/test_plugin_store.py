@@ -14,7 +14,7 @@ from registry.state.plugin_store import (
     StoreList,
     StoreWrite,
 )
-from support.state import Replica
+from support.agents.state import Replica
 
 
 def put(key: str, value: bytes | None = b"1", plugin: str = "p", **more: int) -> StoreWrite:

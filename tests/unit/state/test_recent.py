@@ -15,7 +15,7 @@ from registry.state.recent import Followed, RecentChanges, RecentKind
 from registry.state.recent_queries import Changed, ChangedAfter
 from registry.state.topics import ALL, Topic, kv_topic, kv_tree_topic, table_topic
 from registry.values.catalog import Service
-from support.state import Replica
+from support.agents.state import Replica
 
 
 def table(*batches: tuple[int, Topic]) -> RecentChanges:

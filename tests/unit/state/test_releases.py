@@ -29,9 +29,9 @@ from registry.state.machine import encode_command
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionRenew
 from registry.state.txn import KvOperation, Txn, TxnOutcome
 from registry.storage.memory import MemoryStore
-from support.random_commands import session_id
-from support.seeds import seed_from
-from support.state import START_MS, Replica
+from support.agents.state import START_MS, Replica
+from support.inputs.random_commands import session_id
+from support.runs.seeds import seed_from
 
 SEED = seed_from("REGISTRY_RELEASES_SEED")
 HISTORIES = 150

@@ -31,7 +31,7 @@ from registry.state.topics import Topic, kv_topic, table_topic
 from registry.values.catalog import Check
 from registry.values.session import ServiceCheck, Session
 from registry.values.uuids import loose_uuid_error
-from support.state import Replica
+from support.agents.state import Replica
 
 SECOND = 1_000_000_000
 UNKNOWN = "11111111-2222-3333-4444-555555555555"

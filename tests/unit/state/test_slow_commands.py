@@ -15,7 +15,7 @@ from registry.runtime.background import Unthrottled
 from registry.state.base import Refused
 from registry.state.kv import KvSet
 from registry.state.machine import SCHEMA, encode_command
-from support.state import newest_replica
+from support.agents.state import newest_replica
 
 
 def release(text: str) -> ApplyRelease:

@@ -28,7 +28,7 @@ from registry.state.txn import (
 )
 from registry.values.catalog import Check, Node, Service
 from registry.values.session import Session
-from support.state import Replica
+from support.agents.state import Replica
 
 UNKNOWN = "11111111-2222-3333-4444-555555555555"
 

@@ -90,8 +90,9 @@ from registry.state.subjects import subject_index
 from registry.state.txn import TxnRead
 from registry.storage.memory import MemoryStore
 from registry.values.acl import AclLink
-from support.random_acl import ACL_IDS, ACL_NAMES, ACL_SECRETS, acl_history
-from support.random_commands import (
+from support.agents.state import START_MS
+from support.inputs.random_acl import ACL_IDS, ACL_NAMES, ACL_SECRETS, acl_history
+from support.inputs.random_commands import (
     KEYS,
     NODE_IDS,
     NODES,
@@ -100,8 +101,7 @@ from support.random_commands import (
     query_id,
     session_id,
 )
-from support.seeds import is_random, seed_from
-from support.state import START_MS
+from support.runs.seeds import is_random, seed_from
 
 SEED = seed_from("REGISTRY_WATCHERS_SEED")
 HISTORIES = int(os.environ.get("REGISTRY_WATCHERS_HISTORIES", "60" if is_random() else "12"))

@@ -24,7 +24,7 @@ from registry.storage import Batch, Reader, Snapshot, Store
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.testing.storage import own
-from support.seeds import is_random
+from support.runs.seeds import is_random
 
 Pairs = dict[bytes, bytes]
 

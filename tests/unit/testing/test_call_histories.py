@@ -2,7 +2,7 @@
 
 import pytest
 
-from support.linearizability import NEVER, Call, Step, explain_calls
+from support.loads.linearizability import NEVER, Call, Step, explain_calls
 
 LOCK, STEAL = Step("lock", "a", "1", "s"), Step("lock", "a", "2", "t")
 END, MISSING = Step("destroy", session="s"), Step("expect", "a")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from support.frame_relay import Link, Rule, Switch, mac_address
+from support.network.frame_relay import Link, Rule, Switch, mac_address
 
 TO_ALL = b"\xff" * 6
 

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from support.linearizability import NEVER, Operation, explain_violation
+from support.loads.linearizability import NEVER, Operation, explain_violation
 
 
 def write(value: str, start: int, end: int) -> Operation:

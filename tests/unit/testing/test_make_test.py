@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from support import campaigns
-from support.campaign import SCALE_VARIABLE
-from support.selection import REQUIRE_PROGRAMS
+from support.runs import campaigns
+from support.runs.campaign import SCALE_VARIABLE
+from support.runs.selection import REQUIRE_PROGRAMS
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 
-CONFTEST = 'pytest_plugins = ["support.file_times", "support.selection"]'
+CONFTEST = 'pytest_plugins = ["support.runs.file_times", "support.runs.selection"]'
 FAILS_AFTER_ANOTHER = """
 seen = []
 def test_first(): seen.append(1)

@@ -9,8 +9,8 @@ import pytest
 
 from registry.http.api import ApiRequest, Routes
 from registry.http.operations import EACH
-from support.endpoints import TABLES
-from support.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.http_api.endpoints import TABLES
 
 REGISTER = "PUT /v1/agent/service/register"
 #: Time limit for a condition, in seconds.

@@ -15,8 +15,8 @@ from starlette.routing import Route
 from registry.errors import PermissionDenied
 from registry.hooks import HttpRoute, PluginContext, UiPanel, hookimpl
 from registry.testing.command_line import Stub
-from support.guarded import ROOT, guarded_agent
-from support.waiting import until
+from support.access.guarded import ROOT, guarded_agent
+from support.timing.waiting import until
 
 PLUGINS = Path(__file__).parents[4] / "plugins"
 

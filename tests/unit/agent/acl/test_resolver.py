@@ -15,8 +15,8 @@ from registry.config.values import Acl, AgentConfig, Tokens
 from registry.errors import NoLeader, NotServing, Overloaded, TokenNotFound
 from registry.state.acl.grants import Grant, ResolveToken, RuleText
 from registry.state.base import ReadOptions, ReadResult
-from support.local_agent import SECOND, running
-from support.manual_clock import ManualClock
+from support.agents.local_agent import SECOND, running
+from support.timing.manual_clock import ManualClock
 
 GRANT = Grant("accessor", texts=(RuleText("p", 'operator = "read"'),))
 

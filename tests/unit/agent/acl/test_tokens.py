@@ -19,8 +19,8 @@ from registry.config.values import Acl, Tokens
 from registry.errors import StorageError
 from registry.runtime.backoff import Backoff
 from registry.testing.in_process import agent_in_process
-from support.guarded import ROOT, Guarded, guarded_agent, rules
-from support.waiting import until
+from support.access.guarded import ROOT, Guarded, guarded_agent, rules
+from support.timing.waiting import until
 
 REGISTER = "PUT /v1/agent/service/register"
 

@@ -28,9 +28,9 @@ from registry.hooks import HttpRoute, hookimpl
 from registry.plugin_api import Api, KeyOperation, Rule
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.catalog import Check, Node, Service
-from support.acting_plugin import EVERYTHING, ActingPlugin
-from support.guarded import ROOT, guarded_agent
-from support.waiting import until
+from support.access.guarded import ROOT, guarded_agent
+from support.plugins.acting_plugin import EVERYTHING, ActingPlugin
+from support.timing.waiting import until
 
 NODE = Node(node="db1", address="10.0.0.1")
 

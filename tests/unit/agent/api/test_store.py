@@ -9,7 +9,7 @@ import pytest
 
 from registry.errors import Rejected
 from registry.testing.in_process import agent_in_process
-from support.acting_plugin import EVERYTHING, ActingPlugin
+from support.plugins.acting_plugin import EVERYTHING, ActingPlugin
 
 
 async def test_a_plugin_has_keys_of_its_own() -> None:

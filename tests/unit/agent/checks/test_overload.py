@@ -29,9 +29,9 @@ from registry.hooks import CheckResult
 from registry.programs import program
 from registry.runtime import open_files
 from registry.values.durations import SECOND
-from support.local_agent import KINDS, make_local, running, state_of, ttl
-from support.manual_clock import ManualClock
-from support.probes import bound
+from support.agents.local_agent import KINDS, make_local, running, state_of, ttl
+from support.agents.probes import bound
+from support.timing.manual_clock import ManualClock
 
 PASS = CheckResult("passing", "ok")
 TIMED_OUT = CheckResult("critical", "Timed out (1s) running check")

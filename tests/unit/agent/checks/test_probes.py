@@ -18,9 +18,9 @@ from registry.agent.outbound.dialer import ClientTls, Dialer
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
-from support.authorities import FileAuthority
-from support.probes import bound, run_once
-from support.waiting import until
+from support.access.authorities import FileAuthority
+from support.agents.probes import bound, run_once
+from support.timing.waiting import until
 
 CLOSED = "127.0.0.1:9"
 

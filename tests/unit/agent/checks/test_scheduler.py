@@ -23,8 +23,8 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import SECOND
-from support.manual_clock import ManualClock
-from support.probes import run_once
+from support.agents.probes import run_once
+from support.timing.manual_clock import ManualClock
 
 PASS, WARN, FAIL = (CheckResult(each, each) for each in ("passing", "warning", "critical"))
 

@@ -19,10 +19,10 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
-from support.campaign import assert_in_time
-from support.manual_clock import ManualClock
-from support.probes import run_once
-from support.waiting import until
+from support.agents.probes import run_once
+from support.runs.campaign import assert_in_time
+from support.timing.manual_clock import ManualClock
+from support.timing.waiting import until
 
 LIMIT = 4096
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from support.authorities import FileAuthority
+from support.access.authorities import FileAuthority
 
 
 @pytest.fixture

@@ -22,9 +22,9 @@ from registry.runtime.certificates import new_key, public_key
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
-from support.authorities import ENCRYPT, VERIFY, FileAuthority
-from support.secure_agents import config_of, connected, member, security_of
-from support.waiting import until
+from support.access.authorities import ENCRYPT, VERIFY, FileAuthority
+from support.access.secure_agents import config_of, connected, member, security_of
+from support.timing.waiting import until
 
 ISSUING = VERIFY | {"auto_encrypt": {"allow_tls": True}}
 

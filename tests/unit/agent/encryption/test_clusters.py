@@ -28,9 +28,9 @@ from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
 from registry.values.gossip_keys import KeyOperation
-from support.authorities import ENCRYPT, OTHER_KEY, VERIFY, FileAuthority
-from support.secure_agents import connected, member, security_of
-from support.waiting import until
+from support.access.authorities import ENCRYPT, OTHER_KEY, VERIFY, FileAuthority
+from support.access.secure_agents import connected, member, security_of
+from support.timing.waiting import until
 
 VALUE = b"the-stored-value"
 

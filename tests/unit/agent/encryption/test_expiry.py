@@ -17,12 +17,12 @@ from registry.config.tls import issued_file
 from registry.testing.in_process import InProcessAgent
 from registry.values.certificate_expiry import DAY_S, announced_expiries
 from registry.values.members import MemberStatus
-from support.authorities import VERIFY, FileAuthority
-from support.local_agent import running
-from support.manual_clock import ManualClock
-from support.pool import client_member
-from support.secure_agents import config_of, member
-from support.waiting import until
+from support.access.authorities import VERIFY, FileAuthority
+from support.access.secure_agents import config_of, member
+from support.agents.local_agent import running
+from support.gossip.pool import client_member
+from support.timing.manual_clock import ManualClock
+from support.timing.waiting import until
 
 DAY_MINUTES = 24 * 60
 

@@ -15,8 +15,8 @@ from registry.rpc.encryption.key_proof import PROOF_MARK, KeyProof
 from registry.rpc.encryption.tls_layer import TlsLayer
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello, Side
-from support.authorities import ENCRYPT, KEY, OTHER_KEY, VERIFY, FileAuthority
-from support.secure_agents import security_of
+from support.access.authorities import ENCRYPT, KEY, OTHER_KEY, VERIFY, FileAuthority
+from support.access.secure_agents import security_of
 
 #: Enough for the handshakes of TLS and of the key, also through a host in the middle.
 ROUND_TRIPS = range(6)

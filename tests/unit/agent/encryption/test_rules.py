@@ -23,9 +23,9 @@ from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Goodbye, Hello, RpcRequest, Side, Stream
 from registry.values.recorder import NullRecorder
-from support.authorities import ENCRYPT, KEY, OTHER_KEY, VERIFY, FileAuthority
-from support.secure_agents import config_of, security_of
-from support.waiting import until
+from support.access.authorities import ENCRYPT, KEY, OTHER_KEY, VERIFY, FileAuthority
+from support.access.secure_agents import config_of, security_of
+from support.timing.waiting import until
 
 HELLO = Hello("dc1", "node", "an-id")
 Keys = dict[str, Any]

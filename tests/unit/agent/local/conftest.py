@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from registry.agent.local.state import LocalState
-from support.local_agent import make_local
-from support.manual_clock import ManualClock
+from support.agents.local_agent import make_local
+from support.timing.manual_clock import ManualClock
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check, Node, Service, ServiceAddress, Weights
-from support.local_agent import (
+from support.agents.local_agent import (
     NODE,
     SECOND,
     make_local,
@@ -28,7 +28,7 @@ from support.local_agent import (
     state_of,
     ttl,
 )
-from support.manual_clock import ManualClock
+from support.timing.manual_clock import ManualClock
 
 
 class Catalog(InstantBackend):

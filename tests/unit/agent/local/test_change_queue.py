@@ -14,8 +14,8 @@ from registry.agent.local.persistence import Persistence
 from registry.agent.local.record_file import EncodedRecords
 from registry.agent.local.state import LocalState
 from registry.errors import DiskFull, Rejected
-from support.local_agent import make_local, service, ttl
-from support.manual_clock import ManualClock
+from support.agents.local_agent import make_local, service, ttl
+from support.timing.manual_clock import ManualClock
 
 Writes = list[tuple[EncodedRecords, ...]]
 

@@ -17,10 +17,10 @@ from registry.agent.local.check_states import OVERDUE_S_MAX
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
-from support import manual_clock
-from support.local_agent import CONFIG, KINDS, SECOND, running, service, state_of, ttl
-from support.manual_clock import ManualClock
-from support.waiting import until
+from support.agents.local_agent import CONFIG, KINDS, SECOND, running, service, state_of, ttl
+from support.timing import manual_clock
+from support.timing.manual_clock import ManualClock
+from support.timing.waiting import until
 
 
 class Host:

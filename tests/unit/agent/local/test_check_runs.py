@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
-from support.local_agent import running, service, state_of, ttl
-from support.manual_clock import ManualClock
+from support.agents.local_agent import running, service, state_of, ttl
+from support.timing.manual_clock import ManualClock
 
 
 def alias(check_id: str, service_id: str) -> CheckDefinition:

@@ -10,8 +10,8 @@ from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
-from support.local_agent import SECOND, make_local, running, state_of, ttl
-from support.manual_clock import ManualClock
+from support.agents.local_agent import SECOND, make_local, running, state_of, ttl
+from support.timing.manual_clock import ManualClock
 
 
 def script(check_id: str, **fields: Any) -> CheckDefinition:

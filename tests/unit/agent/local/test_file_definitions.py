@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
 from registry.errors import ConfigError
-from support.local_agent import SECOND, service, state_of, ttl
+from support.agents.local_agent import SECOND, service, state_of, ttl
 
 
 class DefinitionChanges(NamedTuple):

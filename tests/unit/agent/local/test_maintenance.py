@@ -6,7 +6,7 @@ import pytest
 
 from registry.agent.local.state import LocalState
 from registry.errors import NotFound
-from support.local_agent import service
+from support.agents.local_agent import service
 
 
 async def test_service_maintenance(local: LocalState) -> None:

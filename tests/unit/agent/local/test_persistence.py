@@ -15,8 +15,8 @@ from registry.agent.local.record_file import RecordFile
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
 from registry.errors import StorageError
-from support.local_agent import make_local, running, service, state_of, ttl
-from support.manual_clock import ManualClock
+from support.agents.local_agent import make_local, running, service, state_of, ttl
+from support.timing.manual_clock import ManualClock
 
 
 @pytest.fixture

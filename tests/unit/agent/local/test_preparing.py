@@ -14,8 +14,8 @@ from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.hooks import CheckResult, CheckType
-from support.local_agent import KINDS, SECOND, running, service, state_of
-from support.manual_clock import ManualClock
+from support.agents.local_agent import KINDS, SECOND, running, service, state_of
+from support.timing.manual_clock import ManualClock
 
 
 def script(check_id: str, **fields: Any) -> CheckDefinition:

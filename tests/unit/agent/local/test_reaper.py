@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from registry.agent.local.state import LocalState
-from support.local_agent import SECOND, running, service, ttl
-from support.manual_clock import ManualClock
+from support.agents.local_agent import SECOND, running, service, ttl
+from support.timing.manual_clock import ManualClock
 
 
 async def test_a_service_that_stays_critical_is_removed(

@@ -7,7 +7,7 @@ import pytest
 from registry.agent.local.state import LocalState
 from registry.errors import Rejected
 from registry.values.catalog import ServiceAddress
-from support.local_agent import service, state_of, ttl
+from support.agents.local_agent import service, state_of, ttl
 
 
 async def test_a_service_is_completed(local: LocalState) -> None:

@@ -11,8 +11,8 @@ from registry.agent.process.logs import split_fields
 from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig
 from registry.hooks import CheckResult, CheckType
-from support.local_agent import SECOND, running
-from support.manual_clock import ManualClock
+from support.agents.local_agent import SECOND, running
+from support.timing.manual_clock import ManualClock
 
 
 @pytest.fixture(autouse=True)

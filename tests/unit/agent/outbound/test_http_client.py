@@ -17,7 +17,7 @@ import pytest
 from registry.agent.outbound.dialer import Dialer
 from registry.agent.outbound.http_client import RequestFailed, Response, make_request, send
 from registry.agent.outbound.output import OutputTail
-from support.authorities import FileAuthority
+from support.access.authorities import FileAuthority
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"

@@ -25,7 +25,7 @@ from registry.storage.rocks import RocksStore
 from registry.testing.in_process import agent_in_process
 from registry.testing.process import AgentProcess
 from registry.values.durations import SECOND
-from support.swim import SwimPool
+from support.gossip.swim import SwimPool
 
 #: Large libraries that a server without security, checks and plugins does not need.
 UNUSED = {"cryptography", "grpc", "httpx", "jwt", "lark", "oauthlib", "re2"}

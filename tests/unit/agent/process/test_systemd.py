@@ -16,7 +16,7 @@ import pytest
 from registry.agent.process.systemd import Systemd
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
-from support.waiting import until
+from support.timing.waiting import until
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from registry.agent.roles.server import ServerRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
 from registry.values.members import MemberStatus
-from support.pool import server_member
+from support.gossip.pool import server_member
 
 
 async def test_a_transfer_that_times_out_logs_a_reason(caplog: pytest.LogCaptureFixture) -> None:

@@ -22,8 +22,8 @@ from registry.raft.ready import RaftRole
 from registry.raft.shell.measuring import EntryTimes, RaftMetrics
 from registry.server.peers.members import lone_server
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.guarded import AS_ROOT, guarded_agent
-from support.waiting import until
+from support.access.guarded import AS_ROOT, guarded_agent
+from support.timing.waiting import until
 
 
 async def scrape(agent: InProcessAgent) -> dict[str, float]:

@@ -18,7 +18,7 @@ from registry.config.findings import Finding, Verdict
 from registry.config.telemetry import telemetry_warnings
 from registry.config.values import AgentConfig, Telemetry
 from registry.testing.in_process import agent_in_process
-from support.waiting import until
+from support.timing.waiting import until
 
 
 @pytest.fixture(autouse=True)

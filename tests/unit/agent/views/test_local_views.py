@@ -12,7 +12,7 @@ from registry.server.server import Server
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.values.recorder import NullRecorder
-from support.servers import cluster_of
+from support.agents.servers import cluster_of
 
 KEY = KvGet(key=b"a")
 

@@ -53,9 +53,9 @@ from registry.state.machine import SCHEMA, encode_query
 from registry.state.sessions import SessionList
 from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
-from support.guarded import ROOT, Guarded, guarded_agent, rules
-from support.servers import LocalServer, cluster_of
-from support.waiting import until
+from support.access.guarded import ROOT, Guarded, guarded_agent, rules
+from support.agents.servers import LocalServer, cluster_of
+from support.timing.waiting import until
 
 KEY, KEYS = KvGet(key=b"a"), KvList(prefix=b"")
 

@@ -28,9 +28,9 @@ from registry.state.kv import KvDelete, KvSet
 from registry.testing.consensus import InstantBackend
 from registry.testing.serving import make_facade
 from registry.values.catalog import Check, Service
-from support.local_agent import make_local, running, service
-from support.manual_clock import ManualClock
-from support.waiting import until
+from support.agents.local_agent import make_local, running, service
+from support.timing.manual_clock import ManualClock
+from support.timing.waiting import until
 
 
 class Backend(InstantBackend):

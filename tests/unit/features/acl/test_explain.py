@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from support.guarded import AS_ROOT, ROOT, guarded_agent
+from support.access.guarded import AS_ROOT, ROOT, guarded_agent
 
 READ = 'key_prefix "app/" { policy = "read" }'
 RULES = f"""{READ}

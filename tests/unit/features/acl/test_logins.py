@@ -25,8 +25,8 @@ from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.acl import ServiceIdentity, Token
-from support.issuer import Issuer
-from support.manual import DOCS
+from support.access.issuer import Issuer
+from support.project.manual import DOCS
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

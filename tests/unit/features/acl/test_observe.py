@@ -13,7 +13,7 @@ import pytest
 
 from registry.agent.process.banner import start_banner
 from registry.testing.process import AgentProcess, wait_until
-from support.guarded import ACL, AS_ROOT, ROOT, Guarded, Issued, guarded_agent
+from support.access.guarded import ACL, AS_ROOT, ROOT, Guarded, Issued, guarded_agent
 
 OBSERVE = {"mode": "observe"}
 

@@ -16,7 +16,7 @@ from registry.features.acl.state.login import (
 from registry.features.acl.state.tokens import ListTokens
 from registry.state.base import Refused
 from registry.values.acl import ServiceIdentity, Token
-from support.state import Replica
+from support.agents.state import Replica
 
 
 def prepare_login(replica: Replica, locality: str = "local") -> CompleteLogin:

@@ -21,8 +21,8 @@ from registry.http.errors import to_response
 from registry.server.acl import authorizer
 from registry.state.acl.replicas import ListAclVersions
 from registry.state.base import Query, ReadOptions
-from support.guarded import ACL, ROOT, Guarded, guarded_agent, rules
-from support.waiting import until
+from support.access.guarded import ACL, ROOT, Guarded, guarded_agent, rules
+from support.timing.waiting import until
 
 ALONE = ("-server", "-bootstrap")
 DISABLED = {"disable": ["acl"]}

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from support.guarded import Guarded, guarded_agent
+from support.access.guarded import Guarded, guarded_agent
 from support.leaks.cluster import new_key, write_keys
 
 RELEASE = {

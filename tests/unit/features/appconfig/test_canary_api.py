@@ -12,8 +12,8 @@ import httpx
 import pytest
 
 from registry.agent.views.local import LocalView
-from support.guarded import ROOT, Guarded, guarded_agent
-from support.waiting import until
+from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.timing.waiting import until
 
 LONG = {"Bake": "1h", "Grace": "0s", "Timeout": "1h"}
 

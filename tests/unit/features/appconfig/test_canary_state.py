@@ -31,9 +31,9 @@ from registry.state.level import CONFIG_LEVEL, state_level
 from registry.state.machine import encode_command
 from registry.storage.store import Reader
 from registry.values.catalog import Check, Service
-from support.servers import cluster_of
-from support.state import Replica, newest_replica
-from support.waiting import until
+from support.agents.servers import cluster_of
+from support.agents.state import Replica, newest_replica
+from support.timing.waiting import until
 
 NODES = ("n1", "n2", "n3", "n4")
 NO_GRACE = Terms(grace_ms=0)

@@ -12,7 +12,7 @@ from registry.calls.state import CommandCall
 from registry.errors import Rejected
 from registry.features.appconfig.canaries.commands import PromoteCanary
 from registry.features.appconfig.releases.applying import ApplyRelease
-from support.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded, guarded_agent
 
 OFF = "is off on the leader, test-node: remove appconfig from plugins.disable there"
 

@@ -27,9 +27,9 @@ from registry.state.base import Refused
 from registry.state.kv import KvDelete, KvSet
 from registry.state.machine import encode_command
 from registry.state.topics import TopicHub, kv_topic
-from support.guarded import ROOT, Guarded, guarded_agent, rules
+from support.access.guarded import ROOT, Guarded, guarded_agent, rules
 from support.leaks.cluster import new_key, write_keys
-from support.waiting import until
+from support.timing.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -22,7 +22,7 @@ from registry.features.appconfig.layers.references import DEPTH_MAX, KEYS_MAX
 from registry.features.appconfig.layers.resolving import Configuration, Resolver
 from registry.features.appconfig.layers.schema_costs import InvalidSchema
 from registry.features.appconfig.layers.schemas import Schema
-from support.guarded import rules
+from support.access.guarded import rules
 
 SECRET = Stored(b"", is_secret=True)
 

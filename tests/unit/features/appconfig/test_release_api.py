@@ -11,9 +11,9 @@ import pytest
 
 from registry.features.appconfig.releases.reporting import Reports
 from registry.hooks import KvValidator, KvWrite, WriteRefused, hookimpl
-from support.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.leaks.cluster import new_key, write_keys
-from support.waiting import until
+from support.timing.waiting import until
 
 
 class Reviewer:

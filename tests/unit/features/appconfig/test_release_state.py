@@ -39,9 +39,9 @@ from registry.state.level import CONFIG_LEVEL, state_level
 from registry.state.machine import encode_command
 from registry.storage.store import Reader
 from registry.values.catalog import Service
-from support.servers import cluster_of
-from support.state import Replica, newest_replica
-from support.waiting import until
+from support.agents.servers import cluster_of
+from support.agents.state import Replica, newest_replica
+from support.timing.waiting import until
 
 
 def no_step() -> None:

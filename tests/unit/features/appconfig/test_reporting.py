@@ -17,7 +17,7 @@ from registry.features.appconfig.releases.running import OTHERS_MAX, ReleaseStat
 from registry.state.base import Refused
 from registry.state.catalog.commands import Register
 from registry.values.catalog import Service
-from support.state import Replica, newest_replica
+from support.agents.state import Replica, newest_replica
 
 WEB_ONLY = Permissions(
     parse_rules('key_prefix "" { policy = "read" }\nservice "web" { policy = "write" }')

@@ -17,9 +17,9 @@ from registry.features.appconfig.versions.recording import PIECE
 from registry.features.appconfig.versions.restoring import RestoreKeys
 from registry.hooks import KvValidator, KvWrite, WriteRefused, hookimpl
 from registry.state.txn import KvOperation
-from support.guarded import ROOT, Guarded, guarded_agent
+from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.agents.state import newest_replica
 from support.leaks.cluster import new_key, write_keys
-from support.state import newest_replica
 
 FILTERED = "X-Consul-Results-Filtered-By-ACLs"
 

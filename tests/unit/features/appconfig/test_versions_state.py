@@ -31,7 +31,7 @@ from registry.state.level import CONFIG_LEVEL, RaiseLevel
 from registry.state.tables import rows_under
 from registry.state.txn import KvOperation, Txn
 from registry.storage.keys import decode_u64
-from support.state import Replica, RowCounter, newest_replica
+from support.agents.state import Replica, RowCounter, newest_replica
 
 KEY = b"config/a"
 

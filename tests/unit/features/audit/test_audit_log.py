@@ -15,7 +15,7 @@ from registry.errors import ConfigError
 from registry.hooks import Origin
 from registry.testing.change_recorder import ChangeRecorder
 from registry.testing.in_process import agent_in_process
-from support.guarded import AS_ROOT, ROOT, guarded_agent
+from support.access.guarded import AS_ROOT, ROOT, guarded_agent
 
 
 def section(path: Path | str, **sink: Any) -> dict[str, Any]:

@@ -26,8 +26,8 @@ from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.queries import ServiceNodes
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import NODE_MAINTENANCE_ID, SERVICE_MAINTENANCE_PREFIX
-from support.local_agent import make_local, make_sync, running, service, ttl
-from support.manual_clock import ManualClock
+from support.agents.local_agent import make_local, make_sync, running, service, ttl
+from support.timing.manual_clock import ManualClock
 
 WEB_MAINTENANCE = SERVICE_MAINTENANCE_PREFIX + "web"
 

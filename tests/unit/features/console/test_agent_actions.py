@@ -21,7 +21,7 @@ from registry.state.base import Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.queries import ServiceNodes
 from registry.values.catalog import Service
-from support.state import Replica
+from support.agents.state import Replica
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from registry.features.console.state import catalog_search
 from registry.features.console.state.catalog_search import CatalogSearch, Places
 from registry.state.catalog.commands import Register
 from registry.values.catalog import Check, Service, ServiceAddress, ServicePort
-from support.state import Replica, RowCounter
+from support.agents.state import Replica, RowCounter
 
 NODE_ID = "7f3a9c10-1b2c-4d5e-8f90-a1b2c3d4e5f6"
 PAY, DB, CART = "App-1/pay-1", "db-1/pg", "App-1/cart-1"

@@ -19,8 +19,8 @@ from registry.state.machine import encode_command
 from registry.state.txn import CheckOperation, KvOperation, Txn
 from registry.values.catalog import Check, Service
 from registry.values.times import time_of
-from support.random_commands import RandomCommands
-from support.state import Replica, RowCounter, newest_replica
+from support.agents.state import Replica, RowCounter, newest_replica
+from support.inputs.random_commands import RandomCommands
 
 MINUTE = 60_000
 

@@ -16,8 +16,8 @@ from registry.http.server import HttpServer
 from registry.state.topics import kv_topic
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
-from support.servers import steady_cluster_of
-from support.waiting import until
+from support.agents.servers import steady_cluster_of
+from support.timing.waiting import until
 
 
 async def test_times_show_when_a_key_was_changed(serve: Any) -> None:

@@ -17,7 +17,7 @@ from registry.config.values import AgentConfig, UiConfig
 from registry.hooks import PanelRequest, UiPanel, hookimpl
 from registry.plugins import Plugins, isolation, record
 from registry.testing.serving import builtin_plugins, make_facade, serving
-from support.plugin_context import mark_started
+from support.plugins.plugin_context import mark_started
 
 Client = httpx.AsyncClient
 

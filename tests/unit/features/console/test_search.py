@@ -24,7 +24,7 @@ from registry.features.console.state.search import (
 )
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
 from registry.state.topics import Topic
-from support.state import Replica
+from support.agents.state import Replica
 
 
 def filled(**values: bytes) -> Replica:

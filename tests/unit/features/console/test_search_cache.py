@@ -12,9 +12,9 @@ from registry.features.console.search_cache import SearchCache
 from registry.features.console.state.search import UNREAD, KvSearch
 from registry.state.base import ReadOptions
 from registry.state.kv import KvDelete, KvSet
-from support.servers import LocalCluster, cluster_of
-from support.state import Replica
-from support.waiting import until
+from support.agents.servers import LocalCluster, cluster_of
+from support.agents.state import Replica
+from support.timing.waiting import until
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from registry.server.skipping import log_failure
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
-from support.random_commands import RandomCommands
+from support.inputs.random_commands import RandomCommands
 
 START_MS = 1_700_000_000_000
 

@@ -14,7 +14,7 @@ from registry.raft.messages import Entry, EntryKind
 from registry.state.base import Refused
 from registry.state.kv import KvSet
 from registry.state.machine import SCHEMA
-from support.state import START_MS, Replica
+from support.agents.state import START_MS, Replica
 
 MINUTE = 60_000
 DAY = 24 * 60 * MINUTE

@@ -40,7 +40,7 @@ from registry.features.dns.records import (
 )
 from registry.features.dns.resolver import Reply
 from registry.features.dns.rules import Rules
-from support.dns_core import wire
+from support.agents.dns_core import wire
 
 NAME = dns.name.from_text("web.service.consul.")
 OWNER = ASKED

@@ -17,7 +17,7 @@ from registry.features.dns.records import (
     soa_record,
     srv_record,
 )
-from support.dns_core import data_of, shown, wire
+from support.agents.dns_core import data_of, shown, wire
 
 CONSUL = wire("consul")
 

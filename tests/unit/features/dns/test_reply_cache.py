@@ -31,7 +31,7 @@ from registry.testing.serving import make_facade
 from registry.values.catalog import Check, Service, Weights
 from registry.values.durations import SECOND
 from registry.values.recorder import NullRecorder
-from support.servers import cluster_of
+from support.agents.servers import cluster_of
 
 WEB = "web.service.consul."
 COUNT = 12

@@ -15,8 +15,8 @@ from registry.features.queries.state import CreateQuery
 from registry.state.catalog.commands import Register
 from registry.values.catalog import Check, Service, ServiceAddress, ServicePort, Weights
 from registry.values.durations import SECOND
-from support.dns_core import NOW_S, DnsCore, wire
-from support.state import Replica
+from support.agents.dns_core import NOW_S, DnsCore, wire
+from support.agents.state import Replica
 
 SOA = f"consul. 0 SOA ns.consul. hostmaster.consul. {NOW_S} 3600 600 86400 0"
 

@@ -31,9 +31,9 @@ from registry.state.catalog.health import NodeChecks
 from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
 from registry.values.catalog import Check, Service, ServiceAddress, Weights
-from support.local_agent import KINDS, NODE, SECOND, make_sync, running, service, state_of
-from support.manual_clock import ManualClock
-from support.waiting import until
+from support.agents.local_agent import KINDS, NODE, SECOND, make_sync, running, service, state_of
+from support.timing.manual_clock import ManualClock
+from support.timing.waiting import until
 
 RECORDED = json.loads((Path(__file__).parent / "testdata" / "consul-1.7.3.json").read_text())
 SERVICES = {"plain", "web1", "web1-sidecar-proxy"}

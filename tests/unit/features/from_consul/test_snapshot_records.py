@@ -30,7 +30,8 @@ from registry.values.acl import ANONYMOUS_ACCESSOR, READ_ONLY_POLICY_ID, Templat
 from registry.values.catalog import Check, CheckSpec, Locality, Service
 from registry.values.consul_report import FINDINGS_MAX, ConsulReport
 from registry.values.session import ServiceCheck
-from support.consul_archives import (
+from support.agents.state import Replica
+from support.from_consul.consul_archives import (
     LAST_INDEX,
     Record,
     indexes,
@@ -41,7 +42,6 @@ from support.consul_archives import (
     write_records,
     write_state,
 )
-from support.state import Replica
 
 ID, OTHER_ID = (f"{digit * 8}-0000-0000-0000-000000000000" for digit in "ab")
 SECRET = "the-secret"

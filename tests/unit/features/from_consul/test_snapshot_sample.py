@@ -26,8 +26,8 @@ from registry.state.authority import AUTHORITY_KEY, AgentAuthority, CreateAuthor
 from registry.state.backup.dump import StateDump, read_dump
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.acl import HIDDEN, MANAGEMENT_POLICY_ID, READ_ONLY_POLICY_ID
-from support.consul_archives import key, write_records, write_state
-from support.state import Replica
+from support.agents.state import Replica
+from support.from_consul.consul_archives import key, write_records, write_state
 
 DATA = Path(__file__).with_name("testdata")
 SAMPLE = DATA / "consul-1.8.4.snap"

@@ -20,7 +20,7 @@ from registry.features.jwt.login import JwtLogin
 from registry.features.jwt.settings import read_settings
 from registry.hooks import LoginClaims, LoginRefused
 from registry.testing.command_line import Stub
-from support.issuer import Issuer
+from support.access.issuer import Issuer
 
 ISSUER, STRANGER = Issuer(), Issuer()
 WEB = LoginClaims(values={"name": "web"})

@@ -27,8 +27,8 @@ from registry.plugins.browser_login import LoginCallback, LoginStart
 from registry.state.base import ReadOptions
 from registry.testing.command_line import Stub
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.guarded import Guarded
-from support.issuer import Issuer
+from support.access.guarded import Guarded
+from support.access.issuer import Issuer
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -12,7 +12,7 @@ from registry.features.mesh.entries import (
     SetConfigEntry,
 )
 from registry.state.topics import Topic
-from support.state import Replica
+from support.agents.state import Replica
 
 KIND = "service-defaults"
 

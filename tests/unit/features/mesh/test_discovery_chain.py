@@ -10,7 +10,7 @@ from registry.features.mesh.discovery_chain import ChainError, validate_chain
 from registry.features.mesh.entries import DeleteConfigEntry, SetConfigEntry
 from registry.state.base import Refused
 from registry.values.proxy_settings import Settings
-from support.state import Replica
+from support.agents.state import Replica
 
 Entries = dict[str, Settings]
 

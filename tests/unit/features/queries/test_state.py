@@ -23,7 +23,7 @@ from registry.state.catalog.commands import Register
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.state.topics import Topic
 from registry.values.catalog import Check, Service
-from support.state import Replica
+from support.agents.state import Replica
 
 UNKNOWN_ID = "11111111-2222-3333-4444-555555555555"
 

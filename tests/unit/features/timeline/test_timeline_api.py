@@ -14,7 +14,7 @@ import pytest
 from registry.features.timeline import endpoints
 from registry.features.timeline.storage import Entry
 from registry.testing.in_process import agent_in_process
-from support.waiting import until
+from support.timing.waiting import until
 
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": "root", "default": "root"}}
 

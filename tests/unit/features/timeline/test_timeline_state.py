@@ -42,8 +42,8 @@ from registry.testing.consensus import AlwaysLeader
 from registry.values.acl import ANONYMOUS_ACCESSOR, Token
 from registry.values.catalog import SERF_CHECK_ID, Check, Service
 from registry.values.times import time_of
-from support.state import Replica, RowCounter, newest_replica
-from support.waiting import until
+from support.agents.state import Replica, RowCounter, newest_replica
+from support.timing.waiting import until
 
 
 def entries(replica: Replica, **fields: Any) -> list[Entry]:

@@ -23,10 +23,10 @@ from registry.state.machine import encode_command
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers, header
 from registry.testing.serving import make_facade
-from support.endpoints import TABLES
-from support.random_commands import NODE_IDS, RandomCommands, query_id, session_id
-from support.seeds import is_random, seed_from
-from support.state import START_MS
+from support.agents.state import START_MS
+from support.http_api.endpoints import TABLES
+from support.inputs.random_commands import NODE_IDS, RandomCommands, query_id, session_id
+from support.runs.seeds import is_random, seed_from
 
 SEED = seed_from("REGISTRY_BLOCKING_SEED")
 HISTORIES = int(os.environ.get("REGISTRY_BLOCKING_HISTORIES", "16" if is_random() else "6"))

@@ -48,9 +48,9 @@ from registry.testing.plain_http import plain_client
 from registry.testing.serving import OneMember
 from registry.values.coordinates import Coordinate
 from registry.values.watch_types import event_index
-from support.state import Replica
-from support.waiting import until
-from support.wire import connect
+from support.agents.state import Replica
+from support.http_api.wire import connect
+from support.timing.waiting import until
 
 
 def session_of(server: HttpServer) -> httpx.AsyncClient:

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from registry.testing.in_process import InProcessAgent
-from support.secure_agents import member
-from support.waiting import until
+from support.access.secure_agents import member
+from support.timing.waiting import until
 
 SETTINGS = "/v1/operator/autopilot/configuration"
 

@@ -30,11 +30,11 @@ from registry.testing.handlers import Handlers
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade
 from registry.values.catalog import Service
-from support.endpoints import TABLES
-from support.mirror import Mirror
-from support.random_commands import RandomCommands
-from support.seeds import is_random, seed_from
-from support.state import START_MS
+from support.agents.state import START_MS
+from support.http_api.endpoints import TABLES
+from support.http_api.mirror import Mirror
+from support.inputs.random_commands import RandomCommands
+from support.runs.seeds import is_random, seed_from
 
 B = TypeVar("B", bound=InstantBackend)
 

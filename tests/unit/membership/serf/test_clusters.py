@@ -12,7 +12,7 @@ from registry.membership.serf.messages import encode_tags
 from registry.membership.swim.wire import META_BYTES_MAX
 from registry.state.regexp import compile_pattern
 from registry.values.members import MemberStatus
-from support.gossip_network import GossipNetwork
+from support.gossip.gossip_network import GossipNetwork
 
 A, B, C = (letter * 36 for letter in "abc")
 

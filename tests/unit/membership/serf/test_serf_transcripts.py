@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from registry.state.regexp import compile_pattern
-from support.serf_pool import SerfTranscript
-from support.transcripts import play
+from support.gossip.serf_pool import SerfTranscript
+from support.runs.transcripts import play
 
 TRANSCRIPTS = sorted((Path(__file__).parents[1] / "testdata" / "serf").glob("*.txt"))
 

@@ -19,7 +19,7 @@ from registry.membership.swim.wire import Suspect, encode
 from registry.state.regexp import compile_pattern
 from registry.testing.ports import free_ports
 from registry.values.members import MemberStatus
-from support.waiting import until
+from support.timing.waiting import until
 
 #: No probe notices a stopped member, so it seems alive for the whole test.
 SWIM = SwimConfig(probe_interval_ms=10**9, gossip_interval_ms=5)

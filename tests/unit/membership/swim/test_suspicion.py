@@ -7,7 +7,7 @@ import pytest
 from registry.membership.swim.awareness import Awareness
 from registry.membership.swim.config import LAN_SWIM, WAN_SWIM, SwimConfig
 from registry.membership.swim.suspicion import Suspicion, SuspicionLimits
-from support.gossip_profiles import CONSUL_DEV, SERF_LOCAL, SERF_WAN
+from support.gossip.gossip_profiles import CONSUL_DEV, SERF_LOCAL, SERF_WAN
 
 
 @pytest.mark.parametrize(

@@ -45,9 +45,9 @@ from registry.membership.swim.wire import (
     encode_push_pull,
     encode_user,
 )
-from support.gossip_profiles import CONSUL_DEV
-from support.gossip_streams import encode_user_stream, receive_stream_request, stream_reply
-from support.swim import RecordingDelegate, SwimPool
+from support.gossip.gossip_profiles import CONSUL_DEV
+from support.gossip.gossip_streams import encode_user_stream, receive_stream_request, stream_reply
+from support.gossip.swim import RecordingDelegate, SwimPool
 
 SOMEBODY = ("10.0.0.9", 8301)
 KEY, OTHER_KEY = bytes(16), bytes(32)

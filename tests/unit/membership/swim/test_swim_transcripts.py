@@ -58,9 +58,9 @@ from registry.membership.swim.wire import (
     encode,
     encode_push_pull,
 )
-from support.gossip_streams import receive_stream_request, stream_reply
-from support.swim import RecordingDelegate
-from support.transcripts import play
+from support.gossip.gossip_streams import receive_stream_request, stream_reply
+from support.gossip.swim import RecordingDelegate
+from support.runs.transcripts import play
 
 TRANSCRIPTS = sorted((Path(__file__).parents[1] / "testdata" / "swim").glob("*.txt"))
 

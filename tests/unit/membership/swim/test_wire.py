@@ -24,7 +24,7 @@ from registry.membership.swim.wire import (
     encode,
     encode_push_pull,
 )
-from support.gossip_streams import encode_user_stream
+from support.gossip.gossip_streams import encode_user_stream
 
 VSN = bytes([1, 5, 2, 2, 5, 4])
 

@@ -36,7 +36,7 @@ from registry.membership.swim.wire import (
     encode_push_pull,
     encode_user,
 )
-from support.gossip_streams import encode_user_stream
+from support.gossip.gossip_streams import encode_user_stream
 
 VECTORS = [
     json.loads(path.read_text())

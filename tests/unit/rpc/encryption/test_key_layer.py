@@ -9,7 +9,7 @@ import pytest
 from registry.errors import RemoteProtocolError
 from registry.rpc.encryption.key_layer import RECORD_BYTES_MAX, KeyLayer
 from registry.rpc.stream import Side
-from support.authorities import KEY, OTHER_KEY
+from support.access.authorities import KEY, OTHER_KEY
 
 
 def opened() -> tuple[KeyLayer, KeyLayer, bytes]:

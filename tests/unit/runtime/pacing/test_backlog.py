@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from registry.runtime.pacing.backlog import Backlog
-from support.waiting import until
+from support.timing.waiting import until
 
 
 async def test_owners_take_turns_and_a_shared_item_joins_the_shortest_queue() -> None:

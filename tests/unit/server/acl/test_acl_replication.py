@@ -38,8 +38,8 @@ from registry.state.cluster import CreateIdentity
 from registry.state.kv import KvSet
 from registry.values.acl import ANONYMOUS_ACCESSOR, AclLink, Policy, Token
 from registry.values.durations import HOUR
-from support.state import Replica
-from support.waiting import until
+from support.agents.state import Replica
+from support.timing.waiting import until
 
 VERSIONS = ListAclVersions(with_tokens=True)
 

@@ -27,8 +27,8 @@ from registry.server.cluster.autopilot import (
 from registry.server.peers.members import servers_of
 from registry.state.operator import NO_MIN_QUORUM, AutopilotSettings
 from registry.values.members import Member, MemberStatus
-from support.pool import FakePool, server_id, server_member
-from support.waiting import until
+from support.gossip.pool import FakePool, server_id, server_member
+from support.timing.waiting import until
 
 ALIVE, LEFT, FAILED = MemberStatus.ALIVE, MemberStatus.LEFT, MemberStatus.FAILED
 WELL = FollowerView(match=1000, match_term=4, silence_ms=0, is_voter=True)

@@ -34,9 +34,9 @@ from registry.server.skipping import log_failure
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.values.members import Member, MemberStatus
-from support.local_network import LocalNetwork
-from support.pool import FakePool, server_id, server_member
-from support.waiting import until
+from support.consensus.local_network import LocalNetwork
+from support.gossip.pool import FakePool, server_id, server_member
+from support.timing.waiting import until
 
 ALIVE, FAILED = MemberStatus.ALIVE, MemberStatus.FAILED
 

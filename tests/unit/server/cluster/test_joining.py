@@ -32,9 +32,9 @@ from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
 from registry.values.members import Member, MemberStatus
-from support.hosts import LOCAL_POOL, attach, server_without_agent, settings_of
-from support.pool import FakePool, server_id, server_member
-from support.waiting import until
+from support.agents.hosts import LOCAL_POOL, attach, server_without_agent, settings_of
+from support.gossip.pool import FakePool, server_id, server_member
+from support.timing.waiting import until
 
 SETTINGS = msgspec.structs.replace(DEFAULT_SETTINGS, server_stabilization_time_ns=1)
 

@@ -16,7 +16,7 @@ from registry.errors import EngineUnavailable
 from registry.raft.messages import EngineCondition
 from registry.raft.shell.reports import LogStatus
 from registry.server.cluster.readiness import judge, public_problem
-from support.servers import cluster_of
+from support.agents.servers import cluster_of
 
 DOWN = Readiness("does not answer")
 

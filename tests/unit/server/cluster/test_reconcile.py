@@ -41,8 +41,14 @@ from registry.state.sessions import SessionCreate, SessionList
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check, Service
 from registry.values.members import Member, MemberStatus
-from support.pool import FakePool, client_member, consul_server_member, server_id, server_member
-from support.waiting import until
+from support.gossip.pool import (
+    FakePool,
+    client_member,
+    consul_server_member,
+    server_id,
+    server_member,
+)
+from support.timing.waiting import until
 
 FACTS = LocalServerFacts(
     node_id=server_id("a"),

@@ -36,8 +36,8 @@ from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Store
-from support.local_network import LocalNetwork
-from support.waiting import until
+from support.consensus.local_network import LocalNetwork
+from support.timing.waiting import until
 
 THREE = Configuration(tuple(Peer(name, f"{name}.example:8300") for name in "abc"))
 

@@ -18,8 +18,8 @@ from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
-from support.servers import LocalCluster, LocalServer, cluster_of
-from support.waiting import until
+from support.agents.servers import LocalCluster, LocalServer, cluster_of
+from support.timing.waiting import until
 
 
 def answer(

@@ -8,7 +8,7 @@ from registry.raft.messages import Configuration
 from registry.raft.messages import Peer as RaftServer
 from registry.server.peers.addresses import AddressBook
 from registry.values.members import Member, MemberStatus
-from support.pool import DATACENTER, client_member, server_id, server_member
+from support.gossip.pool import DATACENTER, client_member, server_id, server_member
 
 FAILED, LEFT, REAPED = MemberStatus.FAILED, MemberStatus.LEFT, MemberStatus.REAPED
 

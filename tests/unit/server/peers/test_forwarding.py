@@ -39,9 +39,9 @@ from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionInfo, SessionRenew
 from registry.values.recorder import NullRecorder
 from registry.values.value_room import HOW_TO_RAISE
-from support.campaign import assert_in_time
-from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
-from support.waiting import until
+from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
+from support.runs.campaign import assert_in_time
+from support.timing.waiting import until
 
 HOLD_S = 3.0
 

@@ -24,8 +24,8 @@ from registry.state.kv import KvGet, KvSet
 from registry.state.machine import SCHEMA
 from registry.values import limits
 from registry.values.catalog import Check
-from support.extremes import drawn, extreme
-from support.servers import LocalServer, cluster_of
+from support.agents.servers import LocalServer, cluster_of
+from support.inputs.extremes import drawn, extreme
 
 #: Blocking reads may wait as long as they request; this caller stops waiting earlier.
 PATIENCE_S = 0.05

@@ -5,7 +5,7 @@ from __future__ import annotations
 from registry.membership.agent_tags import is_client
 from registry.server.peers.members import server_of, servers_of
 from registry.values.members import MemberStatus
-from support.pool import client_member, server_id, server_member
+from support.gossip.pool import client_member, server_id, server_member
 
 
 def test_a_server_is_read_from_its_tags() -> None:

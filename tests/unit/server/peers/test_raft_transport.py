@@ -30,11 +30,11 @@ from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports
 from registry.values.recorder import NullRecorder
-from support.hosts import LOCAL_POOL
-from support.pool import server_member
-from support.servers import LocalCluster, cluster_of
-from support.state import checksum
-from support.waiting import until
+from support.agents.hosts import LOCAL_POOL
+from support.agents.servers import LocalCluster, cluster_of
+from support.agents.state import checksum
+from support.gossip.pool import server_member
+from support.timing.waiting import until
 
 
 class Receiver:

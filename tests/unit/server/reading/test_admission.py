@@ -15,7 +15,7 @@ from registry.state.kv import KvGet
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.testing.consensus import AlwaysLeader
-from support.waiting import until
+from support.timing.waiting import until
 
 
 def reads_of_a_leader() -> tuple[Reads, AlwaysLeader]:

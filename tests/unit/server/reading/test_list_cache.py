@@ -28,9 +28,9 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvDeleteTree, KvSet
 from registry.testing.consensus import AlwaysLeader
 from registry.values.catalog import Service
-from support.random_commands import PREFIXES, RandomCommands
-from support.seeds import seed_from
-from support.state import START_MS, Replica
+from support.agents.state import START_MS, Replica
+from support.inputs.random_commands import PREFIXES, RandomCommands
+from support.runs.seeds import seed_from
 
 SEED = seed_from("REGISTRY_LIST_CACHE_SEED")
 

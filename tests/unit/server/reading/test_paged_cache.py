@@ -30,9 +30,9 @@ from registry.state.catalog.health import ChecksInState
 from registry.state.catalog.queries import ListNodes, ListServices
 from registry.state.pages import Pages
 from registry.values.catalog import Check
-from support.random_commands import RandomCommands
-from support.seeds import seed_from
-from support.state import START_MS, Replica
+from support.agents.state import START_MS, Replica
+from support.inputs.random_commands import RandomCommands
+from support.runs.seeds import seed_from
 
 SEED = seed_from("REGISTRY_PAGED_CACHE_SEED")
 

@@ -14,7 +14,7 @@ from registry.state.catalog.records import get_node, services_of_node
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionList
 from registry.values.catalog import Check, Service
-from support.state import Replica
+from support.agents.state import Replica
 
 FAILED = Register(node="n", skip_node_update=True, checks=(Check(name="alive", status="critical"),))
 

@@ -16,8 +16,8 @@ from registry.server.writing.missing_validators import VALIDATORS_TAG, validator
 from registry.state.catalog.commands import Register
 from registry.state.kv import KvDeleteTree, KvSet
 from registry.values.members import Member, MemberStatus
-from support.guarded import guarded_agent
-from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
+from support.access.guarded import guarded_agent
+from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
 
 PORT = KvSet(key=b"ports/web")
 

@@ -17,8 +17,8 @@ from registry.server.host import ServerPlugins
 from registry.state.base import ReadOptions, Refused, WriteOrigin
 from registry.state.kv import KvGet, KvSet
 from registry.state.sessions import SessionRenew
-from support.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
-from support.waiting import until
+from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
+from support.timing.waiting import until
 
 
 class Validators:

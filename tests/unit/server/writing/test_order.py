@@ -27,9 +27,9 @@ from registry.http.endpoints.kv import put
 from registry.plugin_api import Rule
 from registry.raft.shell.driver import RaftDriver
 from registry.state.acl.rechecked import OVERTAKEN, Rechecked
-from support.acting_plugin import ActingPlugin
-from support.guarded import ROOT, Guarded, guarded_agent
-from support.waiting import until
+from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.plugins.acting_plugin import ActingPlugin
+from support.timing.waiting import until
 
 TEXT = os.urandom(12).hex()
 VAULT = "config/web/default/vault/"

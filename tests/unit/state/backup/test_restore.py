@@ -29,7 +29,7 @@ from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Staged, Store
-from support.state import START_MS, Replica, checksum
+from support.agents.state import START_MS, Replica, checksum
 
 
 @pytest.fixture

@@ -64,8 +64,8 @@ from registry.values.acl import AclRole, Token
 from registry.values.catalog import Check, Service
 from registry.values.coordinates import Coordinate
 from registry.values.levels import NO_NEED, Need, Since
-from support.random_commands import RandomCommands
-from support.state import Replica
+from support.agents.state import Replica
+from support.inputs.random_commands import RandomCommands
 
 NODE_ID = "11111111-2222-3333-4444-555555555555"
 ADDRESS = "10.0.0.1"

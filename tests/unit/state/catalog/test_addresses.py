@@ -5,7 +5,7 @@ from __future__ import annotations
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import AddressOwners, FindAddress
 from registry.values.catalog import Service
-from support.state import Replica
+from support.agents.state import Replica
 
 
 def test_finds_the_nodes_and_services_with_an_address() -> None:

@@ -26,7 +26,7 @@ from registry.state.txn import CheckOperation, NodeOperation, ServiceOperation, 
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Reader
 from registry.values.catalog import Check, CheckSpec, Node, Service, Weights
-from support.state import Replica
+from support.agents.state import Replica
 
 UUID_A = "aaaaaaaa-0000-4000-8000-000000000001"
 UUID_B = "bbbbbbbb-0000-4000-8000-000000000002"

@@ -15,7 +15,7 @@ from registry.state.catalog.coordinates import (
 from registry.state.catalog.queries import ListNodes
 from registry.state.topics import Topic
 from registry.values.coordinates import Coordinate
-from support.state import Replica
+from support.agents.state import Replica
 
 
 def at(x: float, *, height: float = 0.0, adjustment: float = 0.0) -> Coordinate:

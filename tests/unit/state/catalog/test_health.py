@@ -19,7 +19,7 @@ from registry.state.catalog.health import (
 )
 from registry.state.topics import Topic
 from registry.values.catalog import Check, Service
-from support.state import Replica
+from support.agents.state import Replica
 
 
 def check(check_id: str, status: str = "passing", service_id: str = "") -> Check:

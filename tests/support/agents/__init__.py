@@ -1,0 +1,1 @@
+"""Servers, commands and other parts of an agent, each running without the rest."""

@@ -1,0 +1,31 @@
+"""Runs one probe of a check, as an agent does."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from registry.agent.checks.base import CheckContext, NeedsContext
+from registry.agent.checks.probes import Probes
+from registry.agent.clock import LoopClock
+from registry.agent.outbound.dialer import Dialer
+from registry.agent.telemetry.metrics import Metrics
+from registry.hooks import CheckResult, CheckRunner
+from registry.values.durations import SECOND
+from support.agents.local_agent import make_local
+from support.timing.manual_clock import ManualClock
+
+R = TypeVar("R")
+
+
+def bound(runner: R, dialer: Dialer) -> R:
+    """Return the runner, after it has received its context."""
+    if isinstance(runner, NeedsContext):
+        local = make_local(ManualClock())
+        runner.bind(CheckContext("c", "n1", 4096, local, None, LoopClock(), dialer))
+    return runner
+
+
+async def run_once(runner: CheckRunner, timeout_ns: int = 30 * SECOND) -> CheckResult:
+    result, _ = await Probes(Metrics(), LoopClock()).run(runner, "c", timeout_ns)
+    assert result is not None, "the run was blamed on the agent"
+    return result

@@ -1,0 +1,1 @@
+"""Raft cores and drivers in one process, with a log in memory."""

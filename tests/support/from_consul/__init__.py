@@ -1,0 +1,1 @@
+"""A real Consul, its snapshot files, and the calls of its agents."""

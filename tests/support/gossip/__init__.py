@@ -1,0 +1,1 @@
+"""Gossip cores and pools on a virtual network."""

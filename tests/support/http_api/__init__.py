@@ -1,0 +1,1 @@
+"""Servers, clients and proxies for tests of the HTTP API."""

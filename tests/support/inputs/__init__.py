@@ -1,0 +1,1 @@
+"""Fixed, random and extreme input: catalogs, commands, names and requests."""

@@ -1,0 +1,1 @@
+"""Log engines for tests: real databases, and one that fails on demand."""

@@ -1,0 +1,1 @@
+"""Networks between real processes that tests can cut or impair."""

@@ -1,0 +1,1 @@
+"""Clouds, Kubernetes, and the packages of clients in other languages."""

@@ -1,0 +1,1 @@
+"""Plugins that belong to a test, and the installation of plugins' packages."""

@@ -1,0 +1,1 @@
+"""Tools for the repository: wheels, versions, layers, the manual and its commands."""

@@ -1,0 +1,1 @@
+"""How tests run: their selection, seeds, campaigns, transcripts and times."""

@@ -1,0 +1,248 @@
+"""Run a campaign: for long, and with other random values, what the tests run in a short form.
+
+    make campaign NAME=crash SCALE=0.1 ARGS=-x
+
+SCALE multiplies the size that is listed below; the default is 1. ARGS go to pytest, or to the
+simulator or the mutations. Campaigns also check limits of time, so they want an idle machine.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from support.runs import seeds
+from support.runs.campaign import SCALE_VARIABLE
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+_PARALLEL = "-n 3 --dist loadfile"
+
+
+@dataclass(frozen=True, slots=True)
+class Campaign:
+    """`commands` gets the scale, and returns lines: `[NAME=value …] MODULE ARGUMENTS`."""
+
+    purpose: str
+    commands: Callable[[float], Iterable[str]]
+
+
+def _tests(*lines: str) -> Callable[[float], Iterable[str]]:
+    return lambda _scale: [f"pytest {line}" for line in lines]
+
+
+def _files_with(pattern: str, *folders: str) -> str:
+    files = (path for folder in folders for path in (REPOSITORY / folder).rglob("test_*.py"))
+    found = (path for path in sorted(files) if re.search(pattern, path.read_text()))
+    return shlex.join(str(path.relative_to(REPOSITORY)) for path in found)
+
+
+def _simulation(scale: float) -> Iterator[str]:
+    yield f"simulation --seeds 0-{math.ceil(10_000 * scale) - 1} --keep-going --counts"
+    if count := round(100 * scale):
+        yield f"simulation --seeds 10000-{9_999 + count} --seconds 1200 --keep-going"
+
+
+def _engine_simulation(scale: float) -> Iterator[str]:
+    count = math.ceil(1000 * scale)
+    for first, engine in ((0, "postgres"), (count, "etcd")):
+        options = f"--engine {engine} --seconds 5 --drills engine --keep-going --counts"
+        yield f"simulation --seeds {first}-{first + count - 1} {options}"
+
+
+def _on_engines(_scale: float) -> Iterator[str]:
+    files = _files_with("ClusterOnChosenEngine", "tests/conformance", "tests/cluster")
+    for engine in ("postgres", "etcd"):
+        selection = "-m 'not campaign' -k 'not command_line'"
+        yield f"{SCALE_VARIABLE}=0 REGISTRY_LOG_ENGINE={engine} pytest {files} {selection}"
+
+
+def _timing(_scale: float) -> Iterator[str]:
+    yield f"{SCALE_VARIABLE}=0 pytest {_files_with('assert_in_time', 'tests', 'plugins')}"
+
+
+def _randomized(scale: float) -> list[str]:
+    files = _files_with("support.runs.seeds|from hypothesis", "tests/unit")
+    files += " tests/cluster/test_bad_input.py tests/cluster/test_fuzz.py"
+    return [f"{SCALE_VARIABLE}=0 pytest -q {_PARALLEL} {files}"] * math.ceil(20 * scale)
+
+
+CAMPAIGNS = {
+    "address": Campaign(
+        "a cluster moves as a whole, 20 times to new addresses and 20 times among its own",
+        _tests("tests/cluster/test_addresses.py -s"),
+    ),
+    "cache": Campaign(
+        "a client agent's cached answers follow 400 failovers, restores and changes of tokens",
+        _tests("tests/cluster/test_cached_reads.py -s --timeout=3600"),
+    ),
+    "catch-up": Campaign(
+        "a follower that missed 100,000 writes catches up while 64 writers go on",
+        _tests("tests/cluster/test_catch_up.py -s"),
+    ),
+    "conformance": Campaign(
+        "every recorded conversation three times, on one server and in a cluster",
+        _tests("tests/conformance -s"),
+    ),
+    "consul-client": Campaign(
+        "every recorded conversation through Consul's client agent, with our server and its own",
+        _tests("tests/from_consul/test_recorded.py -s"),
+    ),
+    "consul-snapshot": Campaign(
+        "a snapshot of Consul with 1,000,000 keys and 100,000 services, in bounded memory",
+        _tests("tests/cluster/test_consul_snapshot.py -s --timeout=3600"),
+    ),
+    "crash": Campaign(
+        "kill -9 at 200 random moments under a write load",
+        _tests("tests/cluster/test_crash.py -s"),
+    ),
+    "damage": Campaign(
+        "every file of stopped agents is flipped, cut and deleted, at 10 positions",
+        _tests("tests/damage -s --timeout=3600"),
+    ),
+    "disk": Campaign(
+        "disks fail at 100 random moments under a write load",
+        _tests("tests/cluster/test_disk_failure.py -s"),
+    ),
+    "dist": Campaign(
+        "each wheel installs and starts in a clean environment of the oldest and the newest Python",
+        _tests("tests/cluster/test_clean_install.py -v --timeout=1800"),
+    ),
+    "engine": Campaign(
+        "each fault 30 times on PostgreSQL and etcd, and migrations, under load; firewalls",
+        _tests(
+            # The seven histories mostly wait for timeouts, so they run side by side.
+            "tests/engines/test_faults.py -k test_history -n 7 -raP",
+            "tests/engines/test_faults.py -k 'not test_history' -n 2 --dist loadscope -raP",
+            "tests/engines/test_migration.py tests/engines/test_firewall.py -s",
+        ),
+    ),
+    "engine-conformance": Campaign(
+        "the recorded HTTP conversations and the cluster tests on PostgreSQL and etcd", _on_engines
+    ),
+    "engine-disaster": Campaign(
+        "all servers and their disks are lost under load; new ones serve 100,000 keys in 30 s",
+        _tests("tests/engines/test_disaster.py -s"),
+    ),
+    "engine-simulation": Campaign(
+        "2,000 simulated clusters on an engine; each ends with a disaster, such as a lost tail",
+        _engine_simulation,
+    ),
+    "engine-size": Campaign(
+        "30 minutes of writes each on PostgreSQL and a default etcd; their size stays bounded",
+        _tests("tests/engines/test_size.py -s"),
+    ),
+    "helm": Campaign(
+        "the chart's pods are updated, killed and replaced, with volumes and on PostgreSQL",
+        _tests("tests/examples/test_helm_chart.py -m campaign --timeout=900"),
+    ),
+    "failover": Campaign(
+        "kill the leader 50 times under load, and restart each agent 10 times",
+        _tests("tests/cluster/test_failover.py tests/cluster/test_server_kill.py -s"),
+    ),
+    "fault": Campaign(
+        "100 faults of real processes, networks, disks and clocks; see build/faults.html",
+        _tests("tests/cluster/test_real_faults.py -s"),
+    ),
+    "from-consul": Campaign(
+        "a Consul fleet moves under load, with `from-consul run` killed at each of its steps",
+        _tests("tests/from_consul/test_migration.py -s"),
+    ),
+    "fuzz": Campaign(
+        "20,000 requests made out of the API's document, most of them nonsense",
+        _tests("tests/cluster/test_fuzz.py tests/cluster/test_bad_input.py -s"),
+    ),
+    "leak": Campaign(
+        "20,000 requests with random weak tokens must not leak or change anything",
+        _tests("tests/security/test_leaks.py -s --timeout=1800 --log-level=critical"),
+    ),
+    "leak-bridge": Campaign(
+        "the calls of Consul's clients with 300 weak tokens must not leak or change anything",
+        _tests("plugins/registry-consul-bridge/tests/test_method_permissions.py --timeout=1800"),
+    ),
+    "lock": Campaign(
+        "a lock, 20 processes and servers that are killed, for a minute",
+        _tests("tests/cluster/test_lock.py -s"),
+    ),
+    "loop": Campaign(
+        "no step of the event loop takes 50 ms, with 600,000 keys and 50,000 instances",
+        _tests("tests/cluster/test_event_loop.py -s"),
+    ),
+    "lost-disk": Campaign(
+        "servers are wiped, cloned and restored, 50 times each, under load",
+        _tests("tests/cluster/test_lost_disks.py -s"),
+    ),
+    "membership": Campaign(
+        "the membership simulation with 200 nodes, for a virtual hour",
+        _tests("tests/simulation/test_membership.py -s"),
+    ),
+    "mutations": Campaign(
+        "remove each rule, and show what notices it; ARGS='sync R-31' selects rules",
+        lambda _scale: ["mutations"],
+    ),
+    "network": Campaign(
+        "a cluster whose network is cut, slow and lossy, for minutes",
+        _tests("tests/cluster/test_network.py -s"),
+    ),
+    "random": Campaign("every randomized test with other values, 20 times", _randomized),
+    "restore": Campaign(
+        "kill a server 50 times in the middle of a restore",
+        _tests("tests/cluster/test_restore.py -s"),
+    ),
+    "simulation": Campaign(
+        "whole agents on a virtual clock: 10,000 seeds of a minute, 100 of 20 minutes; takes hours",
+        _simulation,
+    ),
+    "soak": Campaign(
+        "30 minutes of steady load; memory, descriptors and threads stay flat",
+        _tests("tests/cluster/test_soak.py -s"),
+    ),
+    "stranger": Campaign(
+        "attacks on every port of a cluster, ten times in random order",
+        _tests("tests/cluster/test_strangers.py -s"),
+    ),
+    "timing": Campaign("every test that has a limit of time, in its short form", _timing),
+    "ui": Campaign(
+        "pages with 10,000 instances and 100,000 keys that change for ten minutes",
+        _tests("tests/browser/test_scale.py -s"),
+    ),
+    "upgrade": Campaign(
+        "from the last release, and to a pretended next one, and back, under load",
+        _tests("tests/upgrades/test_rolling.py -s --timeout=1800"),
+    ),
+}
+
+
+def _run(line: str, scale: float, arguments: list[str]) -> bool:
+    """Run a line of a campaign, and return whether it passed."""
+    variables = {SCALE_VARIABLE: str(scale), seeds.EVERYWHERE: "random", "PYTHONPATH": "tests"}
+    words = shlex.split(line)
+    while "=" in words[0]:
+        name, _, variables[name] = words.pop(0).partition("=")
+    command = [sys.executable, "-m", *words, *arguments]
+    return subprocess.run(command, cwd=REPOSITORY, env=os.environ | variables).returncode == 0
+
+
+def main(name: str = "", scale: str = "1", *arguments: str) -> int | str:
+    """Return the exit status, or the text of an error."""
+    if not name:
+        print(__doc__)
+        print("\n".join(f"  {key:19} {each.purpose}" for key, each in CAMPAIGNS.items()))
+        return 0
+    if name not in CAMPAIGNS:
+        return f"there is no campaign {name!r}; `make campaign` lists them"
+    if not re.fullmatch(r"\d*\.?\d+", scale) or not float(scale):
+        return f"SCALE must be a number above 0, such as 0.1, not {scale!r}"
+    lines = CAMPAIGNS[name].commands(float(scale))
+    passed = [_run(line, float(scale), list(arguments)) for line in lines]
+    return 0 if all(passed) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
