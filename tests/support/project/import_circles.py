@@ -43,7 +43,7 @@ class NoFolderCircles(Contract):
     unordered = fields.SetField(subfield=fields.StringField(), default=set())
 
     def check(self, graph: ImportGraph, verbose: bool, **kwargs: object) -> ContractCheck:
-        unordered = cast(set[str], self.unordered)
+        unordered = cast("set[str]", self.unordered)
         folders = {name.rpartition(".")[0] for name in graph.modules}
         imports: dict[str, dict[str, str]] = defaultdict(dict)  # by imported and importing folder
         for importer in sorted(graph.modules):
