@@ -126,7 +126,9 @@ class Canaries(Releases):
     def _verify_canary(self, release: dict[str, Any], actions: list[str]) -> None:
         cluster, tag, state = self.cluster, int(release["Message"]), release["State"]
         told = self._verdicts[release["Number"]]
-        if told - {state} or sorted(actions) != sorted(("canary", state)):
+        # The fault `extreme_commands` may purge a release that has ended. That is no verdict.
+        expected = ["canary", state, *(["purged"] if release.get("Purged") else [])]
+        if told - {state} or sorted(actions) != sorted(expected):
             cluster.fail(
                 "one verdict", f"{release}, but answers had {told}, the timeline {actions}"
             )
