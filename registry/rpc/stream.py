@@ -73,9 +73,14 @@ class Hello(Frame, frozen=True, array_like=True, tag=1):
     cluster: str = ""
     #: The largest frame that an acceptor takes on this connection, if that is more than usual.
     request_bytes_max: int = 0
-    #: The feature level of a server's version, whatever its `feature_level_max`: it can decode the
-    #: requests of this level. Version 1.0 does not send the field, and has level 3.
-    feature_level: int = 3
+    #: The feature level of a server's version, whatever its `feature_level_max`. 0 from a server of
+    #: version 1.0, which does not send the field.
+    sent_level: int = 0
+
+    @property
+    def feature_level(self) -> int:
+        """The server can decode the requests of this level. Version 1.0 has level 3."""
+        return self.sent_level or 3
 
 
 class Goodbye(Frame, frozen=True, array_like=True, tag=2):

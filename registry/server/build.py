@@ -91,7 +91,7 @@ from registry.state.base import AgentRequest, Command
 from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
 from registry.state.kv import KeyCommand
-from registry.state.level import CONFIG_LEVEL, state_level
+from registry.state.level import state_level
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.recent import LEADERSHIP
@@ -277,15 +277,9 @@ def _write_steps(
 
 
 def _sends_as_client(core: _Core, command: Command) -> bool:
-    """A leader of 1.0 without access control validates no write that a server forwards as such.
-
-    1.0 has `CONFIG_LEVEL`. So once the state has a higher level, no such server is left.
-    """
+    """A leader of 1.0 without access control validates no write that a server forwards."""
     return (
-        bool(core.plugins.validators)
-        and not core.settings.acl
-        and isinstance(command, KeyCommand)
-        and state_level(core.machine.reader) <= CONFIG_LEVEL
+        bool(core.plugins.validators) and not core.settings.acl and isinstance(command, KeyCommand)
     )
 
 

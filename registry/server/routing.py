@@ -47,7 +47,7 @@ class LocalCalls(Protocol):
 class WriteRouter:
     here: WriteSteps
     forwarding: Forwarding
-    #: Whether the leader must take a command as if it had received it from a client itself.
+    #: Whether a leader of 1.0 must take a command as if it had received it from a client itself.
     sends_as_client: Callable[[Command], bool]
 
     async def write(self, command: Command, token: str = "") -> Any:
@@ -68,7 +68,7 @@ class WriteRouter:
             CommandCall(command=command),
             lambda: self.here.write(command, token),
             token=token,
-            hop=0 if self.sends_as_client(command) else 1,
+            as_client_to_1_0=self.sends_as_client(command),
         )
 
 

@@ -16,7 +16,7 @@ from support.upgrades.shapes import RECORD, Shapes, differences, present
 #: Additions without a level, each with the reason why an older agent may ignore or refuse it.
 #: Empty it when a release is recorded.
 HARMLESS = {
-    "bytes of a frame, 1, feature_level": "its default is the level of those that omit it",
+    "bytes of a frame, 1, sent_level": "its default stands for the level of those that omit it",
     "call relay, need": "only a relay that has the level gets a call with a need",
     **dict.fromkeys(
         ("call compare", "call comparison", "call raft.digest", "call raft.findings"),

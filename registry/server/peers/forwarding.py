@@ -122,19 +122,19 @@ class Forwarding:
         *,
         token: str = "",
         hold_s: float | None = None,
-        hop: int = 1,
+        as_client_to_1_0: bool = False,
     ) -> T:
         """Run `answer` if this server leads, else send `call` with `token` to the leader.
 
-        `hold_s` is the time without a leader if it differs from the default. With `hop` 0, a server
-        that has lost its leadership passes the call on, to a leader of a later term.
+        `hold_s` is the time without a leader if it differs from the default. With
+        `as_client_to_1_0`, a leader of version 1.0 takes the call as if from a client. If it has
+        lost its leadership, it passes the call on, to a leader of a later term.
 
         Raises `NoLeader` if there was no leader for the hold time, or the last `TEMPORARY_REFUSALS`
         error if there was one. Raises `OutcomeUnknown` if an answer was lost and the call is not
         `repeatable`. Raises `NotServing` at once if this server must not answer. Other errors of
         the leader pass through.
         """
-        forwarded = msgspec.structs.replace(call, hop=hop)
         limit_s = self.hold_timeout_s + call.takes_s
         hold: Hold | None = None  # created at the first wait
         refusal: Unavailable | None = None
@@ -153,6 +153,8 @@ class Forwarding:
                         connection = await hold.spend(self.pool.connect(address))
                     assert connection is not None, "no time limit was set for this wait"
                     validate_receiver(connection.peer, call.need)
+                    hop = 0 if as_client_to_1_0 and not connection.peer.sent_level else 1
+                    forwarded = msgspec.structs.replace(call, hop=hop)
                     sent = forwarded.send(with_token(FairTarget(connection, self._calls), token))
                     return await self._timeouts.wait(leader, sent, limit_s)
             except (NotLeader, Unreachable):

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
+import msgspec
 import pytest
 
 from registry.calls.base import decode
 from registry.calls.cluster import TransferCall
 from registry.calls.state import WRITE, WriteCall
 from registry.hooks import KvValidator, KvWrite, WriteRefused
-from registry.server import build
 from registry.server.host import ServerPlugins
 from registry.state.base import ReadOptions, Refused, WriteOrigin
 from registry.state.kv import KvGet, KvSet
@@ -82,8 +82,11 @@ async def test_a_leader_of_1_0_gets_a_write_as_if_from_a_client(
     """Without access control, it validates only those."""
     leader, follower = await cluster.leader(), await cluster.follower()
     await cluster.contact(follower)
-    level = build.CONFIG_LEVEL + is_upgraded
-    monkeypatch.setattr(build, "state_level", lambda reader: level)
+    connection = await follower.network.pool.connect(follower.server.peers.address_of(leader.id))
+    if not is_upgraded:  # its `Hello` ends before the level
+        fields = msgspec.msgpack.decode(msgspec.msgpack.encode(connection.peer))
+        hello = msgspec.convert(fields[:-1], type(connection.peer))
+        monkeypatch.setattr(type(connection), "peer", hello)
     Validators(cluster)
     handlers, hops = leader.network.rpc.handlers, []
     write = handlers[WRITE]
