@@ -67,7 +67,10 @@ def read_comparison(reader: Reader) -> tuple[Any, str]:
         return reader.get(PATH).json(), ""
     except ApiError as error:
         if _is_too_old(error):
-            return None, "this agent or its server runs a version without digests"
+            return None, (
+                "this agent or its server runs a version without digests; "
+                "upgrade it, or ask an upgraded server with -http-addr"
+            )
         return None, "the token lacks operator:read" if error.status == 403 else error.text
 
 

@@ -482,3 +482,8 @@ def test_an_agent_without_digests_is_named(cli: RunCommand, stub: Stub) -> None:
     stub.answers["PUT /v1/operator/compare"] = 404, b""
     done = cli("operator", "compare")
     assert (done.status, done.err.endswith("without digests; upgrade it first\n")) == (1, True)
+    stub.answers["GET /v1/operator/compare"] = 404, b""
+    stub.answer("GET /v1/status/leader", "s1:8300")
+    for path in ("internal/ui/instances", "health/state/any", "agent/members"):
+        stub.answer(f"GET /v1/{path}", [])
+    assert "without digests; upgrade it, or ask an upgraded server" in cli("status").out
