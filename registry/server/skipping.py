@@ -78,7 +78,8 @@ def log_failure(failure: ApplyFailure) -> None:
         logger.warning(text, failure.index, failure.term, failure.command)
         return
     logger.error(
-        "a command failed and changed nothing, on all servers alike: index=%d term=%d command=%s",
+        "a command failed and changed nothing on this server; if it succeeded on another, their "
+        "states differ: check with `registry operator compare`: index=%d term=%d command=%s",
         failure.index,
         failure.term,
         failure.command,

@@ -320,8 +320,8 @@ class StateMachine:
     def _run_command(self, tx: Transaction, entry: LogEntry) -> Any:
         """The result of one command. It changes only `tx`, so it may run in any thread.
 
-        If a command raises an exception, it is refused. All servers do the same, because the
-        exception follows from the entry and the state.
+        If a command raises an exception, it is refused. All servers with the same state do the
+        same, because the exception follows from the entry and the state.
         """
         tx.begin(entry.index + self._indexes.offset, 0)
         if self._skipped and (entry.index, entry.term) in self._skipped:

@@ -50,6 +50,8 @@ def test_a_failure_is_logged_with_its_index_and_cause(caplog: pytest.LogCaptureF
     assert (failed.levelname, skipped.levelname) == ("ERROR", "WARNING")
     assert "index=17 term=3 command=kv-set" in caplog.text
     assert "ValueError: the cause" in caplog.text
+    assert "on this server" in failed.message, "it knows nothing about the others"
+    assert "`registry operator compare`" in failed.message
 
 
 def test_a_manual_recovery_skips_bad_entries(tmp_path: Path) -> None:
