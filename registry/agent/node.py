@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import TextIO
 
@@ -64,6 +64,7 @@ class AgentNode:
         self._left = asyncio.Event()
         self.reload_wanted = asyncio.Event()
         self._failing = asyncio.Event()
+        self._diagnose: Callable[[Exception], Exception] = lambda cause: cause
         #: The failure that stops the agent, if any.
         self.failure: Exception | None = None
         #: Publishes that failure at once, before anything is closed.
@@ -89,6 +90,7 @@ class AgentNode:
     async def run(self) -> None:
         """Run until `stop`. Raises `ConfigError` or `StorageError` if the agent fails."""
         role = self._role()
+        self._diagnose = role.diagnose
         try:
             async with task_group() as group:
                 tasks = [
@@ -104,6 +106,10 @@ class AgentNode:
                     reloading.cancel()
                 for task in tasks:
                     task.cancel()
+        except Exception as cause:
+            if self.failure is None and (found := role.diagnose(cause)) is not cause:
+                self._fail(found)  # a part around the role has met a damaged row
+            raise
         finally:
             role.close()
 
@@ -117,7 +123,7 @@ class AgentNode:
     def _fail(self, cause: Exception) -> None:
         """Record the failure and stop the agent, without waiting for the failed part to end."""
         if self.failure is None:
-            self.failure = cause
+            self.failure = cause = self._diagnose(cause)
             foreign = None if isinstance(cause, RegistryError) else cause
             logger.error("the agent cannot go on and ends: %s", cause, exc_info=foreign)
             self.failed.publish(cause)

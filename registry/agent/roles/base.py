@@ -39,6 +39,10 @@ class AgentRole:
         """Return the backend for the front ends, to which the rate limits apply."""
         return self.backend
 
+    def diagnose(self, cause: Exception) -> Exception:
+        """Return the error to report if `cause` stops the agent."""
+        return cause
+
     def pools_started(self) -> None:
         """Start using the members and the keys of the pools, which are running now."""
         self.security.keys_loaded.set()

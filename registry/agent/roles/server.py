@@ -7,6 +7,7 @@ import logging
 import sys
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 from registry.agent.encryption.foreign import ForeignTls
@@ -43,6 +44,7 @@ from registry.server.build import build_server
 from registry.server.change_feed import RowView
 from registry.server.cluster.recovery import recover_from_file
 from registry.server.consensus import log_status
+from registry.server.damage import diagnose
 from registry.server.extensions import server_hook
 from registry.server.host import Host, ServerPlugins
 from registry.server.skipping import log_failure, read_skipped
@@ -138,8 +140,10 @@ class ServerRole(AgentRole):
                 extend=lambda parts: plugins.from_features(server_hook, parts),
                 caches=caches,
             )
-        except BaseException:
-            self._store.close()
+        except BaseException as cause:
+            with closing(store):
+                if isinstance(cause, Exception) and (found := self.diagnose(cause)) is not cause:
+                    raise found from cause
             raise
         self.backend, self.datacenters = self.server, self.server.datacenters
         self.views = views = LocalViews(
@@ -156,6 +160,9 @@ class ServerRole(AgentRole):
 
     async def run(self) -> None:
         await self.server.run()
+
+    def diagnose(self, cause: Exception) -> Exception:
+        return diagnose(cause, self._store)
 
     def pools_started(self) -> None:
         super().pools_started()

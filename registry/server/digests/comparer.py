@@ -87,8 +87,12 @@ class Comparer:
     on_failure: Callable[[Exception], None]
 
     def __post_init__(self) -> None:
-        raw = self.store.get(_FINDINGS_KEY)
-        self._known = Findings() if raw is None else msgspec.msgpack.decode(raw, type=Findings)
+        self._known = Findings()
+        try:
+            if (raw := self.store.get(_FINDINGS_KEY)) is not None:
+                self._known = msgspec.msgpack.decode(raw, type=Findings)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            logger.warning("the stored result of the last comparison is damaged; ignoring it")
         self._run: _Run | None = None
         self._is_requested = asyncio.Event()
         self._exchanges = SingleFlight()

@@ -255,6 +255,18 @@ async def test_a_difference_outlasts_its_leader_restarts_and_silence() -> None:
         assert [each.reason for each in report.servers if each.reason] == ["does not answer"]
 
 
+async def test_a_server_with_damaged_findings_learns_them_again() -> None:
+    async with cluster_of(3) as cluster:
+        await plant(cluster, victim := await cluster.follower())
+        await compare(await cluster.leader())
+        (batch := Batch()).put(comparer._FINDINGS_KEY, b"\x81")
+        victim.store.write(batch)
+        await cluster.kill(victim)
+        cluster.restart(victim)
+        await cluster.contact(victim)
+        assert different(await victim.server.ask(ReportCall())) == {victim.id: ("kv",)}
+
+
 async def test_a_caller_cannot_erase_a_difference() -> None:
     """Without access control, each client agent can send the calls of servers."""
     async with cluster_of(3) as cluster:
