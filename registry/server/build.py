@@ -78,7 +78,7 @@ from registry.server.secrets.keeper import SecretKeeper
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
-from registry.server.writing.authorization import Authorization, admit_without_token, encrypt
+from registry.server.writing.authorization import Authorization, admit_without_token, encryption
 from registry.server.writing.levels import FeatureLevels
 from registry.server.writing.missing import MissingSteps
 from registry.server.writing.missing_validators import MissingValidators
@@ -262,6 +262,7 @@ def _write_steps(
         secret_keys=parts.secret_keys,
         has_secret_prefix=parts.has_secret_prefix,
         authorize=access.first_step,
+        later=[*guards, *preparations, *access.encryption],
     )
     return [
         retry_step(SCHEMA.commands),
@@ -429,7 +430,7 @@ def _unchecked_access(core: _Core) -> _Access:
         authorizer=None,
         reads=reads,
         state=state,
-        first_step=WriteStep("admit", (Command,), partial(admit_without_token, others)),
+        first_step=WriteStep("admit", (Command,), partial(admit_without_token, others, state)),
         encryption=(),
         local_reads=reads,
         local_calls=lambda handlers, _: UncheckedCalls(others, handlers),
@@ -468,7 +469,7 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
         reads=reads,
         state=state,
         first_step=WriteStep("authorize", (Command,), authorization.run),
-        encryption=[WriteStep("encrypt", (KeyCommand,), partial(encrypt, authorizer.secrets))],
+        encryption=[encryption(authorizer.secrets)],
         local_reads=(
             SecondaryReads(reads, authorizer, secondary.grants, secondary.primary)
             if secondary

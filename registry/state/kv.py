@@ -180,6 +180,17 @@ def get_entry(reader: Reader, key: bytes) -> KvEntry | None:
     return None if raw is None else decode_entry(raw)
 
 
+def holds_secret(reader: Reader, key: bytes) -> bool:
+    entry = get_entry(reader, key)
+    return entry is not None and isinstance(entry.value, SecretValue)
+
+
+def plain_over_secret(key: bytes) -> Refused:
+    """The refusal of a plain value for a key that holds a secret."""
+    remedy = "write it as a secret, or delete it first"
+    return Refused(f"key {quote(key)} holds a secret: {remedy}", "conflict")
+
+
 def list_entries(reader: Reader, prefix: bytes) -> Iterator[KvPair]:
     for key, raw in rows_under(reader, ENTRIES, prefix):
         yield key, decode_entry(raw)
@@ -256,8 +267,7 @@ def put_entry(
 ) -> KvEntry | Refused:
     """Replace the current entry `existing` and return the new one. Equal values change nothing."""
     if existing and type(existing.value) is SecretValue and isinstance(value, bytes):
-        remedy = "write it as a secret, or delete it first"
-        return Refused(f"key {quote(key)} holds a secret: {remedy}", "conflict")
+        return plain_over_secret(key)
     if (
         existing is not None
         and existing.value == value

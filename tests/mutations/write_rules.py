@@ -25,6 +25,11 @@ WRITE_RULES = {
         _moved(_VALIDATE, before="retry_step("),
         _ORDER + "test_no_plugin_sees_a_denied_write",
     ),
+    "later-denial": Rule(
+        "a validator sees a write that a later step denies",
+        [(Validation._later_denial, "in self.later", "in ()")],
+        _ORDER + "test_no_validator_sees_a_write_that_a_later_step_denies",
+    ),
     "authorize-again": Rule(
         "a token that was deleted while a validator worked still writes",
         [(Validation._validate, "self.authorize.run(write, proceed)", "proceed(write)")],

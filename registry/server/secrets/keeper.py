@@ -26,7 +26,7 @@ from registry.state.kv import (
     KvGet,
     KvPair,
     SecretValue,
-    get_entry,
+    holds_secret,
     plain_value,
 )
 from registry.state.machine import StateMachine
@@ -102,12 +102,8 @@ class SecretKeeper:
         return bool(write.value) and (
             write.key.startswith(self._prefixes)
             or write.key in self._pending
-            or self._holds_secret(write.key)
+            or holds_secret(self._reader, write.key)
         )
-
-    def _holds_secret(self, key: bytes) -> bool:
-        entry = get_entry(self._reader, key)
-        return entry is not None and isinstance(entry.value, SecretValue)
 
     async def propose(
         self,
@@ -117,9 +113,8 @@ class SecretKeeper:
     ) -> Any:
         """Encrypt the secrets of a command and propose it. Raises `SecretUnavailable`."""
         keys = self.secret_keys(command)
-        for write in value_writes(command):
-            if refused := self._refusal(write, permissions):
-                return refused
+        if refused := self.refusal(command, permissions):
+            return refused
         self.is_needed = True
         self._pending.update(keys)
         try:
@@ -130,6 +125,11 @@ class SecretKeeper:
                 if not self._pending[key]:
                     del self._pending[key]
 
+    def refusal(self, command: Command, permissions: Permissions) -> Refused | None:
+        """Refuses an empty secret, and a plain value over one that the token cannot read."""
+        refusals = (self._refusal(write, permissions) for write in value_writes(command))
+        return next(filter(None, refusals), None)
+
     def _refusal(self, write: ValueWrite, permissions: Permissions) -> Refused | None:
         key, value = write.key, write.value
         if isinstance(write, KvOperation) and write.verb not in VALUE_VERBS:
@@ -137,7 +137,7 @@ class SecretKeeper:
         if isinstance(value, SecretValue):
             if not value.plain:  # probably a hidden secret that a client writes back
                 return Refused(f"the secret for key {quote(key)} is empty", "bad-request")
-        elif value and self._holds_secret(key) and not _may_read(permissions, key):
+        elif value and holds_secret(self._reader, key) and not _may_read(permissions, key):
             # The client has seen no value, and may have built the new one on that.
             text = f"key {quote(key)} holds a secret that this token cannot read"
             return Refused(f"Permission denied: {text}: to replace it, write a secret", "forbidden")

@@ -32,7 +32,7 @@ class MissingSteps:
     async def _refuse(self, need: NeededStep, write: Write, proceed: Proceed) -> Any:
         if not self.consensus.try_lease_read():
             await self.state.admit(ReadOptions())  # a new leader first applies what others wrote
-        if need.applies(write.command, self.state.machine.reader):
+        if need.applies(write.command, self.state.machine.reader, write.permissions):
             raise Rejected(
                 f"the feature that checks this write is off on the leader, {self.node_name}: "
                 f"remove {need.feature} from plugins.disable there"

@@ -57,6 +57,9 @@ class WriteStep:
     name: str
     commands: tuple[type[Command], ...]
     run: Callable[[Write, Proceed], Awaitable[Any]]
+    #: A step that checks permissions after the validators must give that check here too: it is
+    #: called before they see the write. It raises `PermissionDenied`, or returns a refusal or None.
+    denial: Callable[[Write], Awaitable[Refused | None]] | None = None
 
 
 class WriteSteps:

@@ -47,6 +47,8 @@ class Validation:
     has_secret_prefix: Callable[[bytes], bool]
     #: The step that admitted the write. It runs again: the token may lose permissions meanwhile.
     authorize: WriteStep
+    #: The steps after this one. Validators see no write that one of them would deny.
+    later: Sequence[WriteStep]
 
     def run(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
         if self.validators() or self.missing.announced:
@@ -78,10 +80,20 @@ class Validation:
                     f"{self.missing.node_name}, lacks: install its plugin on every server"
                 )
         if writes not in write.validated:
-            if refused := await plugin_refusal(self.validators(), shown):
+            asked = [v for v in self.validators() if any(_concerns(w, v.prefix) for w in shown)]
+            if asked and (denied := await self._later_denial(write)):
+                return denied
+            if refused := await plugin_refusal(asked, shown):
                 return refused
             write.validated.append(writes)
         return await self.authorize.run(write, proceed)
+
+    async def _later_denial(self, write: Write) -> Refused | None:
+        for step in self.later:
+            is_covered = isinstance(write.command, step.commands)
+            if is_covered and step.denial and (denied := await step.denial(write)):
+                return denied
+        return None
 
 
 async def plugin_refusal(

@@ -15,7 +15,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.errors import NotLeader
 from registry.features.appconfig.layers.judging import affects_layers, judge
 from registry.features.appconfig.layers.keys import Changes, StateKeys, Stored
@@ -69,7 +69,19 @@ class LayerGuard:
         self._is_unsettled = False
 
     def step(self) -> WriteStep:
-        return WriteStep(GUARD.name, GUARD.commands, self.run)
+        return WriteStep(GUARD.name, GUARD.commands, self.run, self._denial)
+
+    async def _denial(self, write: Write) -> None:
+        """Raise what `judge` would raise now. It takes no turn, so `judge` checks again."""
+        command = write.command
+        assert isinstance(command, KeyCommand)
+        if write.permissions is ALL_PERMISSIONS:
+            return
+        if not command.keys_depend_on_state:
+            changes = _changes(command.key_writes(self._state.machine.reader))
+            if not (affects_layers(changes) or affects_schemas(changes)):
+                return
+        await self._refusal(replace(write, validated=[]), None)
 
     def run(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
         command = write.command
@@ -117,7 +129,7 @@ class LayerGuard:
             for key in secret_keys:
                 if (new := changes.keys.get(key)) is not None and new.value:
                     changes.keys[key] = new._replace(is_secret=True)
-            if refused := _lock_refusal(writes, reader) or schema_refusal(reader, changes, writer):
+            if refused := schema_refusal(reader, changes, writer) or _lock_refusal(writes, reader):
                 return refused
             refused = judge(StateKeys(reader), changes, writer, reader.throttle.step)
             if refused is None or known is None:

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import lru_cache
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from registry.acl.permissions import Permissions
 from registry.features.appconfig.layers.judging import SHOWN_MAX
 from registry.features.appconfig.layers.keys import Changes, Stored
 from registry.features.appconfig.layers.layout import PREFIX_SCHEMAS
+from registry.features.appconfig.layers.needs import validate_schema_writer
 from registry.features.appconfig.layers.schema_costs import InvalidSchema
 from registry.features.appconfig.layers.schemas import Schema
 from registry.state.base import Refused
@@ -68,21 +69,19 @@ def schema_refusal(reader: Reader, changes: Changes, writer: Permissions) -> Ref
 
     Raises `PermissionDenied` for a new or removed schema of keys that the writer may not write.
     """
-    for key in _replaced_schemas(reader, changes):
-        _validate_writer(writer, key)
-    for key, new in changes.keys.items():
-        # User interfaces create a folder as a key with a trailing slash and an empty value.
-        if new is None or (key.endswith(b"/") and not new.value):
-            continue
+    # User interfaces create a folder as a key with a trailing slash and an empty value.
+    written = {
+        key: new
+        for key, new in changes.keys.items()
+        if new is not None and (new.value or not key.endswith(b"/"))
+    }
+    for key in chain(_replaced_schemas(reader, changes), written):
         if key.startswith(PREFIX_SCHEMAS):
-            _validate_writer(writer, key)
+            validate_schema_writer(writer, key)
+    for key, new in written.items():
         if error := _error(reader, key, new):
             return Refused(f"key {quote(key)} {error}", "bad-request")
     return None
-
-
-def _validate_writer(writer: Permissions, key: bytes) -> None:
-    writer.validate("key", key.removeprefix(PREFIX_SCHEMAS), "write-tree")
 
 
 def _trees(changes: Changes) -> Iterator[bytes]:

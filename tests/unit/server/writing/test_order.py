@@ -122,6 +122,53 @@ async def test_no_plugin_sees_a_denied_write(agent: Guarded, witness: Witness) -
     assert (witness.seen, witness.wrapped) == ([], 0)
 
 
+async def test_no_validator_sees_a_write_that_a_later_step_denies(
+    agent: Guarded, witness: Witness
+) -> None:
+    await agent.ok("PUT kv/open/secret?secret", body=TEXT)
+    await agent.ok("PUT kv/config/_schemas/kept/", body=True)
+    session = (await agent.ok("PUT session/create"))["ID"]
+    token = await agent.token(key="open/:write config/web/:write config/_schemas/:write")
+    schema = operation("config/_schemas/closed/", "true")
+    witness.seen.clear()
+    for line, body in (
+        *((f"PUT kv/open/secret{form}", "a") for form in ("", "?dry-run", f"?acquire={session}")),
+        ("PUT txn", [operation("open/secret", "a")]),
+        ("PUT txn", [operation("open/a", "a"), schema]),
+        ("PUT txn", [operation("config/_schemas/open/", "{not json"), schema]),
+        ("DELETE kv/config/_schemas/kept/", None),
+        ("DELETE kv/config/_schemas/?recurse", None),
+        ("PUT kv/config/web/schema.json", True),
+        ("PUT kv/config/web/default/a", "${kv:closed/a}"),
+        ("PUT kv/config/web/default/a", "${kv:open/secret}"),
+        ("PUT release/apply", release(a="${kv:closed/a}")),
+    ):
+        answer = await agent.send(line, token, body)
+        assert (answer.status_code, witness.seen) == (403, []), (line, body)
+
+
+async def test_without_access_control_a_value_for_a_secret_goes_nowhere(
+    agent: Guarded, witness: Witness, log: list[bytes]
+) -> None:
+    await agent.ok("PUT kv/a?secret", body="first")
+    index = (await agent.ok("GET kv/a"))[0]["ModifyIndex"]
+    snapshot = (await agent.send("GET snapshot")).content
+    async with guarded_agent({"witness": witness}, acl={"enabled": False}) as unchecked:
+        assert (await unchecked.http.put("/v1/snapshot", content=snapshot)).is_success
+        session = (await unchecked.ok("PUT session/create", body={"Checks": []}))["ID"]
+        witness.seen.clear()
+        for form in ("", "?dry-run", f"?cas={index}", f"?acquire={session}", f"?release={session}"):
+            answer = await unchecked.send(f"PUT kv/a{form}", body=TEXT + "refused")
+            assert (answer.status_code, "holds a secret" in answer.text) == (409, True), form
+        answer = await unchecked.send("PUT txn", body=[operation("b", "b"), operation("a", TEXT)])
+        assert (answer.status_code, answer.json()["Errors"][0]["OpIndex"]) == (409, 1)
+        assert not witness.seen
+        assert not [entry for entry in log if TEXT.encode() in entry]
+        assert await unchecked.ok(f"PUT kv/a?acquire={session}")  # it keeps the secret
+        delete = {"KV": {"Verb": "delete", "Key": "a"}}
+        await unchecked.ok("PUT txn", body=[delete, operation("a", "plain")])
+
+
 async def test_no_secret_reaches_the_log(
     agent: Guarded, witness: Witness, log: list[bytes]
 ) -> None:
