@@ -9,10 +9,13 @@ Front ends call `read`, or `read_shared` if they change nothing. HTTP handlers h
 
 from __future__ import annotations
 
+import asyncio
+import math
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -20,9 +23,9 @@ from msgspec.structs import replace
 from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.facade import AgentFacade
 from registry.agent.result_cache import AgeLimits
-from registry.agent.views.freshness import CURRENT, Demand
+from registry.agent.views.freshness import Demand
 from registry.agent.views.renderings import FromView
-from registry.agent.views.view import View
+from registry.agent.views.view import AGE_S_MIN, View, Views
 from registry.agent.views.waiting import wait_at_any_age, wait_while_current
 from registry.errors import Unavailable
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
@@ -30,6 +33,11 @@ from registry.state.machine import encode_query
 from registry.state.results import result_type
 
 T = TypeVar("T")
+
+#: How long a default read waits for the leader if a view can answer it.
+_LEADER_WAIT_S: Final = AGE_S_MIN
+#: The same once a read has waited in vain. That is enough for a leader that is back.
+_OUTAGE_WAIT_S: Final = 0.05
 
 
 class Found(NamedTuple):
@@ -100,9 +108,12 @@ async def answer(
             return await from_server(replace(options, min_position=views.position))
         view = await views.open(query, token)
     if outlasts and _prefers_leader(view, options):
-        with suppress(Unavailable):
-            return await from_server(replace(options, min_index=0))
+        with suppress(Unavailable, TimeoutError):
+            return await _ask_leader(views, view, from_server(replace(options, min_index=0)))
         view = await views.open(query, token)  # the token may have ended meanwhile
+        if not view.age_s:  # the answer must not pass for that of the leader
+            aged = replace(view.result, last_contact_ms=int(AGE_S_MIN * 1000))
+            view = View(views, query, token, aged)
     has_waited = options.min_index > 0 and view.result.index <= options.min_index
     found = await wait_at_any_age(views, view, options)
     return await (from_view(found, has_waited) if isinstance(found, View) else from_server(found))
@@ -114,12 +125,32 @@ def _outlasts_servers(query: Query, options: ReadOptions) -> bool:
 
 
 def _prefers_leader(view: View, options: ReadOptions) -> bool:
-    """A default read asks the leader while there is one, so that a client reads its own writes.
+    """A default read asks the leader first, so that a client reads its own writes.
 
     The view may lag. That does no harm to a read that waits, or whose client has seen no later one.
     """
     may_lag = options.min_index and (options.wait_ms or options.min_index <= view.result.index)
-    return options.mode == "default" and not may_lag and view.meets(CURRENT)
+    return options.mode == "default" and not may_lag
+
+
+async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
+    """Return the leader's answer. Raises its error, or `TimeoutError` if the view should answer.
+
+    The age of a view proves no outage: this agent may have been frozen. The proof is a read that
+    has failed since the view's last contact with a leader.
+    """
+    began_s = time.monotonic()
+    is_outage = began_s - views.unanswered_at_s < view.age_s
+    limit_s = _OUTAGE_WAIT_S if is_outage else _LEADER_WAIT_S
+    try:
+        async with asyncio.timeout(limit_s):
+            found = await asked
+    except (Unavailable, TimeoutError):
+        if time.monotonic() - began_s < limit_s + AGE_S_MIN:  # else this agent was frozen
+            views.unanswered_at_s = began_s
+        raise
+    views.unanswered_at_s = -math.inf
+    return found
 
 
 def _shares_calls(query: Query, options: ReadOptions) -> bool:

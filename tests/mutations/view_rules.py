@@ -50,7 +50,7 @@ VIEW_RULES = {
     ),
     "kept-own-write": Rule(
         "a default read of a configuration lacks the client's own write",
-        [(_prefers_leader, "view.meets(CURRENT)", "False")],
+        [(_prefers_leader, "not may_lag", "not may_lag and not view.age_s")],
         "http/test_kept_answers.py::test_a_default_read_of_a_configuration_has_the_last_write",
     ),
 }

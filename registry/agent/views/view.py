@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from typing import Final
 
@@ -83,6 +84,8 @@ class Views:
         self.token_changes = Publisher[str]()
         #: The calls to a server that equal reads share (`registry.agent.reading`).
         self.calls = calls or SingleFlight()
+        #: When a read began that a view had to answer for the leader, until the leader answers one.
+        self.unanswered_at_s = -math.inf
 
     def covers(self, query: Query) -> bool:
         """Whether views of this query are cached. If not, an ordinary read is cheaper."""

@@ -6,6 +6,7 @@ any design of the caches.
 
 from __future__ import annotations
 
+import asyncio
 import random
 import uuid
 from collections import defaultdict
@@ -18,6 +19,9 @@ import dns.asyncquery
 import dns.message
 import pytest
 
+from registry.agent.views.remote import RemoteView
+from registry.server.reading.reads import Reads
+from registry.state.base import Query, ReadOptions, ReadResult
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
 from support.runs.seeds import seed_from
 from support.timing.waiting import until
@@ -194,16 +198,72 @@ async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
         yield Scene(server, *clients)
 
 
+@pytest.mark.parametrize("age_s", [0, 3])
 async def test_a_default_read_of_a_configuration_has_the_last_write(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, age_s: int
 ) -> None:
-    """The server pauses between the updates of a view, so the client agent's view lags."""
+    """The server pauses between the updates of a view, so the client agent's view lags.
+
+    After a freeze of the agent, a view also has an age, although the leader is there.
+    """
+    monkeypatch.setattr(RemoteView, "_unconfirmed_s", lambda view: age_s)
     for name in ("PAUSE_S_MIN", "PAUSE_S_MAX"):
         monkeypatch.setattr(f"registry.server.views.results.{name}", 0.5)
     await scene.fill()
     for _ in range(4):
         await scene.change_name()
         await scene.compare(Question("appconfig/web?", is_current=True), TOKENS[0])
+
+
+async def test_a_default_read_of_a_configuration_waits_once_for_a_silent_leader(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await scene.fill()
+    read, now_s, is_silent = Reads.read, asyncio.get_running_loop().time, False
+
+    async def held(reads: Reads, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
+        if is_silent and query.kept and query.kept.outlasts_servers:
+            await asyncio.Event().wait()
+        return await read(reads, query, options, token)
+
+    async def get() -> tuple[float, str]:
+        began_s = now_s()
+        response = await scene.client.send("GET appconfig/web", TOKENS[0])
+        assert scene.name in response.text
+        return now_s() - began_s, response.headers["X-Consul-LastContact"]
+
+    monkeypatch.setattr(Reads, "read", held)
+    assert (await get())[1] == "0"
+    is_silent = True
+    waited_s, age_ms = await get()
+    assert 0.9 < waited_s < 5
+    assert int(age_ms) >= 1000
+    monkeypatch.setattr(RemoteView, "_unconfirmed_s", lambda view: 60)
+    assert min([(await get())[0] for _ in range(3)]) < 0.9
+    is_silent = False
+    await scene.change_name()
+
+    async def has_asked() -> bool:
+        response = await scene.client.send("GET appconfig/web", TOKENS[0])
+        return response.headers["X-Consul-LastContact"] == "0" and scene.name in response.text
+
+    await until(has_asked, "the leader answers, although the view still has its age")
+
+
+async def test_only_its_age_ends_the_result_of_a_query_whose_token_is_deleted(scene: Scene) -> None:
+    """security.md states this bound."""
+    await scene.fill()
+    query = {"Name": "own", "Token": TOKENS[1], "Service": {"Service": "web"}}
+    await scene.server.ok("POST query", body=query)
+
+    async def status(control: str = "") -> int:
+        headers = {"X-Consul-Token": TOKENS[0], "Cache-Control": control}
+        response = await scene.client.http.get("/v1/query/own/execute?cached", headers=headers)
+        return response.status_code
+
+    assert await status() == 200
+    await scene.server.ok(f"DELETE acl/token/a{TOKENS[1][1:]}")
+    assert [await status(), await status("max-age=0"), await status()] == [200, 403, 403]
 
 
 @pytest.mark.parametrize("rounds", [1, pytest.param(5, marks=pytest.mark.slow)])
