@@ -176,7 +176,12 @@ class AgentParts:
         resolver = None
         if config.acl.enabled:
             resolver = TokenResolver(
-                config, tokens, role.backend, metrics, used_permissions=used_permissions
+                config,
+                tokens,
+                role.backend,
+                metrics,
+                used_permissions=used_permissions,
+                age_in_outage_s=role.views.age_in_outage_s,
             )
             role.views.token_changes.subscribe(resolver.forget)
         self.local = LocalState(

@@ -93,7 +93,10 @@ class TokenResolver:
         recorder: Recorder | None = None,
         clock: Clock | None = None,
         used_permissions: UsedPermissions | None = None,
+        age_in_outage_s: Callable[[str], float | None] = lambda token: None,
     ) -> None:
+        """`age_in_outage_s` is that of the agent's `Views`."""
+        self._age_in_outage_s = age_in_outage_s
         self._acl, self._is_server = config.acl, config.server
         self._datacenter = config.datacenter
         recorder = recorder or NullRecorder()
@@ -111,7 +114,10 @@ class TokenResolver:
         self._followers = TaskSupervisor(self._follow)
         #: The event of each token is set when its renewal has ended.
         self._renewing: dict[str, asyncio.Event] = {}
-        self._renewals: asyncio.Queue[str] = asyncio.Queue()  # has each kept token once at most
+        #: Those of them that have changed since their renewal asked.
+        self._overtaken: set[str] = set()
+        #: Has each token that is kept, or has views, once at most.
+        self._renewals: asyncio.Queue[str] = asyncio.Queue()
         tokens.listeners.append(self._end_old_master)
 
     async def run(self) -> None:
@@ -128,6 +134,7 @@ class TokenResolver:
 
         `for_cache_hit`: they only decide whether the token gets a result that it has had before.
         Then `extend-cache` applies as soon as the servers are slow, and not after the hold time.
+        While the token's views answer without a server, no down policy waits for one.
         """
         began_s = time.perf_counter()
         try:
@@ -145,7 +152,8 @@ class TokenResolver:
         is_fresh = kept is not None and self._clock.monotonic() < kept.fresh_until
         policy = self._acl.down_policy
         extends = policy == "async-cache" or (for_cache_hit and policy == "extend-cache")
-        never_waits = kept is not None and extends
+        is_cut_off = for_cache_hit and self._age_in_outage_s(token) is not None
+        never_waits = is_cut_off or (kept is not None and extends)
         if self._is_server or is_fresh or never_waits or self._tokens.is_recovery(token):
             return await self.permissions(token, for_cache_hit=for_cache_hit)
         try:
@@ -168,8 +176,15 @@ class TokenResolver:
         return CommonPermissions(self._compile(grant, token), _ONLY_READS)
 
     def forget(self, token: str) -> None:
-        """Drop the permissions of a token that has changed, and so all results cached for them."""
-        self._kept.pop(token, None)
+        """Drop the permissions of a token that has changed, and so all results cached for them.
+
+        The new ones are asked for at once: the servers may be away at the token's next request.
+        """
+        was_kept = self._kept.pop(token, None) is not None
+        if token in self._renewing:
+            self._overtaken.add(token)
+        elif was_kept:
+            self._start_renewal(token)
 
     async def _resolve(self, token: str, for_cache_hit: bool) -> Permissions:
         if self._tokens.is_recovery(token):
@@ -182,14 +197,8 @@ class TokenResolver:
                     self._start_renewal(token)
                 self._count("acl.token.cache_hit")
                 return self._unexpired(kept)
-            if for_cache_hit and self._acl.down_policy == "extend-cache":
-                renewed = self._start_renewal(token)
-                is_down = self._clock.monotonic() < kept.down_until
-                has_ended = not is_down and await is_set_within(renewed, CACHE_HIT_WAIT_S)
-                latest = self._kept.get(token)
-                # A renewal that was refused leaves the entry as it is. That is no outage.
-                if latest is not None and not (has_ended and latest is kept):
-                    return self._unexpired(latest)
+        if for_cache_hit and (known := await self._without_waiting(token, kept)) is not None:
+            return known
         self._count("acl.token.cache_miss")
         try:
             await self._look_up(token)
@@ -198,6 +207,25 @@ class TokenResolver:
         except Unavailable as error:
             return self._while_down(token, error)
         return self._unexpired(self._kept.get(token))
+
+    async def _without_waiting(self, token: str, kept: _Kept | None) -> Permissions | None:
+        """The permissions for a cache hit with a token that is not fresh. None if a server decides.
+
+        Like views, this gives no more than was known, also with the down policy "allow".
+        """
+        policy, age_s = self._acl.down_policy, self._age_in_outage_s(token)
+        if self._is_server or (age_s is None and (kept is None or policy != "extend-cache")):
+            return None
+        renewed = self._start_renewal(token)
+        is_down = age_s or (kept is not None and self._clock.monotonic() < kept.down_until)
+        has_ended = not is_down and await is_set_within(renewed, CACHE_HIT_WAIT_S)
+        latest = self._kept.get(token)
+        if has_ended:
+            # A renewal that was refused leaves the entry as it is. That is no outage.
+            return None if latest is None or latest is kept else self._unexpired(latest)
+        if latest is None or policy == "deny":
+            return None if age_s is None else NO_PERMISSIONS
+        return self._unexpired(latest)
 
     def _left_ms(self, kept: _Kept | None) -> float:
         """Return the time until the token expires."""
@@ -252,13 +280,18 @@ class TokenResolver:
         return self._renewing[token]
 
     async def _renew(self, token: str) -> None:
+        self._overtaken.discard(token)
         try:
             await self._look_up(token)
         except RegistryError as error:  # the next request tries again
             is_outage = isinstance(error, Unavailable) and not isinstance(error, Overloaded)
             if is_outage and (kept := self._kept.get(token)):
                 self._kept[token] = replace(kept, down_until=self._clock.monotonic() + OUTAGE_S)
-        self._renewing.pop(token).set()
+        if token in self._overtaken:  # the answer may be from before that change
+            self._kept.pop(token, None)
+            self._renewals.put_nowait(token)
+        else:
+            self._renewing.pop(token).set()
 
     def _keep(self, token: str, grant: Grant | None) -> None:
         before = self._kept.pop(token, None)

@@ -167,6 +167,12 @@ class RemoteViews(ViewCache[RemoteView]):
         subscription = self._subscription
         return subscription.silence_s() if subscription and self._is_live else math.inf
 
+    def age_in_outage_s(self, token: str) -> float | None:
+        if not self.silence_s():
+            return None
+        of_token = (each for each in self.table if each.token == token and each.terms is not None)
+        return max((each.age_s for each in of_token), default=None)
+
     # Opening and dropping
 
     async def _load_once(self, query: Query, key: ViewKey) -> View:

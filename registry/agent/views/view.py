@@ -99,6 +99,10 @@ class Views:
         """Whether a caller that can do without a view should open one."""
         return False
 
+    def age_in_outage_s(self, token: str) -> float | None:
+        """The age of the token's views while no server keeps them current. None without any."""
+        return None
+
     def peek(self, query: Query, token: str) -> View | None:
         """Return the view if there is one, whether or not its result may be served now."""
         return None

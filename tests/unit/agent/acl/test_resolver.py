@@ -223,6 +223,30 @@ async def test_no_outage_extends_a_forgotten_token() -> None:
     assert not await cluster.allows()
 
 
+@pytest.mark.parametrize("changes", [1, 2])
+async def test_a_changed_token_is_known_again_before_its_next_request(changes: int) -> None:
+    """The second change overtakes the answer that the first has asked for."""
+    cluster = Cluster()
+    read, arrives = cluster.read, asyncio.Event()
+
+    async def read_slowly(query: ResolveToken, options: ReadOptions) -> ReadResult:
+        found = await read(query, options)
+        await arrives.wait()
+        return found
+
+    async with running(cluster.resolver):
+        assert await cluster.allows()
+        cluster.read = read_slowly  # type: ignore[method-assign]
+        for number in range(changes):
+            cluster.grants["t"] = replace(GRANT, accessor=f"change {number}")
+            cluster.resolver.forget("t")
+            await cluster.clock.settle()
+        arrives.set()
+        await cluster.clock.settle()
+        cluster.error = NoLeader()
+        assert (await cluster.resolver.permissions("t")).accessor == f"change {changes - 1}"
+
+
 async def test_no_cache_extends_an_expired_token() -> None:
     cluster = Cluster()
     cluster.grants["t"] = replace(GRANT, expires_ms=int(cluster.clock.wall() + 10) * 1000)
