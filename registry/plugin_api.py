@@ -309,6 +309,14 @@ class Health(Protocol):
         """The instances that have all `tags`. Raises `PermissionDenied` for a hidden service."""
         ...
 
+    def instances(self) -> Read[Sequence[InstanceHealth]]:
+        """The instances of all services, by service name without regard to case.
+
+        Use it for a cached list. With a read for each name in `catalog.services()`, a new service
+        has no view yet, so the list fails in an outage. A view has 8 MiB at most.
+        """
+        ...
+
     def node(self, name: str) -> Read[Sequence[Check]]:
         """The checks of a node and of its services."""
         ...

@@ -28,6 +28,8 @@ from registry.agent.views.renderings import FromView
 from registry.agent.views.view import AGE_S_MIN, View, Views
 from registry.agent.views.waiting import wait_at_any_age, wait_while_current
 from registry.errors import Unavailable
+from registry.runtime.background import in_background
+from registry.server.views.rows import ROWS_ON_LOOP_MAX, row_decoder
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
 from registry.state.machine import encode_query
 from registry.state.results import result_type
@@ -59,8 +61,16 @@ async def read(
     if (source is None and not _shares_calls(query, options)) or type(result.value) is Refused:
         return result
     # The caller may be a plugin, which must not get the view's own lists and dictionaries.
-    value = msgpack.decode(msgpack.encode(result.value), type=result_type(type(query)))
-    return replace(result, value=value)
+    return replace(result, value=await _copy(type(query), result.value))
+
+
+async def _copy(kind: type[Query], value: object) -> object:
+    if not isinstance(value, list) or len(value) <= ROWS_ON_LOOP_MAX:
+        return msgpack.decode(msgpack.encode(value), type=result_type(kind))
+    decode = row_decoder(kind)
+    return await in_background(
+        lambda throttle: [decode(msgpack.encode(row)) for row in throttle.through(value)]
+    )
 
 
 async def read_shared(

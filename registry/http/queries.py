@@ -13,7 +13,7 @@ without any `operations`, the client's API follows `?dc=`, `?stale` and `?consis
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from registry.http.api import ApiRequest, HttpError
@@ -27,6 +27,8 @@ from registry.http.targets import parse_options
 from registry.plugin_api import Api
 from registry.server.reading.filters import Predicate
 from registry.state.base import ReadOptions
+from registry.state.catalog.health import is_passing
+from registry.state.catalog.lookup import has_meta, has_tags
 from registry.values.catalog import InstanceHealth
 
 __all__ = ["INDEX_HEADERS", "INSTANCE_CHOICE", "READ", "InstanceChoice", "read_options"]
@@ -61,6 +63,22 @@ class InstanceChoice:
         found = await api.health.service(
             service, passing=self.passing, tags=self.tags, node_meta=self.node_meta
         )
+        return self._fitting(found)
+
+    def among(self, instances: Iterable[InstanceHealth]) -> Sequence[InstanceHealth]:
+        """Select from instances that were read without conditions: `api.health.instances()`."""
+        tags = tuple(self.tags) or None
+        return self._fitting(
+            [
+                each
+                for each in instances
+                if has_tags(each.service.tags, tags)
+                and has_meta(each.node.meta, self.node_meta)
+                and (not self.passing or is_passing(each))
+            ]
+        )
+
+    def _fitting(self, found: Sequence[InstanceHealth]) -> Sequence[InstanceHealth]:
         if self.fits is None:
             return found
         return [each for each in found if apply_filter(self.fits, [instance_object(each)])]

@@ -14,6 +14,7 @@ import pytest
 
 from registry.errors import PermissionDenied, TokenNotFound, Unavailable
 from registry.plugin_api import Api, Rule
+from registry.state.base import ReadOptions
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
 from support.plugins.acting_plugin import ActingPlugin
 from support.timing.waiting import until
@@ -31,7 +32,7 @@ class Pair(NamedTuple):
 
 
 @asynccontextmanager
-async def pair(root: Path, hold: str) -> AsyncIterator[Pair]:
+async def pair(root: Path, hold: str, down_policy: str = "extend-cache") -> AsyncIterator[Pair]:
     """A server with the services "web" and "payroll", and a client agent that caches no token for
     long. A request waits `hold` for a server."""
     plugin = ActingPlugin(*DECLARED)
@@ -50,7 +51,9 @@ async def pair(root: Path, hold: str) -> AsyncIterator[Pair]:
             node_name="client",
             retry_join=[f"127.0.0.1:{server.ports.serf_lan}"],
             leave_on_terminate=False,
-            acl=ACL | {"token_ttl": "1ms", "tokens": {"agent": ROOT, "dns": ROOT}},
+            acl=ACL
+            | {"token_ttl": "1ms", "down_policy": down_policy}
+            | {"tokens": {"agent": ROOT, "dns": ROOT}},
             performance={"rpc_hold_timeout": hold},
         ) as client:
             await until(client.is_ready)
@@ -96,6 +99,59 @@ async def test_routes_of_discovery_answer_with_the_permissions_of_the_caller(
         assert {token: await names(token) for token in expected} == expected
         assert len(await client.ok("GET prometheus/sd?stale", weak)) == 1
         await until(has_aged)
+
+
+async def test_lists_have_a_service_that_came_after_the_last_request(tmp_path: Path) -> None:
+    many = "&".join(f"service=s{number}" for number in range(20))
+    paths = ["/eureka/apps", "/eureka/apps/delta", "/eureka/vips/s7", "/v1/prometheus/sd"]
+    paths += [f"/v1/prometheus/sd?{query}" for query in (many, "passing")]
+
+    async def have_it() -> list[bool]:
+        answers = [await client.http.get(path, headers={"X-Consul-Token": ROOT}) for path in paths]
+        return ["newcomer" in each.raise_for_status().text for each in answers]
+
+    async with pair(tmp_path, hold="200ms") as (server, client, api, stop_server):
+        assert not any(await have_it())
+        await server.register("newcomer", "s7")
+        await views_have_caught_up(api, ROOT)
+        await stop_server()
+        assert all(await have_it())
+
+
+async def views_have_caught_up(api: Any, token: str) -> None:
+    """Wait until each view of the token on the client agent has what the server would answer."""
+    agent = api._actor.agent.acting_as(token)
+
+    async def is_current() -> bool:
+        for view in [each for each in agent.views.table if each.token == token]:
+            latest = await agent.read(view.query, ReadOptions())
+            if not view.use(view.result) or view.result.value != latest.value:
+                return False
+        return True
+
+    await until(is_current)
+
+
+@pytest.mark.parametrize("down_policy", ["extend-cache", "allow"])
+async def test_routes_do_not_wait_for_a_token_that_changed_before_the_outage(
+    tmp_path: Path, down_policy: str
+) -> None:
+    async def targets(query: str = "") -> list[str]:
+        groups = await client.ok(f"GET prometheus/sd{query}", token)
+        return [each["labels"]["__meta_consul_service"] for each in groups]
+
+    async with pair(tmp_path, "10m", down_policy) as (server, client, plain, stop_server):
+        token = await server.token(service=":read", node=":read")
+        assert await targets() == ["consul", "payroll", "web"]
+        assert await targets("?service=payroll") == ["payroll"]
+        await server.change(token, service="=web:read", node=":read")
+        await views_have_caught_up(plain, token)
+        await stop_server()
+        async with asyncio.timeout(10):
+            assert await targets() == await targets("?stale") == ["web"]
+            assert await targets("?service=payroll") == []
+            permissions = await plain.using(consistency="cached", token=token).permissions()
+            assert not permissions.allows("service", "payroll", "read")
 
 
 async def test_cached_reads_outlast_the_servers_and_tell_their_age(tmp_path: Path) -> None:

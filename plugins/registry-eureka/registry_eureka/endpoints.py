@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import zlib
 from collections import Counter
-from itertools import chain
+from itertools import groupby
 from math import inf
 from typing import Any
 
@@ -33,9 +33,6 @@ from .instances import (
 from .settings import SERVERS, Settings
 
 Document = dict[str, Any]
-
-#: How many services a listing reads at a time.
-READS_AT_ONCE = 16
 
 
 def routes() -> list[Route]:
@@ -94,12 +91,15 @@ async def one_instance(request: Request) -> Response:
 async def _read(request: Request) -> list[Document]:
     """Return the instances of the path's application, or of all if it has none."""
     api, app = _api(request), request.path_params.get("app")
-    given = [app.lower()] if app else await api.catalog.services()
-    names = sorted(name for name in given if _settings(request).covers(name.lower()))
+    covers = _settings(request).covers
+    if app and not covers(app.lower()):
+        return []
+    listed = await (api.health.service(app.lower()) if app else api.health.instances())
     found: dict[tuple[str, str], Document] = {}
-    for start in range(0, len(names), READS_AT_ONCE):
-        reads = map(api.health.service, names[start : start + READS_AT_ONCE])
-        instances = chain.from_iterable(await asyncio.gather(*reads))
+    for name, instances in groupby(listed, lambda each: each.service.name.lower()):
+        if not covers(name):
+            continue
+        await asyncio.sleep(0)  # heartbeats go on during a long list
         # A client that has changed its agent is registered twice, until one lease expires.
         for each in sorted(instances, key=lambda each: each.service.modify_index):
             if shown := document(each):

@@ -1,6 +1,6 @@
 """`GET /v1/prometheus/sd`: reads the services with the client's permissions, and converts them.
 
-Every request reads each service from the agent's views, which outlast the servers. The
+Every request reads the instances from the agent's views, which outlast the servers. The
 conversion is cached as long as the instances of the service stay the same.
 """
 
@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from itertools import groupby
 
 import msgspec
 from starlette.requests import Request
@@ -26,7 +27,7 @@ from .targets import target_group
 
 PATH = "/v1/prometheus/sd"
 
-#: Maximum number of concurrent reads for one request.
+#: Up to this many named services are read one by one, at the same time.
 CONCURRENT_MAX = 16
 
 #: Maximum size of the cached targets, and the memory around those of one service.
@@ -64,18 +65,11 @@ class Endpoint:
         api: Api = request.state.api
         asked: ApiRequest = request.state.api_request
         choice = await InstanceChoice.of(asked)
-        names = await _names(api, set(asked.query.get_all("service")), set(choice.tags))
+        named = set(asked.query.get_all("service"))
+        read = _named_services if 0 < len(named) <= CONCURRENT_MAX else _all_services
         groups: list[msgspec.Raw] = []
-        for start in range(0, len(names), CONCURRENT_MAX):
-            reads = (
-                _instances(api, choice, name) for name in names[start : start + CONCURRENT_MAX]
-            )
-            try:
-                async with asyncio.TaskGroup() as group:
-                    found = list(map(group.create_task, reads))
-            except ExceptionGroup as errors:
-                raise errors.exceptions[0] from None
-            groups += (each for task in found for each in self._groups(task.result(), separator))
+        async for instances in read(api, choice, named):
+            groups += self._groups(instances, separator)
         return Response(msgspec.json.encode(groups), media_type="application/json")
 
     def _groups(
@@ -91,16 +85,30 @@ class Endpoint:
         return groups
 
 
-async def _names(api: Api, named: set[str], tags: set[str]) -> list[str]:
-    """Return the services to read, in order: those that are named, or else all with the tags."""
-    if 0 < len(named) <= CONCURRENT_MAX:
-        return sorted(named - {""})
-    known = [name for name, has in (await api.catalog.services()).items() if tags <= set(has)]
-    if not named:
-        return sorted(known)
-    # Each name costs a read, so leave out those that a caller has made up.
-    folded = set(map(str.lower, known))
-    return sorted(name for name in named if name.lower() in folded)
+async def _named_services(
+    api: Api, choice: InstanceChoice, named: set[str]
+) -> AsyncIterator[Sequence[InstanceHealth]]:
+    """Yield the instances of each of a few services, without reading the whole catalog."""
+    reads = (_instances(api, choice, name) for name in sorted(named - {""}))
+    try:
+        async with asyncio.TaskGroup() as group:
+            found = list(map(group.create_task, reads))
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    for task in found:
+        yield task.result()
+
+
+async def _all_services(
+    api: Api, choice: InstanceChoice, named: set[str]
+) -> AsyncIterator[Sequence[InstanceHealth]]:
+    """Yield the instances of each service, or of each that is named, from one read."""
+    wanted = set(map(str.lower, named))
+    found = await api.health.instances()
+    for name, instances in groupby(found, lambda each: each.service.name.lower()):
+        if not wanted or name in wanted:
+            yield choice.among(instances)
+            await asyncio.sleep(0)  # other requests go on during a long list
 
 
 async def _instances(api: Api, choice: InstanceChoice, name: str) -> Sequence[InstanceHealth]:

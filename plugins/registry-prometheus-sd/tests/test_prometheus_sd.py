@@ -141,6 +141,22 @@ async def test_parameters_select_the_instances(monkeypatch: pytest.MonkeyPatch) 
         assert "boolean expression" in (await http.get(f"{PATH}?filter==")).text
 
 
+async def test_a_long_list_selects_as_the_reads_of_single_services_do(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with agent(monkeypatch) as (http, _):
+        for number in range(600):  # more than are copied on the event loop
+            await register(http, f"r{number % 3}", ID=f"i{number}", Service=f"many{number % 2}")
+        failing = {"Name": "c", "ServiceID": "i0", "Status": "warning"}
+        body = {"Node": "r0", "SkipNodeUpdate": True, "Check": failing}
+        (await http.put("/v1/catalog/register", json=body)).raise_for_status()
+        names = "service=web&service=a+b/c&service=many0&service=many1"
+        counts = {"": 602, "passing": 601, "tag=V1": 1, "node-meta=rack:r1": 201}
+        for query, count in counts.items():
+            listed = await ids(http, query)
+            assert (len(listed), listed) == (count, await ids(http, f"{names}&{query}"))
+
+
 async def test_a_service_is_converted_again_after_a_change(monkeypatch: pytest.MonkeyPatch) -> None:
     async with agent(monkeypatch) as (http, endpoint):
         for _ in range(3):

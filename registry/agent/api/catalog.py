@@ -14,7 +14,7 @@ from registry.config.definition_rules import STATUSES
 from registry.errors import Rejected
 from registry.plugin_api import Read, Result
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceHealth
+from registry.state.catalog.health import AllHealth, ChecksInState, NodeChecks, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices
 from registry.values.catalog import Check, InstanceHealth, Node, Service
 
@@ -131,6 +131,13 @@ class AgentHealth:
             return result
 
         return Read(run)
+
+    def instances(self) -> Read[Sequence[InstanceHealth]]:
+        def validate() -> None:
+            _require_read(self._actor, "service")
+            self._actor.require_some("node")
+
+        return self._actor.read(AllHealth(), validate, list)
 
     def node(self, name: str) -> Read[Sequence[Check]]:
         validate = partial(_require_read, self._actor, "node", name)

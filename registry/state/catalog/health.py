@@ -72,7 +72,7 @@ _CACHED_NODES_MAX = 10_000
 ANY_STATE = "any"
 
 
-def _is_passing(instance: InstanceHealth) -> bool:
+def is_passing(instance: InstanceHealth) -> bool:
     for check in instance.checks:  # noqa: SIM110 - `all` needs a generator for each instance
         if check.status != PASSING:
             return False
@@ -232,7 +232,7 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
         if self.node_meta:
             rows = [each for each in rows if has_meta(each.node.meta, self.node_meta)]
         if self.passing_only:
-            rows = list(filter(_is_passing, rows))
+            rows = list(filter(is_passing, rows))
         coordinates.sort_by_distance(reader, self.near, rows, lambda each: each.node.node)
         return rows
 
@@ -245,6 +245,7 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
 
     waits_for = tuple(map(table_topic, _TABLES))
 
+    kept = Kept()
     filtered_by = ("node", "service")
     authorize = any_token
     visible = rows_where(may_read_instance)

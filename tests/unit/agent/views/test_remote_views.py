@@ -45,7 +45,13 @@ from registry.server.views.messages import (
 )
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register
-from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
+from registry.state.catalog.health import (
+    AllHealth,
+    ChecksInState,
+    NodeChecks,
+    ServiceChecks,
+    ServiceHealth,
+)
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvDelete, KvGet, KvSet
@@ -451,6 +457,7 @@ async def test_each_token_sees_what_it_would_read(agent: Guarded) -> None:
     queries += [ListServices(), ListServices(node_meta={"rack": "1"}), NodeServices(node="n2")]
     queries += [ServiceHealth(name="web"), ServiceHealth(name="none"), ServiceNodes(name="web")]
     queries += [NodeChecks(node="none"), ServiceChecks(name="web"), ChecksInState(state="any")]
+    queries += [AllHealth()]
     kept = {each for each in SCHEMA.queries if each.kept and ".state." in each.__module__}
     assert {KvGet, *map(type, queries)} == kept  # `KvGet` is not filtered
     tokens = [
