@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
+from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.acl.resolver import TokenResolver
 from registry.agent.acl.tokens import AgentTokens
 from registry.config.values import Acl, AgentConfig, Tokens
@@ -34,7 +35,15 @@ class Cluster:
         self.clock = ManualClock()
         acl = Acl(enabled=True, default_policy="deny", **keys)
         config = AgentConfig(node_name="n1", server=server, acl=acl)
-        self.resolver = TokenResolver(config, AgentTokens(acl), cast("Any", self), clock=self.clock)
+        #: The age of each token's views while they are cut off from the servers.
+        self.ages_s: dict[str, float] = {}
+        self.resolver = TokenResolver(
+            config,
+            AgentTokens(acl),
+            cast("Any", self),
+            clock=self.clock,
+            age_in_outage_s=self.ages_s.get,
+        )
 
     async def read(self, query: ResolveToken, options: ReadOptions) -> ReadResult:
         await self.answers.wait()
@@ -195,6 +204,20 @@ async def test_a_cache_hit_does_not_wait_for_servers_that_are_away(
         cluster.answers.clear()
         monkeypatch.setattr("registry.agent.acl.resolver.CACHE_HIT_WAIT_S", 3600)
         assert await hit() is before
+
+
+@pytest.mark.parametrize("policy", ["deny", "allow", "extend-cache", "async-cache"])
+async def test_a_cache_hit_gets_no_more_than_was_known_while_views_are_cut_off(policy: str) -> None:
+    cluster = Cluster(down_policy=policy)
+    hit = partial(cluster.resolver.permissions, "t", for_cache_hit=True)
+    async with running(cluster.resolver), asyncio.timeout(10):
+        before = await hit()
+        await cluster.clock.advance(31)
+        cluster.answers.clear()
+        cluster.ages_s["t"] = 1
+        assert await hit() is (NO_PERMISSIONS if policy == "deny" else before)
+        cluster.resolver.forget("t")
+        assert await hit() is NO_PERMISSIONS
 
 
 async def test_a_failed_renewal_concerns_only_its_token(monkeypatch: pytest.MonkeyPatch) -> None:
