@@ -36,7 +36,7 @@ from registry.state.results import result_type
 
 T = TypeVar("T")
 
-#: How long a default read waits for the leader if a view can answer it.
+#: How long a default read waits for the leader if its view has lost contact with that.
 _LEADER_WAIT_S: Final = AGE_S_MIN
 #: The same once a read has waited in vain. That is enough for a leader that is back.
 _OUTAGE_WAIT_S: Final = 0.05
@@ -146,9 +146,12 @@ def _prefers_leader(view: View, options: ReadOptions) -> bool:
 async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
     """Return the leader's answer. Raises its error, or `TimeoutError` if the view should answer.
 
-    The age of a view proves no outage: this agent may have been frozen. The proof is a read that
-    has failed since the view's last contact with a leader.
+    A delay alone proves no outage, since the leader may be busy. Nor does the age of a view, since
+    this agent may have been frozen. The proof is a read that has failed since the view's last
+    contact with a leader.
     """
+    if not view.age_s:
+        return await asked
     began_s = time.monotonic()
     is_outage = began_s - views.unanswered_at_s < view.age_s
     limit_s = _OUTAGE_WAIT_S if is_outage else _LEADER_WAIT_S

@@ -298,7 +298,7 @@ class Kept(msgspec.Struct, frozen=True, kw_only=True):
     #: of them, so this pays only if many clients of one agent watch the same result.
     has_many_watchers: bool = False
     #: Whether a view answers without `?cached` too: stale and blocking reads always, and default
-    #: reads that the leader does not answer in time. `?consistent` and `?max_stale` need a server.
+    #: reads while the servers are away. `?consistent` and `?max_stale` need a server.
     outlasts_servers: bool = False
 
 

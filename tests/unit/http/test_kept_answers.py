@@ -215,6 +215,26 @@ async def test_a_default_read_of_a_configuration_has_the_last_write(
         await scene.compare(Question("appconfig/web?", is_current=True), TOKENS[0])
 
 
+async def test_a_default_read_of_a_configuration_waits_for_a_slow_leader(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The view has contact with the leader, so the delay is no outage."""
+    await scene.fill()
+    await scene.client.send("GET appconfig/web", TOKENS[0])
+    read = Reads.read
+
+    async def slow(reads: Reads, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
+        if options.mode == "default" and query.kept and query.kept.outlasts_servers:
+            await asyncio.sleep(0.2)
+        return await read(reads, query, options, token)
+
+    monkeypatch.setattr(Reads, "read", slow)
+    monkeypatch.setattr("registry.agent.reading._LEADER_WAIT_S", 0.01)
+    response = await scene.client.send("GET appconfig/web", TOKENS[0])
+    assert response.headers["X-Consul-KnownLeader"] == "true"
+    assert response.headers["X-Consul-LastContact"] == "0"
+
+
 async def test_a_default_read_of_a_configuration_waits_once_for_a_silent_leader(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -235,10 +255,10 @@ async def test_a_default_read_of_a_configuration_waits_once_for_a_silent_leader(
     monkeypatch.setattr(Reads, "read", held)
     assert (await get())[1] == "0"
     is_silent = True
+    monkeypatch.setattr(RemoteView, "_unconfirmed_s", lambda view: 60)
     waited_s, age_ms = await get()
     assert 0.9 < waited_s < 5
     assert int(age_ms) >= 1000
-    monkeypatch.setattr(RemoteView, "_unconfirmed_s", lambda view: 60)
     assert min([(await get())[0] for _ in range(3)]) < 0.9
     is_silent = False
     await scene.change_name()
