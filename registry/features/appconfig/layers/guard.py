@@ -65,6 +65,8 @@ class LayerGuard:
         self._state, self._consensus, self._secret_keys = state, consensus, secret_keys
         self._schemas = PrefixSchemas(state.machine)
         self._turn = asyncio.Lock()
+        #: One `_denial` at a time: it may take seconds, in a thread that long reads need too.
+        self._denial_turn = asyncio.Lock()
         #: Whether a write that has ended its turn may still be applied, as after a cancellation.
         self._is_unsettled = False
 
@@ -72,7 +74,7 @@ class LayerGuard:
         return WriteStep(GUARD.name, GUARD.commands, self.run, self._denial)
 
     async def _denial(self, write: Write) -> None:
-        """Raise what `judge` would raise now. It takes no turn, so `judge` checks again."""
+        """Raise what `judge` would raise now. Other writes may follow, so `judge` checks again."""
         command = write.command
         assert isinstance(command, KeyCommand)
         if write.permissions is ALL_PERMISSIONS:
@@ -81,7 +83,8 @@ class LayerGuard:
             changes = _changes(command.key_writes(self._state.machine.reader))
             if not (affects_layers(changes) or affects_schemas(changes)):
                 return
-        await self._refusal(replace(write, validated=[]), None)
+        async with self._denial_turn:
+            await self._refusal(replace(write, validated=[]), None)
 
     def run(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
         command = write.command

@@ -22,6 +22,7 @@ import pytest
 
 import registry
 from registry.errors import PermissionDenied
+from registry.features.appconfig.layers import guard
 from registry.hooks import KeyService, KvValidator, KvWrite, WriteRefused, hookimpl
 from registry.http.endpoints.kv import put
 from registry.plugin_api import Rule
@@ -145,6 +146,30 @@ async def test_no_validator_sees_a_write_that_a_later_step_denies(
     ):
         answer = await agent.send(line, token, body)
         assert (answer.status_code, witness.seen) == (403, []), (line, body)
+
+
+async def test_one_token_cannot_fill_the_background_threads_with_judgements(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All long reads share those threads."""
+    token = await agent.token(key="config/web/:write")
+    step, count = guard.LayerGuard._refusal, 8
+    running, most = 0, 0
+
+    async def counted(*arguments: Any) -> Any:
+        nonlocal running, most
+        running += 1
+        most = max(most, running)
+        try:
+            await asyncio.sleep(0.05)  # a long judgement
+            return await step(*arguments)
+        finally:
+            running -= 1
+
+    monkeypatch.setattr(guard.LayerGuard, "_refusal", counted)
+    lines = [f"PUT kv/config/web/default/k{number}" for number in range(count)]
+    await asyncio.gather(*(agent.ok(line, token, "a") for line in lines))
+    assert 1 <= most <= 2, "one before the validators, and one after them"
 
 
 async def test_without_access_control_a_value_for_a_secret_goes_nowhere(
