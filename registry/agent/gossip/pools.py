@@ -19,10 +19,12 @@ from registry.agent.gossip.missing_servers import MissingServers
 from registry.calls.credentials import KeysCall
 from registry.errors import NotFound, RegistryError, Rejected, Unavailable
 from registry.membership.addresses import format_address
-from registry.membership.agent_tags import OUTDATED_TAG, read_server
+from registry.membership.agent_tags import OUTDATED_TAG, read_server, with_cluster
 from registry.membership.serf.key_queries import PLAIN_TEXT
+from registry.membership.serf.messages import encode_tags
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
 from registry.membership.shell.pool import GossipPool
+from registry.membership.swim.wire import META_BYTES_MAX
 from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
@@ -111,6 +113,12 @@ class Pools:
             if not value:
                 del tags[tag]
             self.lan.set_tags(tags)
+
+    def room_for(self, tag: str) -> int:
+        """The bytes that this tag's value may have, so that all tags which can come later fit."""
+        later = {OUTDATED_TAG: "1", **dict.fromkeys(EXPIRY_TAGS.values(), "0" * 11), tag: ""}
+        tags = with_cluster({**self.lan.local_member().tags, **later}, "0" * 36, "0" * 36)
+        return max(0, META_BYTES_MAX - len(encode_tags(tags)) - 2)  # a long value's header
 
     def announce_expiries(self, tags: Mapping[str, str]) -> None:
         """Replace the tags that warn of this agent's certificates."""

@@ -185,7 +185,8 @@ class ServerRole(AgentRole):
             self._announce_validators(plugins)
 
     def _announce_validators(self, plugins: Plugins) -> None:
-        self.pools.announce(VALIDATORS_TAG, validators_tag(plugins.kv_validators()))
+        room = self.pools.room_for(VALIDATORS_TAG)
+        self.pools.announce(VALIDATORS_TAG, validators_tag(plugins.kv_validators(), room))
 
     def backend_of_requests(self, config: AgentConfig) -> Backend:
         limit = RateLimit(config.limits.rpc_rate, config.limits.rpc_max_burst, time.monotonic)

@@ -22,9 +22,6 @@ logger = logging.getLogger("registry.server")
 
 VALIDATORS_TAG: Final = "validators"
 
-#: All tags of a member share 512 bytes.
-_TAG_BYTES_MAX: Final = 120
-
 
 class MissingValidator(NamedTuple):
     server: str  # the name of one that has it
@@ -33,7 +30,7 @@ class MissingValidator(NamedTuple):
     refuses: bool
 
 
-def validators_tag(validators: Sequence[KvValidator]) -> str:
+def validators_tag(validators: Sequence[KvValidator], bytes_max: int) -> str:
     """Such as "3f2a1c!ports/,9b04e7?app/", where "!" refuses. Shortens what does not fit."""
     ordered = sorted(validators, key=lambda each: each.on_failure != "refuse")
     for length in (64, 32, 16, 8, 4, 0):
@@ -43,9 +40,9 @@ def validators_tag(validators: Sequence[KvValidator]) -> str:
             + quote(each.prefix[:length], errors="surrogateescape")
             for each in ordered
         )
-        if len(tag) <= _TAG_BYTES_MAX:
+        if len(tag) <= bytes_max:
             return tag
-    return tag[: _TAG_BYTES_MAX + 1].rpartition(",")[0]
+    return tag[: bytes_max + 1].rpartition(",")[0]
 
 
 @lru_cache(256)

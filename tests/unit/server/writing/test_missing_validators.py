@@ -8,13 +8,16 @@ from typing import Literal
 import pytest
 from msgspec.structs import replace
 
+from registry.agent.gossip.pools import Pools
 from registry.errors import Rejected
 from registry.hooks import KvValidator, hookimpl
+from registry.membership import agent_tags
 from registry.server.host import ServerPlugins
 from registry.server.peers.members import lone_server
 from registry.server.writing.missing_validators import VALIDATORS_TAG, validators_tag
 from registry.state.catalog.commands import Register
 from registry.state.kv import KvDeleteTree, KvSet
+from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.members import Member, MemberStatus
 from support.access.guarded import guarded_agent
 from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
@@ -34,7 +37,7 @@ def announcing(server: LocalServer, *validators: KvValidator) -> Member:
     member = lone_server(
         name=server.name, node_id=server.id, address="::1", port=1, rpc_port=2, datacenter="dc1"
     )
-    return replace(member, tags={**member.tags, VALIDATORS_TAG: validators_tag(validators)})
+    return replace(member, tags={**member.tags, VALIDATORS_TAG: validators_tag(validators, 120)})
 
 
 @pytest.fixture
@@ -85,7 +88,7 @@ async def test_a_failed_server_counts_but_not_a_forged_one_or_one_that_left(
 @pytest.mark.parametrize("count", [1, 5, 100])
 def test_the_tag_is_bounded_and_begins_with_those_that_refuse(count: int) -> None:
     lenient = [validator(f"v{number}", "ü,!" * 99, "allow") for number in range(count)]
-    tag = validators_tag([*lenient, validator()])
+    tag = validators_tag([*lenient, validator()], 120)
     assert len(tag.encode()) <= 120
     assert (tag[6], tag.count("!")) == ("!", 1)
 
@@ -99,3 +102,27 @@ async def test_a_server_announces_its_validators() -> None:
     async with guarded_agent({"ports": Plugin()}) as agent:
         (member,) = await agent.ok("GET agent/members")
     assert member["Tags"][VALIDATORS_TAG].endswith("!ports/")
+
+
+async def test_the_tag_leaves_room_for_the_tags_that_come_later(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Plugin:
+        @hookimpl
+        def registry_kv_validators(self) -> list[KvValidator]:
+            return [validator(f"v{number}", "p" * 16) for number in range(5)]
+
+    started, start = list[Pools](), Pools.start
+
+    async def noted(pools: Pools) -> None:
+        started.append(pools)
+        await start(pools)
+
+    monkeypatch.setattr(Pools, "start", noted)
+    async with guarded_agent({"ports": Plugin()}, datacenter="d" * 40):
+        (pools,) = started
+        own = agent_tags.cluster_of(pools.local_member().tags) or "1" * 36
+        pools.enter_cluster(own, "2" * 36)
+        pools.announce_outdated(True)
+        pools.announce_expiries(dict.fromkeys(EXPIRY_TAGS.values(), "1800000000"))
+        assert pools.local_member().tags[VALIDATORS_TAG].count("!") == 5
