@@ -175,17 +175,17 @@ async def test_the_key_list_policy_hides_only_keys_that_may_not_be_listed() -> N
 async def test_a_long_page_is_converted_off_the_event_loop(
     http: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    expected, threads, view = (
+    expected, threads, convert = (
         await entries(http, "kind=leader,member"),
         set(),
-        endpoints._entry_view,
+        endpoints._entry_object,
     )
 
     def noted(entry: Entry) -> Any:
         threads.add(threading.current_thread())
-        return view(entry)
+        return convert(entry)
 
-    monkeypatch.setattr(endpoints, "_entry_view", noted)
+    monkeypatch.setattr(endpoints, "_entry_object", noted)
     monkeypatch.setattr(endpoints, "_LOOP_ENTRIES_MAX", 1)
     assert await entries(http, "kind=leader,member") == expected
     assert threading.current_thread() not in threads
