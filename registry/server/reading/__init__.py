@@ -1,1 +1,4 @@
-"""Reads of the replicated state: short ones, long ones in pieces, searches and summaries."""
+"""Reads of the replicated state: their consistency, their caches, and filters.
+
+Start at `reads`. Reads that take long run in pieces (`registry.server.long_reads`).
+"""

@@ -3,7 +3,7 @@
 
   /**
    * A plugin's panel. A frame cannot send the token as a header, so this component fetches the HTML
-   * and posts it to a sandboxed page (`http/ui/panel_frame.py`). That page never receives the token.
+   * and posts it to a sandboxed page (`features/console/panel_frame.py`). That page never receives the token.
    */
   const { url, title, height }: { url: string; title: string; height: number } = $props();
 
