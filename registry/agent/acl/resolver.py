@@ -220,7 +220,8 @@ class TokenResolver:
         is_down = age_s or (kept is not None and self._clock.monotonic() < kept.down_until)
         has_ended = not is_down and await is_set_within(renewed, CACHE_HIT_WAIT_S)
         latest = self._kept.get(token)
-        if has_ended:
+        has_failed = latest is not None and self._clock.monotonic() < latest.down_until
+        if has_ended and not has_failed:
             # A renewal that was refused leaves the entry as it is. That is no outage.
             return None if latest is None or latest is kept else self._unexpired(latest)
         if latest is None or policy == "deny":

@@ -220,6 +220,16 @@ async def test_a_cache_hit_gets_no_more_than_was_known_while_views_are_cut_off(p
         assert await hit() is NO_PERMISSIONS
 
 
+async def test_a_renewal_that_fails_at_once_extends_nothing_with_the_policy_deny() -> None:
+    cluster = Cluster(down_policy="deny")
+    async with running(cluster.resolver):
+        assert await cluster.allows()
+        await cluster.clock.advance(31)
+        cluster.error = NoLeader()
+        cluster.ages_s["t"] = 0  # the first second of an outage
+        assert await cluster.resolver.permissions("t", for_cache_hit=True) is NO_PERMISSIONS
+
+
 async def test_a_failed_renewal_concerns_only_its_token(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("registry.agent.acl.resolver.CACHE_HIT_WAIT_S", 3600)
     cluster = Cluster()
