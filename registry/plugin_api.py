@@ -313,7 +313,8 @@ class Health(Protocol):
         """The instances of all services, by service name without regard to case.
 
         Use it for a cached list. With a read for each name in `catalog.services()`, a new service
-        has no view yet, so the list fails in an outage. A view has 8 MiB at most.
+        has no view yet, so the list fails in an outage. A view has 8 MiB at most. On a client
+        agent it lags by some seconds while a large catalog keeps changing.
         """
         ...
 

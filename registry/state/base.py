@@ -323,8 +323,8 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     hold_s: ClassVar[float | None] = None
     #: Whether it computes much between its scans. It then always runs in a thread, on a snapshot.
     is_slow: ClassVar[bool] = False
-    #: For a scan that most changes wake in vain. A blocking read that has run again without news
-    #: does not run for this many times as long as that took.
+    #: For a scan that most changes wake. After a blocking read has run again without news, or a
+    #: server has updated a followed view, it does not run for this many times as long as that took.
     rest_factor: ClassVar[int] = 0
     #: Whether the index of its topics (`registry.state.subjects`) replaces that of `run`.
     uses_subject_index: ClassVar[bool] = False

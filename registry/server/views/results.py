@@ -28,7 +28,7 @@ from registry.acl.usage import RecordingPermissions
 from registry.errors import Overloaded, RegistryError
 from registry.runtime.pacing.backlog import Backlog
 from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
-from registry.runtime.tasks import task_group
+from registry.runtime.tasks import is_set_within, task_group
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.reading.reads import Reads
 from registry.server.views.history import History
@@ -49,6 +49,8 @@ _DECISIONS_PER_AUDIENCE: Final = 32
 #: After a read, changes gather for as long as it took, and for a time per follower, within these
 #: limits. So one busy result cannot take all the time of a server.
 PAUSE_S_MIN, PAUSE_S_MAX, _PAUSE_S_PER_FOLLOWER = 0.02, 0.5, 0.0002
+#: The longest rest by `Query.rest_factor`, which follows that pause.
+_REST_S_MAX: Final = 30.0
 
 #: What a result, an audience and a row cost beside their bytes.
 _RESULT_BYTES, _AUDIENCE_BYTES, _ROW_BYTES = 2048, 1536, 48
@@ -89,6 +91,8 @@ class SharedResult:
     decisions: int = 0
     #: The update of the due audiences, and the pause after it.
     task: asyncio.Task[None] | None = None
+    #: Ends the rest: a follower with new permissions has its old rows until the next update.
+    is_awaited: asyncio.Event = field(default_factory=asyncio.Event)
 
     def callers(self) -> Iterator[CallerPath]:
         return (each.caller for audience in self.audiences.values() for each in audience.followers)
@@ -169,6 +173,8 @@ class SharedResults:
             audience.memory = self._claim(caller, [audience])
             result.due[audience] = None
         audience.followers[follower] = None
+        if result.due or not audience.reaches(self._machine.index):
+            result.is_awaited.set()
         if result.due:
             self._schedule(result)
         return audience
@@ -214,6 +220,7 @@ class SharedResults:
     async def _refresh(self, result: SharedResult) -> None:
         now_s = asyncio.get_running_loop().time
         began_s, has_changed = now_s(), result.touches > result.touches_read
+        result.is_awaited.clear()
         try:
             if has_changed:
                 self._invalidate(result)
@@ -223,10 +230,13 @@ class SharedResults:
             logger.exception("a view could not be read: query=%s", type(result.query).__name__)
             error = RegistryError("internal error: the log of the server has more")
             _fail(result.audiences.values(), error)
+        took_s = now_s() - began_s
         if has_changed:
             followers = sum(len(each.followers) for each in result.audiences.values())
-            pause_s = now_s() - began_s + _PAUSE_S_PER_FOLLOWER * followers
+            pause_s = took_s + _PAUSE_S_PER_FOLLOWER * followers
             await asyncio.sleep(min(max(pause_s, PAUSE_S_MIN), PAUSE_S_MAX))
+            if rest_s := min(took_s * result.query.rest_factor, _REST_S_MAX):
+                await is_set_within(result.is_awaited, rest_s)
         result.task = None
         if result.audiences and (result.due or result.touches_read != result.touches):
             self._schedule(result)

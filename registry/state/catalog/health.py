@@ -246,6 +246,7 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
     waits_for = tuple(map(table_topic, _TABLES))
 
     kept = Kept()
+    rest_factor = 20
     filtered_by = ("node", "service")
     authorize = any_token
     visible = rows_where(may_read_instance)

@@ -149,6 +149,35 @@ async def test_a_large_result_arrives_whole(member: LocalServer) -> None:
         await until(lambda: [entry.value for _, entry in view.result.value] == values)
 
 
+async def test_a_costly_result_rests_but_delays_no_other_view_or_new_follower(
+    member: LocalServer, server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A token whose permissions have changed is a new follower too."""
+    read_as = Reads.read_as
+
+    async def read_slowly(reads: Reads, *arguments: Any) -> Any:
+        await asyncio.sleep(0.005)  # the clock of the loop may count milliseconds
+        return await read_as(reads, *arguments)
+
+    monkeypatch.setattr(Reads, "read_as", read_slowly)
+    monkeypatch.setattr(AllHealth, "rest_factor", AllHealth.rest_factor * 10**9)
+    monkeypatch.setattr("registry.server.views.results.PAUSE_S_MAX", 0)
+    await register(server, "n1", 1)
+    async with views_at([member.address]) as views, views_at([member.address]) as others:
+        costly = await followed(views, AllHealth())
+        cheap = await followed(views, ServiceHealth(name="web"))
+        first = costly.result
+        for port in range(2, 6):
+            index = cheap.result.index
+            await register(server, f"n{port}", port)
+            await cheap.changed(index)
+        assert len(cheap.result.value) == 5
+        assert costly.result is first
+        async with asyncio.timeout(10):
+            await followed(others, AllHealth())
+            await until(lambda: len(costly.result.value) >= len(first.value) + 4)
+
+
 async def test_agents_share_a_result_and_it_ends_with_them(member: LocalServer) -> None:
     results = member.server.subscriptions.results
     async with views_at([member.address]) as one, views_at([member.address]) as other:
