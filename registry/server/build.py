@@ -87,7 +87,7 @@ from registry.server.writing.retries import retry_step
 from registry.server.writing.steps import WriteStep, WriteSteps, preparation
 from registry.server.writing.validation import Validation
 from registry.state.backup.restore import SwitchState
-from registry.state.base import AgentRequest, Command
+from registry.state.base import AgentRequest, Command, Refused
 from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
 from registry.state.kv import KeyCommand
@@ -143,11 +143,11 @@ def build_server(
         **{kind: partial(answer, state) for kind, answer in (calls or {}).items()},
     }
     sessions = SessionExpiry(core.driver, machine, core.proposer, host.recorder)
-    steps = _write_steps(core, access, parts, extensions, sessions)
+    steps, validation = _write_steps(core, access, parts, extensions, sessions)
     write_router = WriteRouter(
         WriteSteps(core.driver, steps, core.proposer.finish),
         core.forwarding,
-        partial(_sends_as_client, core),
+        partial(_refusal_for_1_0, core, validation),
     )
     read_router = ReadRouter(access.local_reads, core.forwarding, core.driver, core.count_query)
     call_router = CallRouter(access.local_calls(handlers, read_router), core.forwarding)
@@ -241,7 +241,7 @@ def _write_steps(
     parts: ServerParts,
     extensions: Sequence[ServerExtension],
     sessions: SessionExpiry,
-) -> list[WriteStep]:
+) -> tuple[list[WriteStep], Validation]:
     """The steps of a client's write on the leader, in their order. `Proposer.finish` follows.
 
     No plugin or feature sees a write before it is authorized. Validators hold no guard's lock while
@@ -274,14 +274,14 @@ def _write_steps(
         *preparations,
         *access.encryption,
         WriteStep("renew in memory", (SessionRenew,), sessions.renew),
-    ]
+    ], validation
 
 
-def _sends_as_client(core: _Core, command: Command) -> bool:
-    """A leader of 1.0 without access control validates no write that a server forwards."""
-    return (
-        bool(core.plugins.validators) and not core.settings.acl and isinstance(command, KeyCommand)
-    )
+async def _refusal_for_1_0(core: _Core, validation: Validation, command: Command) -> Refused | None:
+    """With access control, a leader of 1.0 validates, and only it can check the token before."""
+    if core.settings.acl or not core.plugins.validators:
+        return None
+    return await validation.refusal_for_1_0(command)
 
 
 class _Core:

@@ -25,6 +25,7 @@ from registry.state.base import (
     Query,
     ReadOptions,
     ReadResult,
+    Refused,
 )
 from registry.state.limits import (
     validate_command,
@@ -47,8 +48,8 @@ class LocalCalls(Protocol):
 class WriteRouter:
     here: WriteSteps
     forwarding: Forwarding
-    #: Whether a leader of 1.0 must take a command as if it had received it from a client itself.
-    sends_as_client: Callable[[Command], bool]
+    #: The check that a leader of 1.0 leaves to the server that receives a write.
+    refusal_for_1_0: Callable[[Command], Awaitable[Refused | None]]
 
     async def write(self, command: Command, token: str = "") -> Any:
         """Propose a command on the leader; holds the request while there is no leader (R-67).
@@ -68,7 +69,7 @@ class WriteRouter:
             CommandCall(command=command),
             lambda: self.here.write(command, token),
             token=token,
-            as_client_to_1_0=self.sends_as_client(command),
+            refusal_for_1_0=partial(self.refusal_for_1_0, command),
         )
 
 

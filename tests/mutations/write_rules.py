@@ -4,7 +4,7 @@ from typing import Any
 
 from mutations.rule import Rule
 from registry.features.appconfig.layers.guard import LayerGuard
-from registry.server.build import _sends_as_client, _write_steps
+from registry.server.build import _refusal_for_1_0, _write_steps
 from registry.server.writing.missing import MissingSteps
 from registry.server.writing.retries import _retry
 from registry.server.writing.validation import Validation
@@ -74,7 +74,7 @@ WRITE_RULES = {
     ),
     "former-leader": Rule(
         "a leader of 1.0 does not validate what a newer server forwards",
-        [(_sends_as_client, "bool(core.plugins.validators)", "False")],
-        "server/writing/test_on_the_leader.py::test_a_leader_of_1_0_gets_a_write_as_if_from_a_client",
+        [(_refusal_for_1_0, "not core.plugins.validators", "True")],
+        "server/writing/test_on_the_leader.py::test_the_receiving_server_validates_for_a_leader_of_1_0",
     ),
 }

@@ -122,13 +122,13 @@ class Forwarding:
         *,
         token: str = "",
         hold_s: float | None = None,
-        as_client_to_1_0: bool = False,
+        refusal_for_1_0: Callable[[], Awaitable[T | None]] | None = None,
     ) -> T:
         """Run `answer` if this server leads, else send `call` with `token` to the leader.
 
-        `hold_s` is the time without a leader if it differs from the default. With
-        `as_client_to_1_0`, a leader of version 1.0 takes the call as if from a client. If it has
-        lost its leadership, it passes the call on, to a leader of a later term.
+        `hold_s` is the time without a leader if it differs from the default. `refusal_for_1_0`
+        runs once before the call goes to a leader of version 1.0. Unless it returns None, that is
+        the result, and nothing is sent.
 
         Raises `NoLeader` if there was no leader for the hold time, or the last `TEMPORARY_REFUSALS`
         error if there was one. Raises `OutcomeUnknown` if an answer was lost and the call is not
@@ -153,8 +153,12 @@ class Forwarding:
                         connection = await hold.spend(self.pool.connect(address))
                     assert connection is not None, "no time limit was set for this wait"
                     validate_receiver(connection.peer, call.need)
-                    hop = 0 if as_client_to_1_0 and not connection.peer.sent_level else 1
-                    forwarded = msgspec.structs.replace(call, hop=hop)
+                    if refusal_for_1_0 and not connection.peer.sent_level:
+                        if (refused := await refusal_for_1_0()) is not None:
+                            return refused
+                        refusal_for_1_0 = None
+                        continue  # the leader may have changed meanwhile
+                    forwarded = msgspec.structs.replace(call, hop=1)
                     sent = forwarded.send(with_token(FairTarget(connection, self._calls), token))
                     return await self._timeouts.wait(leader, sent, limit_s)
             except (NotLeader, Unreachable):

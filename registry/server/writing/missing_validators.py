@@ -25,7 +25,7 @@ VALIDATORS_TAG: Final = "validators"
 
 class MissingValidator(NamedTuple):
     server: str  # the name of one that has it
-    digest: str  # of the validator's name
+    digest: str  # of the validator's name and whole prefix
     prefix: str  # may be shortened
     refuses: bool
 
@@ -35,7 +35,7 @@ def validators_tag(validators: Sequence[KvValidator], bytes_max: int) -> str:
     ordered = sorted(validators, key=lambda each: each.on_failure != "refuse")
     for length in (64, 32, 16, 8, 4, 0):
         tag = ",".join(
-            _digest(each.name)
+            _digest(each.name, each.prefix)
             + ("!" if each.on_failure == "refuse" else "?")
             + quote(each.prefix[:length], errors="surrogateescape")
             for each in ordered
@@ -46,8 +46,16 @@ def validators_tag(validators: Sequence[KvValidator], bytes_max: int) -> str:
 
 
 @lru_cache(256)
-def _digest(name: str) -> str:
-    return hashlib.sha256(name.encode()).hexdigest()[:6]
+def _digest(name: str, prefix: str) -> str:
+    return hashlib.sha256(ascii((name, prefix)).encode()).hexdigest()[:6]
+
+
+def _is_widened(other: MissingValidator, own: Sequence[KvValidator]) -> bool:
+    """Return whether one of `own` has its name and a wider prefix. False if it was shortened."""
+    return any(
+        other.prefix.startswith(each.prefix) and _digest(each.name, other.prefix) == other.digest
+        for each in own
+    )
 
 
 class MissingValidators:
@@ -77,13 +85,15 @@ class MissingValidators:
             self.announced[member.name] = server.id, validators
 
     def refusing(self, own: Sequence[KvValidator]) -> list[MissingValidator]:
-        """Return those that are not among `own`, and allow no write without them."""
-        digests = {_digest(each.name) for each in own}
+        """Return those that `own` does not cover, and allow no write without them."""
+        digests = {_digest(each.name, each.prefix) for each in own}
         missing = [
             each
             for name, (server_id, validators) in self.announced.items()
             for each in validators
-            if each.digest not in digests and self._is_peer(name, server_id)
+            if each.digest not in digests
+            and not _is_widened(each, own)
+            and self._is_peer(name, server_id)
         ]
         self._warn(missing)
         return [each for each in missing if each.refuses]

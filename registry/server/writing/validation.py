@@ -21,9 +21,11 @@ from registry.state.base import Command, Refused
 from registry.state.kv import (
     KeyCommand,
     KeyWrite,
+    holds_secret,
     plain_value,
 )
 from registry.state.machine import StateMachine
+from registry.state.txn import carries_secret, value_writes
 from registry.storage.store import Reader
 from registry.storage.throttled import step_of
 from registry.values.quote import quote
@@ -60,19 +62,7 @@ class Validation:
         assert isinstance(command, KeyCommand)
         if not command.is_validated:
             return await proceed(write)
-        secret_keys = self.secret_keys(command)
-
-        def is_secret(each: KeyWrite) -> bool:
-            return each.key in secret_keys or bool(each.value and self.has_secret_prefix(each.key))
-
-        def read(reader: Reader) -> tuple[Sequence[KeyWrite], tuple[KvWrite, ...]]:
-            writes = command.key_writes(reader)
-            return writes, public_writes(writes, command.origin, is_secret, step_of(reader))
-
-        if command.keys_depend_on_state:
-            writes, shown = await read_on_snapshot(self.machine.snapshot(), read)
-        else:
-            writes, shown = read(self.machine.reader)
+        writes, shown = await self._writes(command, self.secret_keys(command))
         for lacking in self.missing.refusing(self.validators()):
             if any(_concerns(each, lacking.prefix) for each in shown):
                 raise Rejected(
@@ -87,6 +77,33 @@ class Validation:
                 return refused
             write.validated.append(writes)
         return await self.authorize.run(write, proceed)
+
+    async def refusal_for_1_0(self, command: Command) -> Refused | None:
+        """Validate on a follower: a leader of 1.0 without access control expects that."""
+        if not isinstance(command, KeyCommand) or not command.is_validated:
+            return None
+        if carries_secret(command):
+            return None  # the leader refuses it
+        reader = self.machine.reader
+        secret_keys = {each.key for each in value_writes(command) if holds_secret(reader, each.key)}
+        _, shown = await self._writes(command, secret_keys)
+        return await plugin_refusal(self.validators(), shown)
+
+    async def _writes(
+        self, command: KeyCommand, secret_keys: Collection[bytes]
+    ) -> tuple[Sequence[KeyWrite], tuple[KvWrite, ...]]:
+        """The writes of a command, and the form in which validators see them."""
+
+        def is_secret(each: KeyWrite) -> bool:
+            return each.key in secret_keys or bool(each.value and self.has_secret_prefix(each.key))
+
+        def read(reader: Reader) -> tuple[Sequence[KeyWrite], tuple[KvWrite, ...]]:
+            writes = command.key_writes(reader)
+            return writes, public_writes(writes, command.origin, is_secret, step_of(reader))
+
+        if command.keys_depend_on_state:
+            return await read_on_snapshot(self.machine.snapshot(), read)
+        return read(self.machine.reader)
 
     async def _later_denial(self, write: Write) -> Refused | None:
         for step in self.later:

@@ -62,6 +62,24 @@ async def test_writes_under_its_prefix_are_refused_until_the_leader_has_it(
     assert await follower.server.write(PORT) is True
 
 
+async def test_one_of_the_same_name_counts_only_if_it_covers_the_prefix(
+    cluster: LocalCluster,
+) -> None:
+    leader, follower = await cluster.leader(), await cluster.follower()
+    long = "ports/" + "x" * 99  # the tag shortens it
+    for theirs, own in (("ports/", "ports/old/"), (long, long + "y")):
+        command = KvSet(key=theirs.encode())
+        leader.server.member_changed(announcing(follower, validator(prefix=theirs)))
+        leader.server.use_plugins(ServerPlugins(validators=[validator(prefix=own)]))
+        with pytest.raises(Rejected):
+            await leader.server.write(command)
+        leader.server.use_plugins(ServerPlugins(validators=[validator(prefix=theirs)]))
+        assert await leader.server.write(command) is True
+    leader.server.member_changed(announcing(follower, validator()))
+    leader.server.use_plugins(ServerPlugins(validators=[validator(prefix="po")]))
+    assert await leader.server.write(PORT) is True
+
+
 async def test_one_that_allows_writes_when_it_fails_causes_one_warning(
     cluster: LocalCluster, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from typing import Any
 
 import msgspec
 import pytest
 
-from registry.calls.base import decode
 from registry.calls.cluster import TransferCall
-from registry.calls.state import WRITE, WriteCall
+from registry.features.appconfig.releases.applying import ApplyRelease
+from registry.features.appconfig.releases.trees import Leaf, pack
 from registry.hooks import KvValidator, KvWrite, WriteRefused
 from registry.server.host import ServerPlugins
+from registry.server.writing import validation
 from registry.state.base import ReadOptions, Refused, WriteOrigin
 from registry.state.kv import KvGet, KvSet
 from registry.state.sessions import SessionRenew
@@ -75,29 +75,37 @@ async def test_the_next_leader_validates_a_write_that_has_waited_at_the_former(
     assert (await new.server.read(KvGet(key=b"slow"), ReadOptions())).value is None
 
 
-@pytest.mark.parametrize(("is_upgraded", "hop"), [(False, 0), (True, 1)])
-async def test_a_leader_of_1_0_gets_a_write_as_if_from_a_client(
-    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, is_upgraded: bool, hop: int
-) -> None:
-    """Without access control, it validates only those."""
+async def follower_of_1_0(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> LocalServer:
+    """A follower to which the leader's `Hello` ends before the level."""
     leader, follower = await cluster.leader(), await cluster.follower()
     await cluster.contact(follower)
     connection = await follower.network.pool.connect(follower.server.peers.address_of(leader.id))
-    if not is_upgraded:  # its `Hello` ends before the level
-        fields = msgspec.msgpack.decode(msgspec.msgpack.encode(connection.peer))
-        hello = msgspec.convert(fields[:-1], type(connection.peer))
-        monkeypatch.setattr(type(connection), "peer", hello)
-    Validators(cluster)
-    handlers, hops = leader.network.rpc.handlers, []
-    write = handlers[WRITE]
+    fields = msgspec.msgpack.decode(msgspec.msgpack.encode(connection.peer))
+    hello = msgspec.convert(fields[:-1], type(connection.peer))
+    monkeypatch.setattr(type(connection), "peer", hello)
+    return follower
 
-    async def noted(caller: Any, body: bytes) -> bytes:
-        hops.append(decode(body, WriteCall).hop)
-        return await write(caller, body)
 
-    handlers[WRITE] = noted
-    await follower.server.write(KvSet(key=b"a"))
-    assert hops == [hop]
+async def test_the_receiving_server_validates_for_a_leader_of_1_0(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    follower, validators = await follower_of_1_0(cluster, monkeypatch), Validators(cluster)
+    validators.refusing = [follower]
+    for command in (KvSet(key=b"a"), ApplyRelease(trees=pack({"web": [Leaf("default/a", "1")]}))):
+        refused = await follower.server.write(command)
+        assert refused == Refused(f"{follower.name} objects", "bad-request")
+    assert (await follower.server.read(KvGet(key=b"a"), ReadOptions())).value is None
+    validators.refusing = []
+    assert await follower.server.write(KvSet(key=b"a")) is True
+
+
+async def test_a_refusal_for_a_leader_of_1_0_quotes_no_value_for_a_secret(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    follower, _ = await follower_of_1_0(cluster, monkeypatch), Validators(cluster)
+    monkeypatch.setattr(validation, "holds_secret", lambda reader, key: key == b"a")
+    refused = await follower.server.write(KvSet(key=b"a", value=b"hidden"))
+    assert "refuses the secret for key" in refused.reason
 
 
 async def test_no_step_works_for_a_dry_run_that_the_command_does_not_have(
