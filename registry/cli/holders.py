@@ -166,8 +166,13 @@ class Holder(ABC):
     def _index_of_held(self, key: str) -> int:
         found = self._read(key, 0, WAIT_SECONDS)
         if found.status != 200 or found.json()[0].get("Session") != self._session_id:
-            raise Rejected("the lock was lost at once")
+            raise self._failure("the lock was lost at once")
         return int(found.json()[0]["ModifyIndex"])
+
+    def _failure(self, text: str) -> RegistryError:
+        """The error for a key that the session does not hold. If that has ended, a new one may."""
+        is_alive = self._client.get(f"/v1/session/info/{self._session_id}").json()
+        return Rejected(text) if is_alive else SessionEnded()
 
     def _delete(self, entry: dict[str, Any]) -> bool:
         path = key_path("/v1/kv", self.key)
@@ -260,7 +265,7 @@ class SemaphoreHolder(Holder):
 
     def acquire(self, timeout_s: float | None) -> bool:
         if not self._take(self._contender):
-            raise Rejected("failed to make contender entry")
+            raise self._failure("failed to make contender entry")
         deadline, index = Deadline(timeout_s), 0
         while True:
             entry, listed, alive, index = self._state(index, deadline.left())

@@ -12,7 +12,13 @@ from typing import Any
 
 import pytest
 
-from registry.cli.holders import LOCK_FLAGS, SEMAPHORE_FLAGS, LockHolder, SemaphoreHolder
+from registry.cli.holders import (
+    LOCK_FLAGS,
+    SEMAPHORE_FLAGS,
+    LockHolder,
+    SemaphoreHolder,
+    SessionEnded,
+)
 from registry.cli.processes import handled_by
 from registry.client import Client, Response
 from registry.errors import Rejected
@@ -343,6 +349,22 @@ def test_each_holder_gets_a_greater_fencing_number(registry: RunCommand, limit: 
     words = ("lock", f"-n={limit}", "fence", "echo $REGISTRY_LOCK_FENCE")
     first, second, third = (int(registry(*words).out) for _ in range(3))
     assert first < second < third
+
+
+def test_the_end_of_its_session_is_no_refusal_of_a_contender(agent: AgentProcess) -> None:
+    """`lock` tries again with a new session after `SessionEnded`, and gives up after `Rejected`."""
+    client, ending = agent.client, session(agent.client, LockDelay="15s")
+    lock = LockHolder(client, "ending-lock", ending)
+    semaphore = SemaphoreHolder(client, "ending-semaphore", ending, limit=2)
+    assert lock.acquire(1)
+    assert semaphore.acquire(1)
+    lock.release()
+    with pytest.raises(Rejected, match="lost at once"):
+        lock.fencing_number()
+    client.put(f"/v1/session/destroy/{ending}")
+    for step in (lambda: semaphore.acquire(1), semaphore.fencing_number, lock.fencing_number):
+        with pytest.raises(SessionEnded):
+            step()
 
 
 def test_a_corrupt_semaphore_is_refused(agent: AgentProcess) -> None:
