@@ -71,9 +71,13 @@ class ForeignServerGuard:
             core.serf.intents.force_leave(node.name)
 
     def member_changed(self, event: MemberEvent) -> None:
-        """Log a foreign server that has entered this pool, unless it only seems alive."""
+        """Log a foreign server that has entered this pool, unless it only seems alive.
+
+        One that returns before gossip has noticed its stop arrives as an update.
+        """
         member, rule = event.member, self._rule
-        is_new = event.kind is MemberEventKind.JOIN and member.name != self._live.settings.name
+        arrives = event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE)
+        is_new = arrives and member.name != self._live.settings.name
         if is_new and rule and rule.has_tags(member.tags) and self._log_limiter.admits():
             self._live.spawn(self._report(member, rule))
 

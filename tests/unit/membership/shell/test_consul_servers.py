@@ -32,11 +32,13 @@ class Pools:
         self._group = group
         self.tasks: dict[GossipPool, asyncio.Task[None]] = {}
 
-    async def start(self, name: str, *joined: GossipPool, port: int = 0) -> GossipPool:
+    async def start(
+        self, name: str, *joined: GossipPool, port: int = 0, build: str = "1.8.4"
+    ) -> GossipPool:
         tags = AgentTags(
             node_id=name,
             datacenter="dc1",
-            build="1.8.4",
+            build=build,
             is_server="server" in name,
             rpc_port=8300,
             feature_level=0 if "consul" in name else 1,
@@ -136,6 +138,25 @@ async def test_an_old_server_that_returns_is_reported_and_keeps_no_server_out(
     client.reconnect(member)
     await until(lambda: "run `registry force-leave consul-server`" in caplog.text)
     assert "server1" in alive(await pools.start("server2", client))
+
+
+async def test_an_old_server_that_returns_while_it_seems_alive_is_reported(
+    pools: Pools, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Consul encodes its tags in a random order, so such a return is an update, not a join."""
+    remedy = "run `registry force-leave consul-server`"
+    client = await pools.start("consul-client")
+    old = await pools.start("consul-server", client)
+    member = old.local_member()
+    await pools.stop(old)
+    await pools.start("server1", client)
+    await until(lambda: alive(client) == ["consul-client", "server1"])
+    for build in ("1.8.4", "1.8.5"):  # nobody notices the stop between the two
+        caplog.clear()
+        old = await pools.start("consul-server", port=member.port, build=build)
+        client.reconnect(member)
+        await until(lambda: caplog.text.count(remedy) == 2)  # by the client and by server1
+        await pools.stop(old)
 
 
 async def test_a_client_that_finds_only_consul_servers_says_so(
