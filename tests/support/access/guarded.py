@@ -136,8 +136,8 @@ class Guarded:
         await self.ok("PUT catalog/register", body={**body, "Check": check, **more})
 
     async def is_ready(self) -> bool:
-        answer = await self.send("GET catalog/nodes")
-        return answer.is_success and bool(answer.json())
+        """The agent may register its node before the leader adds the check that sessions need."""
+        return "serfHealth" in (await self.send("GET health/state/any")).text
 
     async def run_command(self, token: str, name: str, *words: str) -> int:
         """Run a command such as "acl explain" against the agent, and return its exit status."""
