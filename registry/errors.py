@@ -125,6 +125,14 @@ class OutOfRange(Rejected):
     """A value is too large, too small or too deeply nested for its field."""
 
 
+class InvalidInput(Rejected):
+    """A file, a schema or a value cannot be used. The text says where, and never has a secret."""
+
+
+class OverLimit(InvalidInput):
+    """Processing an input takes more CPU time, memory or stack than the sandbox allows."""
+
+
 class Unavailable(RegistryError):
     """The request is valid but cannot be served now. It may succeed when repeated."""
 

@@ -33,6 +33,7 @@ ERROR_STATUS: tuple[tuple[type[errors.RegistryError], int], ...] = (
     (errors.NotFound, 404),
     (errors.TooLarge, 413),
     (errors.OutOfRange, 400),
+    (errors.InvalidInput, 400),
     (errors.ServerTooOld, 409),
     (errors.LeaderRateLimited, 503),
     (errors.Overloaded, 429),

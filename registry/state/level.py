@@ -27,13 +27,16 @@ from registry.values.bounds import Unsigned
 from registry.values.levels import Need, need_of
 
 #: The level of this version. A release with new requests, fields or behaviour raises it by one.
-FEATURE_LEVEL: Final = 3
+FEATURE_LEVEL: Final = 4
 
 #: From this level on, the state records when things changed and who changed them.
 HISTORY_LEVEL: Final = 2
 
-#: From this level on, the state has versions of keys, and releases.
+#: From this level on, the state has versions of keys.
 CONFIG_LEVEL: Final = 3
+
+#: From this level on, the state has releases of files.
+RELEASE_LEVEL: Final = 4
 
 _TABLE = STATE + encode_parts("feature-level")
 LEVEL_KEY = _TABLE + b"state"
