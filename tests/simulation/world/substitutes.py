@@ -16,12 +16,15 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
+from msgspec import msgpack
+
+from registry.runtime.sandbox_child import Job, Reply, execute
 from registry.state.level import FEATURE_LEVEL
 from simulation.world.files import FIRST_DESCRIPTOR, ROOT
 from simulation.world.host import Host
@@ -83,6 +86,10 @@ class _SyncThread:
             current_process().in_thread(self, job)
 
 
+def _sandbox_job(job: bytes, is_marked: bool) -> Future[Reply]:
+    return current_process().submit("sandbox", execute, msgpack.decode(job, type=Job))
+
+
 def _file_call(real: Any, method: str) -> Any:
     def call(path: Any, *arguments: Any, **options: Any) -> Any:
         is_ours = path >= FIRST_DESCRIPTOR if isinstance(path, int) else str(path).startswith(ROOT)
@@ -128,6 +135,7 @@ def substituted(scheduler: Scheduler) -> Iterator[None]:
     random.seed(scheduler.seed)
     with ExitStack() as stack:
         stack.enter_context(patch("registry.raft.shell.group_commit.SyncThread", _SyncThread))
+        stack.enter_context(patch("registry.runtime.sandbox._submit", _sandbox_job))
         stack.enter_context(
             patch("registry.runtime.tasks._imported", {})
         )  # a first import takes a job

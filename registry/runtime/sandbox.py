@@ -1,0 +1,211 @@
+"""Runs parsers and validators on foreign input in child processes, within limits of the kernel.
+
+The cost of an input is not predicted: a job that takes too much CPU time or memory is killed. No
+limit uses the wall clock, so a busy machine gives the same answers. The functions are trusted: the
+sandbox limits resources, not system calls.
+
+A team runs one job at a time, and teams take turns. Teams with a recent costly job cannot occupy
+all children together, and do not use the idle children of other teams.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import ExitStack, suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Final, TypeVar, TypeVarTuple, cast
+from weakref import WeakValueDictionary
+
+from msgspec import Raw, msgpack
+
+from registry.errors import InvalidInput, LocalProtocolError, OverLimit, Unavailable
+from registry.runtime import sandbox_child
+from registry.runtime.sandbox_child import Job, Reply, decoders, over_limit, receive, send
+from registry.runtime.shares import CALL_BYTES, Budget
+from registry.runtime.tasks import shielded
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+CPU_S_MAX: Final = 5.0
+
+#: Jobs of one event loop that run at the same time.
+RUNNING_MAX: Final = 4
+
+#: The size of all waiting jobs. Beyond it, the team that has the most loses one.
+QUEUED_BYTES_MAX: Final = 128 << 20
+
+#: A job is costly if it takes this much CPU time or uses up its child. That marks its team.
+COSTLY_CPU_S: Final = 1.0
+MARKED_S: Final = 60.0
+
+#: A child ends after this time without a job.
+IDLE_S: Final = 60.0
+
+#: The interpreter may need these to start. Other variables may contain secrets.
+_INHERITED: Final = ("HOME", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONDONTWRITEBYTECODE")
+
+_ERRORS: Final = {"invalid": InvalidInput, "over-limit": OverLimit, "bug": LocalProtocolError}
+
+
+async def in_sandbox(team: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """Return `function(*arguments)`, computed in a child process.
+
+    The function is at the top of its module, and fully annotated with types that msgspec decodes.
+    Large results should be bytes. `team` is a token's accessor, or else the client's address.
+
+    Raises `InvalidInput` if the function does, `OverLimit` if it exceeds a limit, and `Overloaded`
+    if the queue is full. A cancelled job that has started keeps its team's turn until it ends.
+    """
+    job = _encode_job(function, arguments)
+    loop = asyncio.get_running_loop()
+    if (queue := _queues.get(id(loop))) is None:
+        queue = _queues[id(loop)] = _FairQueue(loop)
+    reply = await queue.run(team, job)
+    if reply.kind != "result":
+        raise _ERRORS[reply.kind](reply.error)
+    return cast("T", decoders(function)["return"].decode(reply.result))
+
+
+def _encode_job(function: Callable[..., object], arguments: tuple[object, ...]) -> bytes:
+    try:
+        encoded = [Raw(msgpack.encode(each)) for each in arguments]
+    except UnicodeEncodeError:
+        raise InvalidInput("the input has a text that is not valid UTF-8") from None
+    return msgpack.encode(Job(function.__module__, function.__name__, encoded, CPU_S_MAX))
+
+
+def _is_costly(reply: Reply) -> bool:
+    return reply.is_last or reply.cpu_s >= COSTLY_CPU_S
+
+
+class _FairQueue:
+    """The jobs of one event loop. It exists while it has jobs or marked teams."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._waiting = Budget(QUEUED_BYTES_MAX, "inputs that wait to be processed")
+        self._team_slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._marked_slots = asyncio.Semaphore(RUNNING_MAX - 1)
+        self._slots = asyncio.Semaphore(RUNNING_MAX)
+        self._marked: dict[str, asyncio.TimerHandle] = {}
+
+    async def run(self, team: str, job: bytes) -> Reply:
+        with ExitStack() as turn:
+            wait = partial(self._wait_for_turn, team, turn)
+            await self._waiting.run((team,), len(job) + CALL_BYTES, wait)
+            running = asyncio.wrap_future(_submit(job, team in self._marked))
+            running.add_done_callback(partial(self._end_turn, team, turn.pop_all()))
+        return await shielded(running)
+
+    async def _wait_for_turn(self, team: str, turn: ExitStack) -> None:
+        async def take(slots: asyncio.Semaphore) -> None:
+            await slots.acquire()
+            turn.callback(slots.release)
+
+        await take(self._team_slots.setdefault(team, asyncio.Semaphore()))
+        if team in self._marked:
+            await take(self._marked_slots)
+        await take(self._slots)
+
+    def _end_turn(self, team: str, turn: ExitStack, ended: asyncio.Future[Reply]) -> None:
+        turn.close()
+        if not ended.exception() and _is_costly(ended.result()):
+            if team in self._marked:
+                self._marked[team].cancel()
+            self._marked[team] = self._loop.call_later(MARKED_S, self._unmark, team)
+
+    def _unmark(self, team: str) -> None:
+        del self._marked[team]
+
+
+_queues: WeakValueDictionary[int, _FairQueue] = WeakValueDictionary()
+
+# Each child has a thread that starts it, talks to it and collects it. So no event loop waits for a
+# process, and all event loops share the children.
+
+_Inbox = SimpleQueue[tuple[bytes, bool, Future[Reply]]]
+
+#: The inboxes of idle threads, by whether they serve marked teams. Removing one reserves it.
+_idle: dict[bool, list[_Inbox]] = {False: [], True: []}
+
+
+def _submit(job: bytes, is_marked: bool) -> Future[Reply]:
+    try:
+        inbox = _idle[is_marked].pop()
+    except IndexError:
+        inbox = _Inbox()
+        threading.Thread(target=_serve, args=(inbox,), name="sandbox", daemon=True).start()
+    future: Future[Reply] = Future()
+    inbox.put((job, is_marked, future))
+    return future
+
+
+def _serve(inbox: _Inbox) -> None:
+    child = _Child()
+    idle: list[_Inbox] = []
+    while True:
+        try:
+            job, is_marked, future = inbox.get(timeout=IDLE_S)
+        except Empty:
+            with suppress(ValueError):  # reserved: a job is about to arrive
+                idle.remove(inbox)
+                return child.stop()
+            continue
+        try:
+            reply = child.run(job)
+        except Exception as error:
+            child.stop()
+            return future.set_exception(Unavailable(f"cannot run a child process: {error}"))
+        if reply.is_last:
+            child.stop()
+            return future.set_result(reply)
+        idle = _idle[is_marked or _is_costly(reply)]
+        idle.append(inbox)
+        future.set_result(reply)
+        del job, reply, future  # they may be large
+
+
+class _Child:
+    """A process that starts with its first job. The kernel kills it when its thread ends."""
+
+    _process: subprocess.Popen[bytes] | None = None
+
+    def run(self, job: bytes) -> Reply:
+        if self._process is None or self._process.poll() is not None:
+            self.stop()
+            self._process = _start_process()
+        assert self._process.stdin
+        assert self._process.stdout
+        try:
+            send(self._process.stdin, job)
+            return msgpack.decode(receive(self._process.stdout), type=Reply)
+        except (EOFError, BrokenPipeError):
+            if (status := self._process.wait()) > 0:
+                raise ChildProcessError(f"{sys.executable} ended with status {status}") from None
+        return over_limit("CPU time" if status == -signal.SIGPROF else "memory or nesting")
+
+    def stop(self) -> None:
+        if self._process is not None:
+            with suppress(BrokenPipeError), self._process:
+                self._process.kill()
+
+
+def _start_process() -> subprocess.Popen[bytes]:
+    environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+    return subprocess.Popen(
+        [sys.executable, "-P", "-X", "utf8", "-m", sandbox_child.__name__],
+        env=environment | {"PYTHONPATH": os.pathsep.join(sys.path)},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        process_group=0,  # Ctrl-C is for the agent
+    )
