@@ -19,6 +19,7 @@ from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
 from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
+from support.timing.snapshots import delayed_snapshots
 from support.timing.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -255,8 +256,9 @@ async def test_a_server_does_not_continue_a_log_that_has_lost_its_seal() -> None
         await scene.write()
         log = standby.open(late.driver.configuration.segment.name)
         end = log.end
-        with patch("registry.raft.shell.compaction.Compaction.send_snapshots"):
+        with delayed_snapshots() as wanted:
             scene.start(standby, late)
             await reports(late, "lacks entries up to")
+            await until(wanted.is_set, "the leader wants to send a snapshot")
         await until(lambda: not scene.missing(late))
         assert log.end == end

@@ -22,7 +22,6 @@ from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.engine.migration import connected
 from registry.raft.shell.engine.snapshots import trimming
 from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY, PIECES, Manifest
-from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.raft.shell.settings import RaftSettings
 from registry.server.restores import replace_state
 from registry.state.kv import KvGet, KvSet
@@ -31,6 +30,7 @@ from registry.storage.memory import MemoryStore
 from registry.storage.store import Reader
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
 from support.agents.servers import LocalCluster, cluster_of
+from support.timing.snapshots import delayed_snapshots
 from support.timing.waiting import until
 
 SHORT_LOG = RaftSettings(
@@ -166,7 +166,7 @@ async def test_a_dead_voter_does_not_hold_the_log_and_loads_from_the_engine() ->
         log, value = log_of(cluster), await write(cluster, b"missed")
         end = log.end
         await write_until(cluster, lambda: log.trimmed > end)
-        with patch.object(LeaderSnapshots, "send_to"):
+        with delayed_snapshots():
             cluster.restart(absent)
             await until(lambda: value_of(absent.store, b"missed") == value)
 
