@@ -157,7 +157,7 @@ class Upgrade:
 async def test_from_the_last_release_and_back(tmp_path: Path) -> None:
     old, new = released_version(tmp_path / "old"), present_version(tmp_path / "new")
     held = new if new.level == old.level else new.held_at(old.level)
-    await follow_route(tmp_path, old, [held, old] * ROUNDS)
+    await follow_route(tmp_path, old, [held, old] * ROUNDS + [new])
 
 
 async def test_to_the_next_version_and_back(tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from registry.state.machine import encode_command
 from support.agents.state import START_MS
 from support.inputs.random_commands import RandomCommands
 from support.runs.seeds import seed_from
-from support.upgrades.versions import RELEASE_LEVEL, Version, present_version, released_version
+from support.upgrades.versions import RELEASED_LEVEL, Version, present_version, released_version
 
 pytestmark = pytest.mark.slow
 
@@ -52,10 +52,10 @@ sys.stdout.buffer.write(msgspec.msgpack.encode(changes))
 def random_log(rng: random.Random) -> list[bytes]:
     """Commands that a leader would propose beside a server of the release."""
     source = RandomCommands(rng, START_MS)
-    commands = [RaiseLevel(to=rng.choice([1, RELEASE_LEVEL])).stamped(START_MS)]
+    commands = [RaiseLevel(to=rng.choice([1, RELEASED_LEVEL])).stamped(START_MS)]
     while len(commands) < ENTRIES:
         command = source.draw(len(commands) + 1)
-        if needed_level(command).level <= RELEASE_LEVEL:
+        if needed_level(command).level <= RELEASED_LEVEL:
             commands.append(command)
     return list(map(encode_command, commands))
 

@@ -24,7 +24,7 @@ from registry.testing.process import AgentProcess, wait_until
 from support.plugins.packages import REPOSITORY
 
 #: The commit and the feature level of the last release, 1.0.0.
-RELEASE_COMMIT, RELEASE_LEVEL = "cbd31d57", 3
+RELEASED_COMMIT, RELEASED_LEVEL = "cbd31d57", 3
 
 NEXT_LEVEL = FEATURE_LEVEL + 1
 
@@ -114,15 +114,15 @@ class Version(NamedTuple):
 
 def released_version(site: Path) -> Version:
     """Take the last release from the history of the repository. Skips the test without it."""
-    command = ["git", "-C", str(REPOSITORY), "archive", RELEASE_COMMIT, "registry"]
+    command = ["git", "-C", str(REPOSITORY), "archive", RELEASED_COMMIT, "registry"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
-        pytest.skip(f"git does not find the commit {RELEASE_COMMIT}: use a clone with its history")
+        pytest.skip(f"git does not find the commit {RELEASED_COMMIT}: use a clone with its history")
     site.mkdir()
     subprocess.run(["tar", "-x", "-C", str(site)], input=archive, check=True)
     (site / "sitecustomize.py").write_text(_SITECUSTOMIZE)
-    return Version(site, RELEASE_LEVEL)
+    return Version(site, RELEASED_LEVEL)
 
 
 def present_version(site: Path) -> Version:
