@@ -234,7 +234,7 @@ class TimedOut(Unavailable):
 
 
 class OutcomeUnknown(Unavailable):
-    """Leadership was lost after a command was appended: it may or may not take effect (R-66)."""
+    """The leader or its answer was lost during a request. A write may still take effect (R-66)."""
 
 
 class Unreachable(Unavailable):

@@ -102,6 +102,10 @@ class QueryCall(LeaderCall[ReadResult], frozen=True, kw_only=True):
     asked_at_s: float = msgspec.field(default_factory=time.monotonic)
 
     @property
+    def repeatable(self) -> bool:
+        return self.query.repeatable
+
+    @property
     def takes_s(self) -> float:
         waits_s = self.options.wait_ms / 1000 if self.options.min_index else 0.0
         return waits_s + (LONG_READ_S if self.options.takes_pages else 0.0)

@@ -197,6 +197,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     is_slow: ClassVar[bool] = False
 
     #: Whether executing it twice does no harm. Then it is retried after an unknown outcome (R-66).
+    #: Never for a command whose sender chooses how much work it is: it may have stopped the leader.
     repeatable: ClassVar[bool] = False
 
     #: Whether its permissions depend on records that can get another owner. Then `apply` checks
@@ -346,8 +347,21 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
         if cls.__module__ != __name__ and vars(cls).keys() & {"run", "rows"}:
             validate_declared(cls, Query, "authorize", "visible")
         cls.kept = vars(cls).get("kept")
-        if cls.kept and not cls.waits_for and cls.topics is Query.topics:
+        if cls.kept and not cls._can_block():
             raise TypeError(f"{cls.__name__} is kept, so it must declare `waits_for` or `topics`")
+
+    @classmethod
+    def _can_block(cls) -> bool:
+        return bool(cls.waits_for) or cls.topics is not Query.topics
+
+    @property
+    def repeatable(self) -> bool:
+        """Whether it goes to the next server if its server vanishes before the answer (R-66).
+
+        A slow query may be what has stopped that server, and would then stop them all. One that can
+        block mostly waits, and must outlast a leader. A class may set `repeatable = False`.
+        """
+        return not self.is_slow or self._can_block()
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Raise `PermissionDenied` unless the token may ask this

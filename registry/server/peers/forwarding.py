@@ -2,9 +2,10 @@
 
 Each request loops: find the leader, then run the request here or send it there. A request that
 certainly was not executed is retried until the hold time is over (R-67). If an answer is lost, a
-read or a `repeatable` command is sent again. Other writes end with `OutcomeUnknown`, because
-executing them twice could do harm. Only the time without a leader counts against the hold time: a
-blocking read that loses its leader after minutes still has all of it to find the next one.
+`repeatable` request is sent again. Others end with `OutcomeUnknown`: a write could take effect
+twice, and a slow query may be what has stopped the leader. Only the time without a leader counts
+against the hold time: a blocking read that loses its leader after minutes still has all of it to
+find the next one.
 
 A leader that vanishes without closing its connections would keep requests waiting. So once another
 leader is known, requests at the old one end after a short grace period. In that period, a deposed

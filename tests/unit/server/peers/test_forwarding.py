@@ -31,15 +31,16 @@ from registry.raft.shell.reports import NEVER_MS
 from registry.rpc.connection import dial
 from registry.rpc.stream import Hello
 from registry.server.peers.raft_transport import METHOD, encode_message
-from registry.state.base import ReadOptions, Refused
+from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.state.catalog.queries import ListNodes
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionInfo, SessionRenew
+from registry.state.txn import TxnRead
 from registry.values.recorder import NullRecorder
 from registry.values.value_room import HOW_TO_RAISE
-from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
+from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, client_of, cluster_of
 from support.runs.campaign import assert_in_time
 from support.timing.waiting import until
 
@@ -274,6 +275,36 @@ async def test_a_write_with_a_lost_answer_is_not_repeated(cluster: LocalCluster)
     assert isinstance(result, OutcomeUnknown)
     assert "lost the connection" in str(result)
     assert await value_of(follower, b"a") is None
+
+
+@pytest.mark.parametrize("fate", ["dies", "freezes"])
+async def test_a_slow_query_is_not_carried_to_the_next_leader(
+    monkeypatch: pytest.MonkeyPatch, fate: str
+) -> None:
+    """It may be what has stopped the leader. A slow query that can block is repeated."""
+    for kind in (TxnRead, KvGet):
+        monkeypatch.setattr(kind, "is_slow", True)
+    arrived: list[bytes] = []
+
+    async def swallow(caller: Any, body: bytes) -> bytes:
+        arrived.append(body)
+        await asyncio.get_running_loop().create_future()
+        raise AssertionError
+
+    async with cluster_of(3, hold_timeout_s=LONG_HOLD_S) as cluster:
+        leader, follower = await cluster.leader(), await cluster.follower()
+        leader.network.rpc.handlers[READ] = swallow
+        first = leader if fate == "dies" else follower
+        async with client_of([first.address]) as client, asyncio.TaskGroup() as group:
+            reads = [
+                group.create_task(outcome(read(query, ReadOptions())))
+                for query in (TxnRead(operations=()), KvGet(key=b"a"))
+                for read in (client.read, follower.server.read)
+            ]
+            await until(lambda: len(arrived) == len(reads))
+            client.set_servers([each.address for each in cluster.members])
+            await (cluster.kill(leader) if fate == "dies" else leader.driver.transfer())
+    assert [type(each.result()) for each in reads] == [OutcomeUnknown] * 2 + [ReadResult] * 2
 
 
 @pytest.mark.parametrize("error", [ConnectionLost("s1", "silent"), OutcomeUnknown("deposed")])
