@@ -191,4 +191,4 @@ async def fetch_or_kept(
         permissions = await agent.resolver.permissions(token, for_cache_hit=True)
         if permissions is NO_PERMISSIONS:  # those of any unknown token in an outage
             return await fetch(), None
-    return await agent.results.get((token, key), fetch, limits, permissions, first_age_s)
+    return await agent.results.get(key, fetch, limits, permissions, first_age_s, token)

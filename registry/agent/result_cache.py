@@ -16,11 +16,11 @@ import msgspec
 
 from registry.agent.views.freshness import Demand, may_answer
 from registry.errors import Unavailable
-from registry.values.bounded_dict import BoundedDict
+from registry.runtime.shares import CallerPath, FairOrder, current_caller
 
 T = TypeVar("T")
 
-#: The encoded size of all results. The least recently used one is dropped.
+#: The encoded size of all results. Tokens and addresses have fair shares of it.
 BYTES_MAX: Final = 8 << 20
 _ENTRY_BYTES: Final = 512
 
@@ -41,10 +41,16 @@ class _Entry(NamedTuple):
     fetched_at_s: float
 
 
+def _digest(name: object) -> bytes:
+    """The cache keeps no token, and no long name."""
+    return hashlib.sha256(repr(name).encode()).digest()
+
+
 class ResultCache:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._entries = BoundedDict[bytes, _Entry](BYTES_MAX)
+        self._entries: dict[bytes, _Entry] = {}
+        self._order = FairOrder[bytes]()
 
     async def get(
         self,
@@ -53,14 +59,17 @@ class ResultCache:
         limits: AgeLimits,
         permissions: object = None,
         first_age_s: Callable[[T], float | None] = lambda value: 0,
+        token: str = "",
     ) -> tuple[T, float | None]:
         """Return a cached result with its age in seconds, or that of `fetch` with None.
 
-        The `repr` of `key` names the result, which is only returned for the same `permissions`
+        `token` and the `repr` of `key` name the result. It is only for the same `permissions`
         object. Callers must not change it. `first_age_s` tells the age of a result when it is
         fetched, or None if it must not be kept. Raises what `fetch` raises.
         """
-        digest = hashlib.sha256(repr(key).encode()).digest()  # keeps no token, and no long name
+        digest, caller = _digest((token, key)), (_digest(token).hex(), *current_caller.get())
+        if digest in self._entries:
+            self._order.use(digest, caller)
         if found := self._find(digest, permissions, limits.usual_s):
             return found
         began_s = self._clock()
@@ -71,17 +80,27 @@ class ResultCache:
                 return found
             raise
         except Exception:
-            self._entries.pop(digest, None)  # the servers no longer give that result
+            self._drop(digest)  # the servers no longer give that result
             raise
         if (age_s := first_age_s(value)) is None:
-            self._entries.pop(digest, None)
+            self._drop(digest)
         else:
-            size = _ENTRY_BYTES + len(msgspec.msgpack.encode(value))
-            self._entries.put(digest, _Entry(value, permissions, began_s - age_s), size)
+            self._put(digest, caller, _Entry(value, permissions, began_s - age_s))
         return value, None
 
+    def _put(self, digest: bytes, caller: CallerPath, entry: _Entry) -> None:
+        size = _ENTRY_BYTES + len(msgspec.msgpack.encode(entry.value))
+        self._entries[digest] = entry
+        self._order.put(digest, caller, size)
+        while self._order.size > BYTES_MAX:
+            self._drop(digest if size > BYTES_MAX else self._order.next_to_drop())
+
+    def _drop(self, digest: bytes) -> None:
+        if self._entries.pop(digest, None) is not None:
+            self._order.remove(digest)
+
     def _find(self, digest: bytes, permissions: object, limit_s: float) -> tuple[Any, float] | None:
-        if (entry := self._entries.use(digest)) is None:
+        if (entry := self._entries.get(digest)) is None:
             return None
         age_s = self._clock() - entry.fetched_at_s
         below_limit = Demand(age_s_max=math.nextafter(min(limit_s, AGE_S_MAX), -math.inf))

@@ -3,6 +3,7 @@
 `Budget` is for things that are held for long, such as connections, buffers and blocking reads. Any
 caller may use all of it. When it is full, the caller that holds the most loses a part, so a
 newcomer always gets in. `CallBudget` adds calls that work for a moment: those wait for their turn.
+`FairOrder` applies the rule to the entries of a cache.
 
 The numbers are in operations.md, "Fair shares".
 """
@@ -11,12 +12,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache, partial
-from typing import Final, TypeVar
+from typing import Final, Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from registry.errors import Overloaded
@@ -26,6 +28,7 @@ from registry.runtime.log_limiter import LogLimiter
 logger = logging.getLogger("registry.runtime.shares")
 
 T = TypeVar("T")
+K = TypeVar("K")
 
 #: A caller, from its widest group to itself: ("10.1", "10.1.2", "10.1.2.3"). Groups share fairly at
 #: each level, so a caller gains little from using many addresses.
@@ -158,14 +161,18 @@ class Budget:
             holder = holder.members[name]
         return holder
 
+    def largest(self, within: CallerPath = ()) -> Claim:
+        holder = self.holder_of(within)
+        while not isinstance(holder, Claim):
+            holder = next(iter(holder.by_size[max(holder.by_size)]))
+        return holder
+
     def displace(self, within: CallerPath = ()) -> None:
         """End the largest claim of the caller that holds the most; of equal ones the oldest.
 
         `within` limits the choice to a group or a caller, which must hold something.
         """
-        holder = self.holder_of(within)
-        while not isinstance(holder, Claim):
-            holder = next(iter(holder.by_size[max(holder.by_size)]))
+        holder = self.largest(within)
         if self._log_limiter.admits():
             text = "too many %s, dropping some of the caller that has the most: caller=%s"
             logger.warning(text, self.things, "".join(holder.caller[-1:]))
@@ -207,6 +214,55 @@ def expire(limit: asyncio.Timeout) -> None:
     """End the block of a time limit now."""
     if not limit.expired():
         limit.reschedule(0)
+
+
+class FairOrder(Generic[K]):
+    """Chooses what a full cache drops: the least recently used key of the caller with the most."""
+
+    def __init__(self) -> None:
+        self._budget = Budget(sys.maxsize, "entries")  # only counts: the cache has the limit
+        self._entries: dict[K, tuple[CallerPath, int]] = {}
+        self._shares: dict[CallerPath, tuple[Claim, OrderedDict[K, None]]] = {}
+
+    @property
+    def size(self) -> int:
+        return self._budget.held
+
+    def put(self, key: K, caller: CallerPath, size: int) -> None:
+        """Add a key with a size above 0. A known key keeps its caller and its place."""
+        caller, before = self._entries.get(key, (caller, 0))
+        self._entries[key] = caller, size
+        if caller not in self._shares:
+            self._shares[caller] = Claim(self._budget, caller, lambda: None), OrderedDict()
+        claim, keys = self._shares[caller]
+        keys[key] = None
+        claim.resize(claim.held + size - before)
+
+    def use(self, key: K, caller: CallerPath) -> None:
+        """Make a key the newest. Of the callers that use it, it counts for the one with the least.
+
+        Otherwise a caller could be the first to ask for the key of another, and then push it out.
+        """
+        owner, size = self._entries[key]
+        claim, keys = self._shares[owner]
+        if caller != owner and self._budget.held_by(caller) + size < claim.held:
+            self.remove(key)
+            self.put(key, caller, size)
+        else:
+            keys.move_to_end(key)
+
+    def remove(self, key: K) -> CallerPath:
+        """Remove a key, and return its caller."""
+        caller, size = self._entries.pop(key)
+        claim, keys = self._shares[caller]
+        del keys[key]
+        claim.resize(claim.held - size)
+        if not keys:
+            del self._shares[caller]
+        return caller
+
+    def next_to_drop(self) -> K:
+        return next(iter(self._shares[self._budget.largest().caller][1]))
 
 
 class CallBudget:

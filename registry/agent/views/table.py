@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
+from registry.runtime.shares import CallerPath, FairOrder, current_caller
 from registry.server.views.messages import VIEWS_MAX
 from registry.server.views.rows import RESULT_BYTES_MAX
 
@@ -27,20 +28,25 @@ _EMPTY_SHARE: Final = 8
 class _Entry(Generic[V]):
     view: V
     segment: _Segment
-    cost: int
     used_at_s: float
 
 
 class _Segment:
-    """Keys, the least recently used first."""
-
     def __init__(self, cost_max: int) -> None:
-        self.keys: OrderedDict[ViewKey, None] = OrderedDict()
-        self.cost, self.cost_max = 0, cost_max
+        self.order = FairOrder[ViewKey]()
+        self.cost_max = cost_max
+
+    @property
+    def cost(self) -> int:
+        return self.order.size
+
+
+def _caller_of(key: ViewKey) -> CallerPath:
+    return key[1], *current_caller.get()
 
 
 class ViewTable(Generic[V]):
-    """Views by key. If it is full, the least recently used view is dropped.
+    """Views by key. If it is full, the token and address with the most lose a view.
 
     Any client can ask for endless names that do not exist. So empty results have a segment of their
     own, where they only displace each other.
@@ -50,6 +56,7 @@ class ViewTable(Generic[V]):
         """`on_drop` is called for each view that leaves the table."""
         self._on_drop = on_drop
         self._entries: dict[ViewKey, _Entry[V]] = {}
+        self._by_use: OrderedDict[ViewKey, None] = OrderedDict()
         self._empty = _Segment(bytes_max // _EMPTY_SHARE)
         self._filled = _Segment(bytes_max - self._empty.cost_max)
         self._cost_min = -(-bytes_max // VIEWS_MAX)
@@ -79,7 +86,8 @@ class ViewTable(Generic[V]):
     def use(self, key: ViewKey, now_s: float) -> None:
         entry = self._entries[key]
         entry.used_at_s = now_s
-        entry.segment.keys.move_to_end(key)
+        self._by_use.move_to_end(key)
+        entry.segment.order.use(key, _caller_of(key))
 
     def put(self, key: ViewKey, view: V, size: int, now_s: float, *, is_empty: bool) -> None:
         """Add a view, or note the new encoded size of one. That may drop any view, also this one.
@@ -88,29 +96,25 @@ class ViewTable(Generic[V]):
         """
         segment = self._empty if is_empty else self._filled
         cost = max(self._cost_min, _VIEW_BYTES + _OBJECT_FACTOR * (size + sum(map(len, key))))
-        entry = self._entries.setdefault(key, _Entry(view, segment, 0, now_s))
+        entry = self._entries.setdefault(key, _Entry(view, segment, now_s))
         assert entry.view is view, "a key has one view"
-        entry.segment.cost -= entry.cost
-        if entry.segment is not segment:
-            del entry.segment.keys[key]
-        entry.segment, entry.cost = segment, cost
-        segment.keys[key] = None
-        segment.cost += cost
+        caller = _caller_of(key) if entry.segment is segment else entry.segment.order.remove(key)
+        entry.segment, self._by_use[key] = segment, None
+        segment.order.put(key, caller, cost)
         if size > self.result_bytes_max or cost > segment.cost_max:
             self.drop(key)
         while segment.cost > segment.cost_max:
-            self.drop(next(iter(segment.keys)))
+            self.drop(segment.order.next_to_drop())
 
     def drop(self, key: ViewKey) -> None:
         entry = self._entries.pop(key)
-        del entry.segment.keys[key]
-        entry.segment.cost -= entry.cost
+        del self._by_use[key]
+        entry.segment.order.remove(key)
         self._on_drop(entry.view)
 
     def oldest_unused(self, since_s: float) -> V | None:
-        """Return the oldest view of a segment, if it was last used before this time."""
-        for segment in (self._empty, self._filled):
-            key = next(iter(segment.keys), None)
-            if key is not None and self._entries[key].used_at_s < since_s:
-                return self._entries[key].view
+        """Return the least recently used view, if it was last used before this time."""
+        key = next(iter(self._by_use), None)
+        if key is not None and self._entries[key].used_at_s < since_s:
+            return self._entries[key].view
         return None

@@ -62,3 +62,12 @@ async def test_new_results_displace_old_ones(source: Source) -> None:
     for key in range(4):
         await source.get(key=key)
     assert [(await source.get(key=key))[1] for key in (3, "key")] == [0, None]
+
+
+async def test_a_token_displaces_only_its_own_results(source: Source) -> None:
+    async def large() -> str:
+        return "x" * (BYTES_MAX // 8)
+
+    for number in range(10):
+        await source.cache.get(number, large, AgeLimits(), token="loud")
+    assert await source.get() == ("first", 65)

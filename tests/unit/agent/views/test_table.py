@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from contextvars import Context
+
 from registry.agent.views.table import ViewTable
+from registry.runtime.shares import caller_at, current_caller
 from registry.server.views.messages import VIEWS_MAX
 
 MEMORY = 1 << 20
@@ -55,3 +58,26 @@ def test_unused_views_are_found() -> None:
     put(table, "b", 10, now_s=2)
     table.use((b"a", ""), 9)
     assert (table.oldest_unused(2), table.oldest_unused(5)) == (None, "b")
+
+
+def test_a_token_displaces_only_its_own_views() -> None:
+    table = ViewTable[str](MEMORY, lambda view: None)
+    put(table, "web", 1000)
+    for number in range(500):
+        table.put((b"%d" % number, "loud"), "noise", 100, 0, is_empty=False)
+    assert (table.get((b"web", "")), table.get((b"0", "loud"))) == ("web", None)
+
+
+def test_an_address_cannot_displace_a_view_that_another_one_uses() -> None:
+    table = ViewTable[str](MEMORY, lambda view: None)
+    loud, quiet = Context(), Context()
+    loud.run(current_caller.set, caller_at("10.0.0.1"))
+    quiet.run(current_caller.set, caller_at("10.0.0.2"))
+    for name in ("web", "db"):
+        loud.run(put, table, name, 1000)
+    for caller in (quiet, loud):
+        caller.run(table.use, (b"web", ""), 0)
+    put(table, "web", 1001)
+    for number in range(500):
+        loud.run(put, table, str(number), 100)
+    assert (table.get((b"web", "")), table.get((b"0", ""))) == ("web", None)
