@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 from pathlib import Path
 from typing import Any
 
@@ -118,3 +119,33 @@ async def test_a_full_disk_is_reported(
 def test_wrong_settings_are_named(text: str, error: str) -> None:
     with pytest.raises(ConfigError, match=error):
         load_flags(parse_agent_flags(["-dev", f"-hcl=audit {{ enabled = true {text} }}"]))
+
+
+@pytest.mark.parametrize(
+    ("method", "url", "has_token"),
+    [
+        ("GET", "/v1/stream?" + "&".join(f"topic={n}{'x' * 200}" for n in range(250)), False),
+        ("PUT", "/v1/kv/@", False),
+        ("PUT", "/v1/kv/@", True),
+        ("GET", "/v1/kv/loud/@", True),
+        ("PUT", "/v1/kv/loud/noise/@", True),
+    ],
+    ids=["long", "anonymous", "refused", "reads", "writes"],
+)
+async def test_a_flood_rotates_only_itself_away(
+    tmp_path: Path, method: str, url: str, has_token: bool
+) -> None:
+    audit = section(tmp_path / "audit.json", rotate_bytes=20_000, rotate_max_files=1)
+    async with guarded_agent(audit=audit) as agent:
+        quiet = await agent.issue('key "quiet" { policy = "write" }')
+        loud = await agent.issue('key_prefix "loud/" { policy = "write" }')
+        await agent.http.get("/v1/kv/quiet", headers=quiet.headers)
+        await agent.http.put("/v1/kv/loud/deed", headers=loud.headers)
+        for number in range(80 if "@" in url else 5):
+            headers = loud.headers if has_token else {}
+            await agent.http.request(method, url.replace("@", str(number)), headers=headers)
+    kept = tmp_path / "audit-kept.json"
+    assert len(events(kept, "/v1/kv/quiet")) == 2
+    assert events(kept, "/v1/kv/loud/deed")[-1]["response"] == {"status": "200"}
+    assert (kept.stat().st_size <= 20_000, kept.stat().st_mode & 0o777) == (True, 0o600)
+    assert len(os.listdir(tmp_path)) == 3

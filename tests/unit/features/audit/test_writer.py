@@ -10,6 +10,7 @@ import pytest
 
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AuditSink
+from registry.features.audit.entries import gap_line
 from registry.features.audit.files import AuditFile
 from registry.features.audit.writer import QUEUE_BYTES_MAX, AuditWriter
 
@@ -66,3 +67,13 @@ async def test_a_hanging_disk_blocks_nothing_and_the_queue_is_bounded(
     assert lost(metrics) == 3
     released.set()
     await writer.close()
+
+
+def test_kept_lines_outlast_restarts_but_not_their_age(tmp_path: Path) -> None:
+    sink = AuditSink(path=str(tmp_path / "a.json"), rotate_bytes=1000, rotate_max_files=1)
+    old, recent = b'{"created_at":"2001-01-01T00:00:00Z","payload":{}}\n', gap_line(1)
+    for lines in (old + recent, *[b"torn" * 250 + b"\n"] * 4):
+        file = AuditFile(sink)
+        file.append(lines)
+        file.close()
+    assert (tmp_path / "a-kept.json").read_bytes() == recent
