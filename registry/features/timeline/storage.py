@@ -6,7 +6,7 @@
     timeline-folds  source         -> Fold       the entry that grows while its source is busy
 
 An entry belongs to one *group*, such as the keys that one author changes. Within it, the entry has
-*sources*, such as its key and the folders above it. Two rules keep noise away:
+*sources*, such as its key and the folders above it. Three rules keep noise away:
 
 - Each kind of entry has a *lane* with its own budget, and a second one for *frequent* entries. An
   entry is frequent if its group or its narrowest source has had many entries without a pause. So
@@ -14,6 +14,8 @@ An entry belongs to one *group*, such as the keys that one author changes. Withi
 - Each source has a limit of entries per `WINDOW_MS`. Above it, the source is *busy*: its changes
   are folded into one entry per window, which ends in the lane `BUSY`. A folded change counts for no
   other source, so a busy key does not make its folder busy. It costs one row write.
+- A token can have many groups, such as services. So a full lane of rare entries drops those of the
+  token that has the most.
 
 The constants here are a part of `apply`. A change of one needs a feature level.
 """
@@ -22,6 +24,7 @@ from __future__ import annotations
 
 import struct
 import zlib
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -30,6 +33,7 @@ import msgspec
 
 from registry.state.authors import Author
 from registry.state.base import Transaction
+from registry.state.level import RELEASE_LEVEL, has_level
 from registry.state.tables import PlainRows, Table, rows_under
 from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE, encode_parts
@@ -50,6 +54,8 @@ BUDGETS: Final = {
 _BUDGET: Final = 2_000
 #: Entries that are removed together. A lane exceeds its budget by less than this.
 TRIMMED_AT_ONCE: Final = 64
+#: A full lane of rare entries loses one in this many.
+_TRIMMED_PART: Final = 16
 
 #: Every read sorts the folds. The entries of further busy sources are stored one by one.
 FOLDS_MAX: Final = 128
@@ -274,7 +280,10 @@ class Writer:
         tx.touch(TOPIC, kind_topic(entry.kind))
         lane.count, lane.start = lane.count + 1, min(lane.start, position)
         if lane.count >= BUDGETS.get(name, _BUDGET) + TRIMMED_AT_ONCE:
-            _trim(tx, name, lane, until_ms=None)
+            if name == entry.kind and has_level(tx, RELEASE_LEVEL):
+                _trim_fairly(tx, name, lane)
+            else:
+                _trim(tx, name, lane, until_ms=None)
         tx.put(_LANES_KEY, _encode(self.lanes))
 
     def _tidy(self, tx: Transaction) -> None:
@@ -334,6 +343,25 @@ def _current_activity(raw: bytes | None, checksum: int, now_ms: int) -> _Activit
     # A frequent source stays frequent in the next window, but is not busy yet.
     carried = {name: min(count, SOURCE_RARE_MAX) for name, count in known.by_source.items()}
     return _Activity(checksum, now_ms, known.count, carried)
+
+
+def _trim_fairly(tx: Transaction, name: str, lane: Lane) -> None:
+    """Remove the oldest entries of the tokens, or else the addresses, that have the most.
+
+    It reads the whole lane, so it makes room for many entries.
+    """
+    prefix = _lane_prefix(name)
+    by_author: defaultdict[str, list[bytes]] = defaultdict(list)
+    for key, raw in tx.scan(prefix + lane.start, prefix_stop(prefix)):
+        author = _decode_entry(raw).author
+        by_author[(author.accessor_id or author.address) if author else ""].append(key)
+    # First come the entries after which their author has the most others.
+    ranked = sorted(pair for keys in by_author.values() for pair in enumerate(keys, -len(keys)))
+    count = max(TRIMMED_AT_ONCE, len(ranked) // _TRIMMED_PART)
+    for _, key in ranked[:count]:
+        tx.delete(key)
+    left = [key for _, key in ranked[count:]]
+    lane.count, lane.start = len(left), min(left, default=prefix)[len(prefix) :]
 
 
 def _trim(tx: Transaction, name: str, lane: Lane, until_ms: int | None) -> int:

@@ -34,7 +34,7 @@ from registry.state.base import Command, ReadOptions, Transaction, WriteOrigin
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.history import HOUR_MS
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
-from registry.state.level import HISTORY_LEVEL, RaiseLevel
+from registry.state.level import HISTORY_LEVEL, RELEASE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.storage.store import Store
@@ -400,3 +400,18 @@ async def test_a_waiting_read_rests_between_scans_that_find_nothing(
             await asyncio.sleep(0)
         waiting.cancel()
     assert len(scans) == 2
+
+
+@pytest.mark.parametrize(("level", "kept"), [(RELEASE_LEVEL - 1, 0), (RELEASE_LEVEL, 1)])
+def test_a_token_with_many_services_pushes_out_only_its_own_entries(
+    monkeypatch: pytest.MonkeyPatch, level: int, kept: int
+) -> None:
+    monkeypatch.setitem(storage.BUDGETS, "service", 20)
+    replica = Replica()
+    replica.apply(RaiseLevel(to=level))
+    for name in ("calm", *(f"loud{number}" for number in range(200))):
+        origin = WriteOrigin(accessor=name[:4])
+        replica.apply(Register(node="n", address="a", service=Service(name=name), origin=origin))
+    names = [each.service for each in entries(replica, kinds=("service",))]
+    assert (names.count("calm"), names[-1]) == (kept, "loud199")
+    assert 20 <= len(names) < 20 + storage.TRIMMED_AT_ONCE
