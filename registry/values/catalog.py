@@ -175,6 +175,8 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
 #: Limits of metadata (compatibility.md, section 9).
 META_PAIRS_MAX, META_KEY_LENGTH_MAX, META_VALUE_LENGTH_MAX = 64, 128, 512
 META_RESERVED_PREFIX = "consul-"
+#: Metadata with further names, separated by commas, under which Eureka's clients find an instance.
+_ALIAS_KEYS = ("eureka-vipAddress", "eureka-secureVipAddress")
 _META_KEY = re.compile(r"[A-Za-z0-9_-]+")
 WEIGHT_MAX = 65535
 PORT_MAX = 65535
@@ -239,3 +241,12 @@ def _metadata_pair_error(key: str, value: str, allow_reserved: bool) -> str | No
 
 #: Returns the lower-case form by which names and ids are compared.
 fold: Callable[[str], str] = str.lower
+
+
+def aliases_of(name: str, meta: Mapping[str, str] | None) -> list[str]:
+    """The other names whose traffic an instance of a service gets. It needs write on each."""
+    if not meta:
+        return []
+    # Clients compare them in upper case, in which some other letters become ASCII.
+    listed = ",".join(meta.get(key, "") for key in _ALIAS_KEYS).upper().lower()
+    return sorted({each.strip() for each in listed.split(",")} - {"", fold(name)})

@@ -97,7 +97,7 @@ async def _read(request: Request) -> list[Document]:
     listed = await (api.health.service(app.lower()) if app else api.health.instances())
     found: dict[tuple[str, str], Document] = {}
     for name, instances in groupby(listed, lambda each: each.service.name.lower()):
-        if not covers(name):
+        if not covers(name) or name.upper().lower() != name:  # it would be listed as another
             continue
         await asyncio.sleep(0)  # heartbeats go on during a long list
         # A client that has changed its agent is registered twice, until one lease expires.

@@ -196,7 +196,9 @@ async def test_the_permissions_of_the_caller_apply() -> None:
     async with eureka_agent(acl=acl) as agent:
 
         async def token(access: str) -> tuple[str, str]:
-            rules = f'service "shop" {{ policy = "{access}" }} node_prefix "" {{ policy = "read" }}'
+            rules = 'node_prefix "" { policy = "read" }'
+            for name in ("shop", "store", "safe-shop"):
+                rules += f' service "{name}" {{ policy = "{access}" }}'
             policy = {"Name": access, "Rules": rules}
             await agent.http.put(f"/v1/acl/policy?token={root}", json=policy)
             links = {"Policies": [{"Name": access}]}
@@ -214,6 +216,37 @@ async def test_the_permissions_of_the_caller_apply() -> None:
         for method, path in (("PUT", ONE), ("PUT", f"{ONE}/status?value=DOWN"), ("DELETE", ONE)):
             assert (await agent.http.request(method, path, auth=reader)).status_code == 403
             assert (await agent.http.request(method, path, auth=writer)).status_code == 200
+
+
+async def test_a_virtual_address_needs_the_right_to_its_name() -> None:
+    root = str(uuid.uuid4())
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": root, "agent": root}}
+    async with eureka_agent(acl=acl) as agent:
+        await until(lambda: answers(agent, f"/v1/acl/tokens?token={root}", 200))
+        rules = 'service_prefix "" { policy = "write" } service "disk" { policy = "read" }'
+        policy = {"Name": "p", "Rules": rules + ' node "n" { policy = "write" }'}
+        await agent.http.put(f"/v1/acl/policy?token={root}", json=policy)
+        made = await agent.http.put(
+            f"/v1/acl/token?token={root}", json={"Policies": [{"Name": "p"}]}
+        )
+        agent.http.headers["X-Consul-Token"] = made.json()["SecretID"]
+        long_s = "di\u017fk"  # DISK in upper case
+        for field in ("vipAddress", "secureVipAddress"):
+            for name in ("shared", "disk", "shop, DISK", long_s):
+                meta = {"Meta": {"eureka-hostName": "h", f"eureka-{field}": name}}
+                on_node = {"Node": "n", "Service": {"ID": "shop", "Service": "shop", **meta}}
+                assert await register(agent, **{field: name}) == (204 if name == "shared" else 403)
+                for path, body in {
+                    "agent/service/register": {"Name": "shop", **meta},
+                    "catalog/register": {"Address": "a", **on_node},
+                    "txn": [{"Service": {"Verb": "set", **on_node}}],
+                }.items():
+                    response = await agent.http.put(f"/v1/{path}", json=body)
+                    assert response.is_success == (name == "shared"), response.text
+        alike = {"Node": "n", "Address": "a", "Service": {"Service": long_s}}
+        (await agent.http.put("/v1/catalog/register", json=alike)).raise_for_status()
+        listed = (await get(agent, "/eureka/apps"))["application"]
+        assert [each["name"] for each in listed] == ["SHOP"]
 
 
 async def test_the_audit_log_names_the_token_in_the_password(tmp_path: Path) -> None:

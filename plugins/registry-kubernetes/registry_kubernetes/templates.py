@@ -48,7 +48,10 @@ def read_template(service: Service, settings: Settings) -> tuple[Template | None
         name=name,
         port=annotations.port([port.name or "" for port in service.spec.ports or ()]),
         tags=tuple(dict.fromkeys(["k8s", *annotations.tags()])),
-        meta=annotations.meta() | SOURCE | OWNER | {NAMESPACE_KEY: metadata.namespace},
+        meta=annotations.meta(settings.allow_name_annotation)
+        | SOURCE
+        | OWNER
+        | {NAMESPACE_KEY: metadata.namespace},
         weight=annotations.weight(),
     )
     return template, annotations.warnings
@@ -92,12 +95,14 @@ class _Annotations:
         parts = re.split(r"(?<!\\),", self._given.get("tags", ""))
         return [part.strip().replace("\\,", ",") for part in parts if part.strip()]
 
-    def meta(self) -> dict[str, str]:
+    def meta(self, allows_names: bool) -> dict[str, str]:
         pairs = {}
         for key, value in self._given.items():
             if key.startswith("meta-"):
                 pair = {key.removeprefix("meta-"): value}
-                if error := metadata_error(pair):
+                if key.startswith("meta-eureka-") and not allows_names:
+                    self._ignore(key, "it can name another service; allow_name_annotation is false")
+                elif error := metadata_error(pair):
                     self._ignore(key, error)
                 else:
                     pairs |= pair

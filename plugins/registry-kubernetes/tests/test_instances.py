@@ -149,3 +149,10 @@ def test_a_change_costs_only_its_slice(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_invalid_settings(given: Any) -> None:
     with pytest.raises(msgspec.ValidationError, match=next(iter(given))):
         msgspec.convert({"namespaces": ["*"]} | given, Settings)
+
+
+@pytest.mark.parametrize("is_allowed", [True, False])
+def test_a_virtual_address_for_eureka_counts_as_a_name(is_allowed: bool) -> None:
+    given = service(meta_eureka_vipAddress="cart")
+    instances = mirrored(given, endpoints("10.0.0.1"), allow_name_annotation=is_allowed)
+    assert ("eureka-vipAddress" in only(instances).service.meta) == is_allowed

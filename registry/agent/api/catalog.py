@@ -16,7 +16,7 @@ from registry.plugin_api import Read, Result
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import AllHealth, ChecksInState, NodeChecks, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices
-from registry.values.catalog import Check, InstanceHealth, Node, Service
+from registry.values.catalog import Check, InstanceHealth, Node, Service, aliases_of
 
 
 def _require_read(actor: Actor, resource: Literal["node", "service"], name: str = "") -> None:
@@ -62,7 +62,8 @@ class AgentCatalog:
         # A token needs this less often. But what a write replaces is only known to the leader.
         actor.require("node", node.node, "write")
         if service is not None:
-            actor.require("service", service.name, "write")
+            for name in (service.name, *aliases_of(service.name, service.meta)):
+                actor.require("service", name, "write")
             if destination := (service.proxy or {}).get("DestinationServiceName"):
                 actor.require("service", str(destination), "write")
         for check in checks:

@@ -14,7 +14,7 @@ from registry.agent.records import LocalCheck
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import Decision, PermissionDenied, Rejected
 from registry.values.acl import HIDDEN
-from registry.values.catalog import SERF_CHECK_ID, is_maintenance_id
+from registry.values.catalog import SERF_CHECK_ID, aliases_of, is_maintenance_id
 from registry.values.quote import quote
 
 
@@ -46,7 +46,8 @@ class LocalPermissions:
             return
         if self._permissions.observes and any(check.args for check in service_checks(service)):
             self._enforced().validate_new_service(service)
-        self._permissions.validate("service", service.name, "write")
+        for name in (service.name, *aliases_of(service.name, service.meta)):
+            self._permissions.validate("service", name, "write")
         if self._local.service(service_id := service.id or service.name):
             self._validate_owner(service_id, "write")
         if destination := (service.proxy or {}).get("DestinationServiceName"):

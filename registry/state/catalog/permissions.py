@@ -20,8 +20,9 @@ from registry.state.catalog.records import (
     get_service,
     instances_of,
 )
+from registry.state.level import RELEASE_LEVEL, state_level
 from registry.storage.store import Reader
-from registry.values.catalog import SERF_CHECK_ID, Check, Service
+from registry.values.catalog import SERF_CHECK_ID, Check, Service, aliases_of
 
 
 def reads_whole_catalog(permissions: Permissions) -> bool:
@@ -76,8 +77,12 @@ def validate_service_write(
     permissions: Permissions, reader: Reader, node: str, service: Service
 ) -> None:
     permissions.validate("service", service.name, "write")
-    if service.kind == "connect-proxy":  # it receives the traffic of its destination
-        destination = str((service.proxy or {}).get("DestinationServiceName", ""))
+    destinations = aliases_of(service.name, service.meta)  # it receives their traffic
+    if destinations and state_level(reader) < RELEASE_LEVEL:  # `apply` repeats this check
+        destinations = []
+    if service.kind == "connect-proxy":
+        destinations.append(str((service.proxy or {}).get("DestinationServiceName", "")))
+    for destination in destinations:
         permissions.validate("service", destination, "write")
         if (served := next(instances_of(reader, destination), None)) is not None:
             validate_stored(permissions, "service", served.name, "write")
