@@ -53,6 +53,9 @@ class FilteringPermissions(Permissions):
     def reads_all(self, resource: str) -> bool:
         return self._permissions.reads_all(resource)
 
+    def hides(self, resource: str, name: str | bytes) -> bool:
+        return self._permissions.hides(resource, name)
+
     def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
         return self._permissions.hides_some(resource, prefix)
 

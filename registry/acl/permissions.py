@@ -130,6 +130,10 @@ class Permissions:
         """Like `allows_all`, for a caller that cannot filter: it needs read on every name."""
         return self.allows_all(resource, "read")
 
+    def hides(self, resource: str, name: str | bytes) -> bool:
+        """Whether reading this name is denied. Unlike `allows`, it is never recorded."""
+        return not self.observes and not self._decide(resource, name, "read")[0]
+
     def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
         """Whether reading is denied for some name with this prefix."""
         return not self.observes and not all(self._readable_below(resource, prefix))
@@ -210,6 +214,9 @@ class CommonPermissions(Permissions):
 
     def allows_all(self, resource: str, access: str) -> bool:
         return all(part.allows_all(resource, access) for part in self._parts)
+
+    def hides(self, resource: str, name: str | bytes) -> bool:
+        return any(part.hides(resource, name) for part in self._parts)
 
     def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
         return any(part.hides_some(resource, prefix) for part in self._parts)

@@ -70,7 +70,10 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
         return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[KvPair, None, int]:
-        return self._readable(permissions, reader, list_entries(reader, self.prefix))
+        # The time of a scan would tell hidden keys letter by letter.
+        is_hidden = permissions.hides_all("key", self.prefix)
+        pairs = () if is_hidden else list_entries(reader, self.prefix)
+        return self._readable(permissions, reader, pairs)
 
     def _readable(
         self, permissions: Permissions, reader: Reader, pairs: Iterable[KvPair]
@@ -138,6 +141,8 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
         return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[bytes, None, int]:
+        if permissions.hides_all("key", self.prefix):
+            return _shown_index(permissions, reader, self.prefix, 0, sees_any=False)
         last: bytes | None = None
         highest, reads_all = 0, permissions.allows_all("key", "read")
         rows = rows_under(reader, ENTRIES, self.prefix)

@@ -58,6 +58,8 @@ class SearchCache(QueryCache):
         self, query: KvSearch, permissions: Permissions = ALL_PERMISSIONS
     ) -> tuple[int, SearchHits]:
         """Return the index and the matches, no older than this call."""
+        if permissions.hides_all("key", query.prefix):  # needs no text
+            return query.run_as(permissions, self._machine.reader)
         async with self._reading:
             try:
                 await self._read()

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.acl.permissions import Permission, Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, Permission, Permissions
 from registry.features.mesh.bodies import LENIENT_BODY, redacted_settings
 from registry.features.mesh.discovery_chain import (
     ChainError,
@@ -27,7 +27,6 @@ from registry.state.acl.declarations import (
     any_token,
     needs,
     rows_where,
-    unfiltered,
     validate_stored,
 )
 from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
@@ -117,18 +116,19 @@ def write_permission(kind: str, name: str) -> Permission:
 
 
 def _validate_write(permissions: Permissions, reader: Reader, kind: str, name: str) -> None:
-    if (permission := write_permission(kind, name)).resource == "service":
-        _validate_service(permissions, reader, kind, name, "write")
-    else:
-        permissions.validate(*permission)
+    permissions.validate(*(permission := write_permission(kind, name)))
+    stored = ENTRIES.get(reader, kind, fold(name)) if permission.resource == "service" else None
+    if stored is not None and stored.name != name:
+        validate_stored(permissions, "service", stored.name, "write")
 
 
-def _validate_service(
-    permissions: Permissions, reader: Reader, kind: str, name: str, access: str
-) -> None:
-    permissions.validate("service", name, access)
-    if (stored := ENTRIES.get(reader, kind, fold(name))) is not None and stored.name != name:
-        validate_stored(permissions, "service", stored.name, access)
+def _may_read_entry(permissions: Permissions, entry: ConfigEntry) -> bool:
+    return entry.kind == "proxy-defaults" or permissions.allows("service", entry.name, "read")
+
+
+def _may_be_hidden(self: Query, permissions: Permissions, *, is_empty: bool) -> bool:
+    """Lookups ignore case and rules do not, so any empty answer may stand for a hidden name."""
+    return is_empty and permissions.hides_some("service")
 
 
 def _without_other_services(self: Command, permissions: Permissions, value: Any) -> Any:
@@ -318,11 +318,14 @@ class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
     name: str
 
     uses_subject_index = True
-    visible = unfiltered
+    asks_for_hidden = _may_be_hidden
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.kind != "proxy-defaults":
-            _validate_service(permissions, reader, self.kind, self.name, "read")
+            permissions.validate("service", self.name, "read")
+
+    def visible(self, permissions: Permissions, value: ConfigEntry) -> ConfigEntry | None:
+        return value if _may_read_entry(permissions, value) else None
 
     def run(self, reader: Reader) -> tuple[int, ConfigEntry | None]:
         return max_index(reader, _INDEX), ENTRIES.get(reader, self.kind, fold(self.name))
@@ -339,11 +342,7 @@ class ListConfigEntries(Query, tag="config-list", frozen=True, kw_only=True):
     filtered_by = ("service",)
     uses_subject_index = True
     authorize = any_token
-    visible = rows_where(
-        lambda permissions, row: (
-            row.kind == "proxy-defaults" or permissions.allows("service", row.name, "read")
-        )
-    )
+    visible = rows_where(_may_read_entry)
 
     def run(self, reader: Reader) -> tuple[int, list[ConfigEntry]]:
         return max_index(reader, _INDEX), list(ENTRIES.scan(reader, self.kind))
@@ -374,6 +373,7 @@ class GatewayServices(Query, tag="config-gateway-services", frozen=True, kw_only
 
     uses_subject_index = True
     authorize = needs("service", "read", "gateway")
+    asks_for_hidden = _may_be_hidden
     visible = rows_where(
         lambda permissions, row: all(
             permissions.allows("service", name, "read") for name in (row.gateway, row.service)
@@ -387,12 +387,16 @@ class GatewayServices(Query, tag="config-gateway-services", frozen=True, kw_only
         return _gateway_topics(self.gateway)
 
 
-def ingress_gateways_of(reader: Reader, service: str) -> list[str]:
-    """The names of the ingress gateways that lead to a service."""
+def ingress_gateways_of(reader: Reader, service: str, permissions: Permissions) -> list[str]:
+    """The names of the ingress gateways that lead to a service, if its stored name is readable."""
     return [
         entry.name
         for entry in ENTRIES.scan(reader, "ingress-gateway")
-        if any(fold(each.service) == fold(service) for each in _services_behind(entry))
+        if any(
+            fold(each.service) == fold(service)
+            and permissions.allows("service", each.service, "read")
+            for each in _services_behind(entry)
+        )
     ]
 
 
@@ -433,6 +437,7 @@ class IngressHealth(DiscoveryQuery, tag="health-ingress", frozen=True, kw_only=T
 
     uses_subject_index = True
     authorize = any_token
+    asks_for_hidden = _may_be_hidden
 
     def visible(
         self, permissions: Permissions, value: list[InstanceHealth]
@@ -444,10 +449,16 @@ class IngressHealth(DiscoveryQuery, tag="health-ingress", frozen=True, kw_only=T
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         return _health_by_entries(reader, self._gateways(reader))
 
-    def _gateways(self, reader: Reader) -> list[ServiceHealth]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[InstanceHealth]]:
+        index, found = _health_by_entries(reader, self._gateways(reader, permissions))
+        return index, self.visible(permissions, found)
+
+    def _gateways(
+        self, reader: Reader, permissions: Permissions = ALL_PERMISSIONS
+    ) -> list[ServiceHealth]:
         return [
             ServiceHealth(name=name, passing_only=self.passing_only, node_meta=self.node_meta)
-            for name in ingress_gateways_of(reader, self.service)
+            for name in ingress_gateways_of(reader, self.service, permissions)
         ]
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -462,13 +473,21 @@ class GatewayHealth(Query, tag="health-gateway", frozen=True, kw_only=True):
 
     uses_subject_index = True
     authorize = needs("service", "read", "gateway")
+    asks_for_hidden = _may_be_hidden
     visible = rows_where(may_read_instance)
 
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         return _health_by_entries(reader, self._services(reader))
 
-    def _services(self, reader: Reader) -> list[ServiceHealth]:
-        names = sorted({each.service for each in services_of_gateway(reader, self.gateway)})
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[InstanceHealth]]:
+        index, found = _health_by_entries(reader, self._services(reader, permissions))
+        return index, self.visible(permissions, found)
+
+    def _services(
+        self, reader: Reader, permissions: Permissions = ALL_PERMISSIONS
+    ) -> list[ServiceHealth]:
+        _, behind = GatewayServices(gateway=self.gateway).run_as(permissions, reader)
+        names = sorted({each.service for each in behind})
         return [ServiceHealth(name=name) for name in names]
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:

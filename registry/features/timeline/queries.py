@@ -141,6 +141,10 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         if reverse:
             found = (takewhile(lambda entry: entry.time_ms >= self.since_ms, run) for run in found)
         merged = heapq.merge(*found, key=lambda entry: entry.position, reverse=reverse)
+        if self.prefix and permissions.hides_some("key", self.prefix):
+            # Before the comparison, whose time would tell hidden keys letter by letter.
+            hides = partial(permissions.hides, "key")
+            merged = (each for each in merged if not (each.kind in KEY_KINDS and hides(each.key)))
         hosted_since = cache(partial(_hosted_since, permissions, reader, self.service))
         return (entry for entry in merged if self._fits(entry, hosted_since))
 

@@ -201,6 +201,9 @@ class ListCache(QueryCache):
     def kinds(self) -> tuple[type[Query], ...]:
         return tuple(_PARTS)
 
+    def covers(self, query: Query, permissions: Permissions) -> bool:
+        return not (isinstance(query, KvList) and permissions.hides_all("key", query.prefix))
+
     async def find(
         self, query: _CachedQuery, permissions: Permissions
     ) -> tuple[int, SharedRows] | None:

@@ -3,12 +3,16 @@
 There is no index, because each registration would have to maintain it. A search scans three tables
 and decodes only those instances and checks whose bytes can match. Like each long read, it moves to
 the background after a few milliseconds.
+
+If the token may not read everything, each row is decoded and checked before it is compared.
+Otherwise the time of a search would tell whether hidden rows match.
 """
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 import msgspec
@@ -34,6 +38,7 @@ from registry.values.catalog import PASSING, Node, Service, fold
 
 #: Limits the memory of one search, whatever its `limit` says.
 PLACES_MAX: Final = 100
+_DECISIONS_MAX: Final = 4096
 
 
 class Rank(enum.IntEnum):
@@ -106,6 +111,8 @@ class _Search:
         #: If there are enough places, the rank that a further one must beat.
         self._to_beat: Rank | None = None
         self._needles = _needles(pasted, None)
+        self._hides_some = any(map(permissions.hides_some, CatalogSearch.filtered_by))
+        self._hides = lru_cache(_DECISIONS_MAX)(permissions.hides)
 
     def run(self) -> Places:
         hides_all = self._permissions.hides_all
@@ -136,11 +143,18 @@ class _Search:
 
     def _candidates(self) -> Iterator[Service]:
         for _, raw in rows_under(self._reader, SERVICES.prefix):
+            if self._hides_some:
+                service = SERVICES.decode(raw)
+                if self._is_hidden(service.node, service.name):
+                    continue
             lowered = raw.lower()
             for needle in self._needles:
                 if needle in lowered:
                     yield SERVICES.decode(raw)
                     break
+
+    def _is_hidden(self, node: str, service: str = "") -> bool:
+        return self._hides("node", node) or (bool(service) and self._hides("service", service))
 
     def _may_read(self, service: Service) -> bool:
         permissions = self._permissions
@@ -154,12 +168,15 @@ class _Search:
     def _find_nodes(self) -> None:
         # There are few nodes, and `_needles` does not cover their tagged addresses.
         for node in NODES.scan(self._reader):
+            if self._is_hidden(node.node):
+                continue
             match = min(_node_matches(self._pasted, node), default=None)
             if match and may_read_node(self._permissions, node):
                 self._add(match, node.node)
                 if match.rank is Rank.HOST:
                     for service in services_of_node(self._reader, node.node):
-                        self._try_instance(service, node.address)
+                        if not self._is_hidden(node.node, service.name):
+                            self._try_instance(service, node.address)
 
     def _try_instance(self, service: Service, host: str = "") -> None:
         match = min(_instance_matches(self._pasted, service, host), default=None)
@@ -171,6 +188,10 @@ class _Search:
         part = self._pasted.value.encode(errors="replace")
         whole = encode_part(part)
         for key, raw in rows_under(self._reader, CHECKS.prefix):
+            if self._hides_some:
+                check = CHECKS.decode(raw)
+                if self._is_hidden(check.node, check.service_name):
+                    continue
             # The key ends with the id in lower case, and is much shorter than the output.
             if part in key and (self._to_beat is None or key.endswith(whole)):
                 check = CHECKS.decode(raw)

@@ -15,6 +15,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
+from os.path import commonprefix
 from typing import Final, NamedTuple
 
 import msgspec
@@ -111,6 +112,17 @@ class Text:
     def key(self, position: int) -> bytes:
         return self._keys[self._key_stops[position] : self._key_stops[position + 1]]
 
+    def readable(self, permissions: Permissions) -> list[int] | None:
+        """The positions of the keys that the token may read, or None for all."""
+        if not (count := len(self._key_stops) - 1):
+            return None
+        prefix = commonprefix([self.key(0), self.key(count - 1)]) or b""  # noqa: RUF071 - no paths
+        if not permissions.hides_some("key", prefix):
+            return None
+        if permissions.hides_all("key", prefix):
+            return []
+        return [at for at in range(count) if not permissions.hides("key", self.key(at))]
+
 
 class _Column:
     """Texts in lower case, each followed by NUL."""
@@ -121,8 +133,17 @@ class _Column:
         self.text = folded(_NUL.join([*texts, ""]))
         self._starts = array("I", accumulate((len(text) + 1 for text in texts), initial=0))
 
-    def find(self, text: str) -> Iterator[int]:
-        """The positions of the texts that contain `text`, which must be in lower case too."""
+    def find(self, text: str, among: list[int] | None) -> Iterator[int]:
+        """The positions of the texts that contain `text`, which must be in lower case too.
+
+        It looks only at the positions `among`, so its time tells nothing about the others.
+        """
+        if among is None:
+            return self._find_in_all(text)
+        starts = self._starts
+        return (at for at in among if self.text.find(text, starts[at], starts[at + 1] - 1) >= 0)
+
+    def _find_in_all(self, text: str) -> Iterator[int]:
         at = self.text.find(text)
         while at >= 0:
             position = bisect_right(self._starts, at) - 1
@@ -246,15 +267,16 @@ def search(
     `reader` supplies the values and the text that is not cached.
     """
     text = folded(query.text)
-    if not text:
+    if not text or permissions.hides_all("key", query.prefix):
         return SearchHits((), more=False)
     names: dict[bytes, None] = {}
     values: dict[bytes, None] = {}
     for part in _texts(parts, query.prefix, reader):
+        readable = part.readable(permissions)
         columns = ((names, part.names, query.in_names), (values, part.values, query.in_values))
         for found, column, is_wanted in columns:
             if is_wanted and len(found) <= query.limit:
-                keys = map(part.key, column.find(text))
+                keys = map(part.key, column.find(text, readable))
                 found.update(
                     (key, None)
                     for key in keys
