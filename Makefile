@@ -16,7 +16,8 @@ WHEN_IDLE = $(shell chrt --idle 0 true 2>/dev/null && echo chrt --idle 0 || echo
 # Quick tests of what each dependency provides: HTTP, storage, formats, checks.
 LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.py agent/local/test_persistence.py \
 	config/test_reload_plan.py cli/test_container.py http/endpoints/test_agent_local.py \
-	http/test_connections.py \
+	http/test_connections.py features/appconfig/documents/test_schemas.py \
+	features/appconfig/documents/test_writing.py \
 	http/test_filter.py membership/swim/test_crypto.py membership/swim/test_wire.py \
 	plugins/test_collection.py features/jwt state/test_regexp.py storage/test_rocks.py)
 
@@ -175,7 +176,7 @@ screenshots: $(VENV)/.test  ## pictures of every page in build/screenshots, and 
 	cp build/screenshots/incident.png examples/ui/timeline.png
 	cp build/screenshots/service-light.png examples/ui/service.png
 	cp build/screenshots/edit-light.png examples/ui/keys.png
-	cp build/screenshots/canary-light.png examples/ui/application.png
+	cp build/screenshots/rollout-light.png examples/ui/application.png
 
 clean:
 	rm -rf $(VENV) registry/ui/node_modules build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache

@@ -518,6 +518,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     The response's `Age` header has the age of the oldest such read, in seconds.
 
     Set `basic_auth` for clients that can only send a password: it then counts as their token.
+    `token_header` names a further header that may have the token.
     """
 
     route: Route | Mount
@@ -528,6 +529,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     waits: bool = False
     basic_auth: bool = False
     cached: bool = False
+    token_header: str = ""
 
     def __post_init__(self) -> None:
         from starlette import routing  # late: the command line does not need it
@@ -784,6 +786,59 @@ class ServerProtocol(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if (byte := self.first_byte) not in range(256) or is_own_first_byte(byte):
             raise ValueError(f"ServerProtocol.first_byte: {byte} is not free for plugins")
+
+
+class RolloutInstance(msgspec.Struct, frozen=True, kw_only=True):
+    """A service instance whose configuration a release changes."""
+
+    node: str
+    id: str
+    service: str
+    address: str  # its own, or that of its node
+    port: int = 0
+    tags: tuple[str, ...] = ()
+    meta: dict[str, str] = {}
+    profiles: tuple[str, ...] = ()
+
+
+class RolloutStep(msgspec.Struct, frozen=True, kw_only=True):
+    """One application in one step of a rollout. Times are in milliseconds since 1970."""
+
+    release: int
+    application: str
+    step: int  # from 1
+    steps: int
+    instances: tuple[RolloutInstance, ...]  # those of this step and of earlier ones; never empty
+    others: tuple[RolloutInstance, ...]  # healthy ones that get it later; none in the last step
+    began_ms: int  # until then, no instance had the release
+    since_ms: int  # since then, `instances` run it, except those that have joined during the bake
+    is_baked: bool  # whether the bake is over, so that a pass counts
+
+
+class StepVerdict(msgspec.Struct, frozen=True):
+    """A judge's answer; "wait" means not yet. Whoever may read any application of the release sees
+    the first 160 characters of `reason`."""
+
+    result: Literal["pass", "fail", "wait"]
+    reason: str = ""
+
+
+class RolloutJudge(msgspec.Struct, frozen=True, kw_only=True):
+    """Judges the steps of rollouts, in addition to the health checks.
+
+    `judge(context, step)` is async, and returns a `StepVerdict` about a `RolloutStep`, or None for
+    an application that it does not judge. It is called at the start of each bake, every
+    `interval_s`, and after the bake. A fail takes the release back at once. The step ends only with
+    a pass from a call after its bake.
+
+    The rollout is held if the judge raises, needs more than 30 seconds, still says "wait" after the
+    bake and the rollout's timeout, or is missing on a new leader. It continues when the judge
+    passes. A rollout has those judges that the leader had when its release was made.
+    """
+
+    name: Annotated[str, msgspec.Meta(pattern=r"^[a-z][a-z0-9_-]{0,39}\Z")]
+    judge: Callable[..., Awaitable[StepVerdict | None]]
+    interval_s: Annotated[float, msgspec.Meta(ge=0.01, le=3600)] = 10.0
 
 
 class LeaderTask(msgspec.Struct, frozen=True, kw_only=True):
@@ -1197,6 +1252,17 @@ def registry_leader_tasks() -> Iterable[LeaderTask]:
     Called once at start, on servers; install the plugin on each. The tasks run on the plugin's own
     event loop, after `registry_start`. If the hook raises, this plugin's tasks do not run.
     Since 1.0.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_rollout_judges() -> Iterable[RolloutJudge]:
+    """Return judges of the steps of rollouts.
+
+    Called once at start, on servers; install the plugin on each. `judge` runs on the leader, on the
+    plugin's own event loop, after `registry_start`. If the hook raises, new rollouts lack this
+    plugin's judges: name it in `plugins.require`. Since 2.0.
     """
     raise NotImplementedError
 

@@ -190,6 +190,59 @@ class AgentCertificate(msgspec.Struct, frozen=True, kw_only=True):
     verify_server_hostname: bool  # whether the servers' certificates have the name of servers
 
 
+class Configuration(msgspec.Struct, frozen=True, kw_only=True):
+    """A merged configuration in one format, or a released file."""
+
+    body: bytes
+    release: int
+    digest: str  # of the values, so equal in all formats; or of the file
+    has_secrets: bool = False  # whether the body reveals any
+
+
+class InstanceReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The configuration that a service instance has, by its own report."""
+
+    node: str
+    instance: str
+    service: str
+    health: str
+    profiles: tuple[str, ...]
+    release: int
+    digest: str  # "" if unknown or hidden
+    served_release: int  # the one that its next read gets
+    is_canary: bool  # whether that release is a canary
+
+
+class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """One change, or the last of `count`, as in `/v1/timeline`.
+
+    With the kind "release", `name` is "release N", and `key` is `config/APP/`, or `config/` for
+    several applications. Its actions are applied, running, approved, step, held, paused, resumed,
+    promoted, aborted and purged.
+    """
+
+    id: str
+    time_ms: int
+    kind: str
+    action: str
+    name: str = ""
+    key: str = ""
+    node: str = ""
+    service: str = ""
+    service_id: str = ""
+    reason: str = ""
+    output: str = ""
+    author: str = ""  # it needs "read" on "acl"
+    count: int = 1
+
+
+class TimelineEntries(msgspec.Struct, frozen=True):
+    """A part of the timeline."""
+
+    entries: Sequence[TimelineEntry]  # oldest first
+    cursor: str  # the next read's `after`; it also moves past entries that are left out
+
+
 class Keys(Protocol):
     """The key-value store."""
 
@@ -416,6 +469,74 @@ class Certificates(Protocol):
         ...
 
 
+class Configurations(Protocol):
+    """What the config server serves. Reads raise `NotFound` if an application or file is missing.
+
+    A plugin declares "read" on the keys `config/APP/` and `config/_shared/`; for a result with
+    secrets also on these secrets; and for `report`, "write" on all services.
+    """
+
+    def get(
+        self,
+        app: str,
+        profiles: Sequence[str] = (),
+        *,
+        instance: str = "",
+        node: str = "",
+        format: str = "json",
+        file: str = "",
+        masked: bool = False,
+    ) -> Read[Configuration]:
+        """The merged configuration, or one `file`, as `/v1/appconfig/APP` returns it.
+
+        The further format "spring" is a JSON object with names such as `db.hosts[0]`, and
+        "spring-sources" divides it by file: a list of `{path, is_shared, values}`, lowest first.
+        Raises `InvalidInput` if the format cannot hold the values. The read is no report.
+        """
+        ...
+
+    async def report(
+        self,
+        app: str,
+        profiles: Sequence[str],
+        *,
+        instance: str,
+        release: int,
+        digest: str,
+        follows_meta: str = "",
+    ) -> None:
+        """Report that an instance, unless it is "", has fetched a configuration.
+
+        The agent sends it soon. It counts only if the token may write the instance's service.
+        Rollouts try an instance that polls; or, with `follows_meta`, one whose service has that
+        key in its metadata.
+        """
+        ...
+
+    def reports(self, app: str) -> Read[Sequence[InstanceReport]]:
+        """The reports about an application. Each needs "read" on its node and on its service."""
+        ...
+
+
+class Timeline(Protocol):
+    """What has changed in the last week. An entry needs "read" on all that it is about."""
+
+    def read(
+        self, *, after: str = "", kinds: Sequence[str] = (), limit: int = 100
+    ) -> Read[TimelineEntries]:
+        """The first entries after a cursor or an entry's id; without one, the newest entries.
+
+        Both are equal on all servers. So a leader task that keeps its cursor in `context.store`
+        hears of each entry at least once, also across elections.
+        """
+        ...
+
+    async def add(self, service: str, text: str) -> None:
+        """Add an entry of the kind "note", with up to 256 characters as its `reason`. It needs
+        "write" on the service."""
+        ...
+
+
 class Api(Protocol):
     """The agent's API for one plugin, or for the client of one request."""
 
@@ -433,6 +554,10 @@ class Api(Protocol):
     def snapshots(self) -> Snapshots: ...
     @property
     def certificates(self) -> Certificates: ...
+    @property
+    def configurations(self) -> Configurations: ...
+    @property
+    def timeline(self) -> Timeline: ...
     def using(
         self,
         *,

@@ -37,13 +37,13 @@ Below, each instance of pricing prints every configuration that it gets. In a se
 A bad release, which rolls itself back: there is no exchange rate for CHF.
 
   echo 'currency: CHF' > config/pricing/prod.yaml
-  registry release apply config -m "Sell in francs" -canary=pricing-8001 -bake=1m -grace=3s
+  registry release apply config -m "Sell in francs"
   registry timeline -kind=release,check
 
 A good one, which is promoted:
 
   echo 'currency: USD' > config/pricing/prod.yaml
-  registry release apply config -m "Sell in dollars" -canary=pricing-8001 -bake=8s -grace=3s
+  registry release apply config -m "Sell in dollars"
   curl {host}:8000
 
 Ctrl-C closes the shop.
@@ -100,7 +100,7 @@ def start_agent(stack: ExitStack, host: str) -> str:
 
 
 def release(agent: str) -> None:
-    words = ("registry", "release", "apply", "config", "-m", "Open the shop")
+    words = ("registry", "release", "apply", "config", "-now", "-m", "Open the shop")
     with running(*words, REGISTRY_HTTP_ADDR=agent) as command:
         if command.wait():
             raise SystemExit(f"cannot release {SHOP / 'config'}")

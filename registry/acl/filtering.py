@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import hashlib
 
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.rules import UNNAMED
@@ -21,6 +22,13 @@ class Filtered(enum.IntEnum):
 
 def is_anonymous(token: str) -> bool:
     return token in ("", ANONYMOUS_SECRET)
+
+
+def team_of(token: str, client: str) -> str:
+    """The name of a caller in fair shares. An accessor could not be looked up in an outage."""
+    if is_anonymous(token):
+        return client
+    return hashlib.sha256(token.encode(errors="replace")).hexdigest()[:16]
 
 
 class FilteringPermissions(Permissions):

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from registry.plugins.features import FeatureHook
 
 if TYPE_CHECKING:  # features import this module before the agent opens its ports
+    from registry.agent.api.actor import Actor
     from registry.agent.facade import AgentFacade
     from registry.agent.local.anti_entropy import SyncStep
     from registry.agent.local.state import LocalState
@@ -16,6 +17,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.agent.protocols import Backend
     from registry.agent.telemetry.server_gauges import MeasureState
     from registry.config.values import AgentConfig
+    from registry.plugin_api import Configurations, Timeline
     from registry.server.reading.query_cache import QueryCache
     from registry.state.machine import StateMachine
     from registry.values.metric_specs import MetricSpec
@@ -38,6 +40,10 @@ class AgentExtension:
     query_caches: Sequence[Callable[[StateMachine], QueryCache]] = ()
     #: They run on a server when its metrics are read and the state has changed.
     state_gauges: Sequence[MeasureState] = ()
+    #: Creates `api.configurations` for a plugin, or for the client of its route.
+    configurations: Callable[[Actor], Configurations] | None = None
+    #: The same for `api.timeline`.
+    timeline: Callable[[Actor], Timeline] | None = None
     #: All metrics that the feature can record, for the reference in the manual.
     metrics: Sequence[MetricSpec] = ()
 

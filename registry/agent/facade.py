@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, TypeVar
 
 from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
 from registry.agent.acl.tokens import AgentTokens
@@ -28,6 +28,8 @@ from registry.runtime.shares import CallBudget
 from registry.server.reading.cache_validator import CacheValidator
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.bounded_dict import BoundedDict
+
+T = TypeVar("T")
 
 #: Limits for the facades that are kept by token. Any client can send any text as a token.
 _BOUND_MAX, _TOKEN_LENGTH_MAX = 4096, 256
@@ -78,6 +80,8 @@ class AgentFacade:
     server_token: str = field(default="", repr=False)
     #: Bounds the calls that plugins make through `registry.plugin_api`.
     plugin_budget: CallBudget = field(default_factory=CallBudget)
+    #: For `part`. All copies of the facade share it.
+    parts: dict[type, Any] = field(default_factory=dict, repr=False)
     #: The token with which this facade acts; "" is anonymous.
     token: str = ""
     #: Whether `permissions` may use the state of a server that has no leader.
@@ -105,6 +109,13 @@ class AgentFacade:
         resolver = self.resolver
         resolve = resolver.stale_permissions if self.accepts_stale else resolver.permissions
         return await resolve(self.token, for_cache_hit=self.accepts_cached)
+
+    def part(self, kind: type[T]) -> T:
+        """Return the agent's one object of a feature's class, which its routes and tasks share."""
+        if kind not in self.parts:
+            self.parts[kind] = kind()
+        found: T = self.parts[kind]
+        return found
 
     def for_cached_read(self) -> AgentFacade:
         """Return a copy with `accepts_cached`. Call this on the result of `acting_as`."""

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from registry.agent.clock import ScheduledCall
+from registry.agent.clock import ScheduledCall, Wakeup
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.hooks import CheckRunner, SourcedService
 from registry.state.base import WriteOrigin
-from registry.values.catalog import CRITICAL
+from registry.values.catalog import CRITICAL, PASSING
 
 #: The source of a record.
 FROM_API, FROM_FILE, FROM_PLUGIN = "api", "file", "plugin"
@@ -54,6 +54,8 @@ class CheckProgress:
     ran_at: float | None = None  # monotonic; for a TTL check, when its TTL began
     successes: int = 0
     failures: int = 0
+    #: When the last run began or the last heartbeat came, if that has passed. It is not stored.
+    passed_at: float | None = None
 
 
 @dataclass(slots=True)
@@ -80,6 +82,10 @@ class LocalCheck:
     has_result: bool = False
     #: The request that registered it, until the catalog has it.
     origin: WriteOrigin | None = None
+    #: Somebody waits for a pass after this monotonic time. Until then, the check runs early.
+    wanted_since: float | None = None
+    #: Tells the task of a check with an interval that `wanted_since` has changed.
+    wakeup: Wakeup | None = None
     #: A hash of what the check tests. Its times, thresholds and texts do not count.
     probe: int = field(init=False)
 
@@ -98,6 +104,13 @@ class LocalCheck:
         self.critical_since, self.awaits_state = before.critical_since, before.awaits_state
         if self.probe == before.probe:
             self.progress, self.has_result = before.progress, before.has_result
+
+    def has_passed_since(self, since: float) -> bool:
+        """A check that follows something, as an alias does, has no runs: its result is current."""
+        if not self.definition.ttl_ns and (self.runner is None or hasattr(self.runner, "follow")):
+            return self.status == PASSING and self.has_result
+        passed_at = self.progress.passed_at
+        return self.status == PASSING and passed_at is not None and passed_at > since
 
     @property
     def has_verdict(self) -> bool:

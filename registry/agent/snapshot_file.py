@@ -132,13 +132,17 @@ def _add(tar: tarfile.TarFile, name: str, content: IO[bytes], size: int) -> None
 
 
 def read_archive(
-    archive: IO[bytes], throttle: Throttle, convert: ConvertState | None = None
+    archive: IO[bytes],
+    throttle: Throttle,
+    convert: ConvertState | None = None,
+    *,
+    tables: set[bytes] | None = None,
 ) -> IO[bytes]:
     """Return the verified and rewound `state.bin` of a snapshot file.
 
     Every row can be restored. Raise `Corrupt` if the file is damaged or not a snapshot, and
     `BadRow` if this version does not support the state. For a snapshot of Consul, return what
-    `convert` makes of it.
+    `convert` makes of it. For our own, add the prefixes of its tables to `tables`.
     """
     state = spool()
     try:
@@ -146,7 +150,9 @@ def read_archive(
         if convert is not None and is_consul_state(state):
             with state:
                 return convert(state, meta, throttle)
-        _validate_state(state, throttle)
+        found = _validate_state(state, throttle)
+        if tables is not None:
+            tables |= found
     except BaseException:
         state.close()
         raise
@@ -183,9 +189,11 @@ def unpack_archive(archive: IO[bytes], state: IO[bytes], throttle: Throttle) -> 
     return meta
 
 
-def _validate_state(state: IO[bytes], throttle: Throttle) -> None:
-    for _ in RowReader(SCHEMA.modules).validate_rows(throttle.through(read_dump(_pieces(state)))):
+def _validate_state(state: IO[bytes], throttle: Throttle) -> set[bytes]:
+    rows = RowReader(SCHEMA.modules)
+    for _ in rows.validate_rows(throttle.through(read_dump(_pieces(state)))):
         """Iterating validates each row."""
+    return rows.found
 
 
 def _pieces(file: IO[bytes]) -> Iterator[bytes]:

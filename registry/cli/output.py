@@ -62,6 +62,13 @@ def say_styled(line: str, style: str) -> None:
     sys.stdout.buffer.write(f"\033[{style}m{_harmless(line)}\033[0m\n".encode())
 
 
+def replace_line(text: str) -> None:
+    """Overwrite the present line of a terminal. The text must fit into it."""
+    sys.stdout.flush()
+    sys.stdout.buffer.write(f"\r\033[K{_harmless(text)}".encode())
+    sys.stdout.buffer.flush()
+
+
 def say_outline(text: str) -> None:
     """Print what the command is doing, as opposed to its results."""
     say_now(f"==> {text}")

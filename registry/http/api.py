@@ -25,7 +25,7 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
-from registry.acl.filtering import Filtered, FilteringPermissions, is_anonymous
+from registry.acl.filtering import Filtered, FilteringPermissions, is_anonymous, team_of
 from registry.acl.permissions import Permissions
 from registry.agent.acl.revocation import while_permissions_last
 from registry.agent.facade import AgentFacade
@@ -130,6 +130,10 @@ class ApiRequest(msgspec.Struct, frozen=True):
     def token(self) -> str:
         """The token that the client sent, else the agent's default token, else ""."""
         return self.agent.token
+
+    @property
+    def team(self) -> str:
+        return team_of(self.token, self.client[0])
 
     async def authorize(self, requires: Requires) -> Permissions:
         """Return the permissions of the token. Raises `PermissionDenied` or `requires.denial`."""

@@ -21,7 +21,7 @@ from registry.http.api import ApiRequest, ApiResponse, HttpError
 from registry.http.asgi import decode_headers, respond
 from registry.http.operations import Operation
 from registry.http.pipeline import RequestPipeline
-from registry.http.routing import Match, RoutedPattern
+from registry.http.routing import USUAL_SOURCES, Match, RoutedPattern, TokenSources
 from registry.values import limits
 
 #: A body of known length is collected up to this size, so that it can be compressed.
@@ -167,11 +167,11 @@ class ApiRoute(routing.BaseRoute):
         methods: Collection[str] = (),
         operations: tuple[Operation, ...] = (),
         *,
-        basic_auth: bool = False,
+        token_sources: TokenSources = USUAL_SOURCES,
     ) -> None:
         self._pipeline, self._route, self._serve = pipeline, route, serve
         self._operations, self.pattern = operations, pattern_of(route)
-        self._methods, self._basic_auth = methods, basic_auth
+        self._methods, self._token_sources = methods, token_sources
         self._tasks: set[asyncio.Task[None]] = set()
         # A key may contain line breaks. Starlette would not match it, or would cut off the last.
         route.path_regex = re.compile(route.path_regex.pattern, re.DOTALL)
@@ -195,5 +195,5 @@ class ApiRoute(routing.BaseRoute):
         with closing(AsgiCall(scope, self._tasks)) as call:
             handlers = dict.fromkeys(methods, partial(self._serve, call))
             operations = dict.fromkeys(methods, self._operations)
-            endpoint = RoutedPattern(self.pattern, dict(handlers), operations, self._basic_auth)
+            endpoint = RoutedPattern(self.pattern, dict(handlers), operations, self._token_sources)
             await respond(self._pipeline, Match(endpoint, argument), scope, receive, send)

@@ -303,6 +303,8 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     is_namespaced: bool = False
     #: Whether an id in the path may be a credential, which logs must not show in full.
     has_secret_ids: bool = False
+    #: Whether its pattern lies within another one, which keeps the other methods.
+    is_overlay: bool = False
 
     def path_template(self) -> str:
         return "".join(part if isinstance(part, str) else f"{{{part.name}}}" for part in self.path)

@@ -46,7 +46,16 @@ from registry.http.params import PRETTY, STALE
 from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
 from registry.http.reads import NOTHING_READ
 from registry.http.request_metrics import RequestMetrics
-from registry.http.routing import Match, RoutedPattern, Router, is_printable, location, redirection
+from registry.http.routing import (
+    USUAL_SOURCES,
+    Match,
+    RoutedPattern,
+    Router,
+    TokenSources,
+    is_printable,
+    location,
+    redirection,
+)
 from registry.http.subjects import Subject, Subjects
 from registry.http.targets import TARGET_HEADERS, resolve
 from registry.membership.addresses import format_address
@@ -441,17 +450,21 @@ class RequestPipeline:
 
 def sent_token(query: Parameters, incoming: IncomingRequest) -> str:
     """Return the token in `?token=`, else in `X-Consul-Token`, else in `Authorization`, else ""."""
-    takes_basic = incoming.match is not None and incoming.match.endpoint.basic_auth
-    return _token_in(query, incoming.headers, takes_basic)
+    sources = USUAL_SOURCES if incoming.match is None else incoming.match.endpoint.token_sources
+    return _token_in(query, incoming.headers, sources)
 
 
-def _token_in(query: Parameters, headers: Mapping[str, str], takes_basic: bool = False) -> str:
+def _token_in(
+    query: Parameters, headers: Mapping[str, str], sources: TokenSources = USUAL_SOURCES
+) -> str:
     if query is not NO_PARAMETERS and (token := query.get("token")):
         return token
     if token := headers.get("x-consul-token", ""):
         return token
+    if sources.header and (token := headers.get(sources.header, "")):
+        return token
     scheme, _, token = headers.get("authorization", "").partition(" ")
-    if scheme.lower() == "basic" and takes_basic:
+    if scheme.lower() == "basic" and sources.basic_auth:
         with suppress(ValueError):
             return base64.b64decode(token).decode().partition(":")[2]
     return token.strip() if scheme.lower() == "bearer" else ""

@@ -40,7 +40,7 @@ from registry.http.operations import Requires
 from registry.http.params import CONSISTENT
 from registry.http.pipeline import RequestPipeline
 from registry.http.public_paths import reference
-from registry.http.routing import clean_path
+from registry.http.routing import TokenSources, clean_path
 from registry.http.targets import origin_of, validate_datacenter
 from registry.plugin_api import Api
 from registry.plugins.applications import IsolatedRoute
@@ -60,6 +60,7 @@ _AMBIGUOUS_CHARACTER = re.compile(r"[\\\x00-\x1f]")
 def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
     """Return the route under the rules of the API. A mount is not part of the API document."""
     route, requires = given.route, Requires(*given.needs)
+    sources = TokenSources(given.basic_auth, given.token_header.lower())
 
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
         if given.cached and _may_be_cached(request):
@@ -70,11 +71,9 @@ def plugin_route(pipeline: RequestPipeline, given: IsolatedRoute) -> ApiRoute:
         return await authorized(partial(_handle, given, requires, call), requires)(request)
 
     if isinstance(route, Mount):
-        return ApiRoute(pipeline, route, serve, basic_auth=given.basic_auth)
+        return ApiRoute(pipeline, route, serve, token_sources=sources)
     operations = given.operations or (openapi.default_operation(route.path_format, route.endpoint),)
-    return ApiRoute(
-        pipeline, route, serve, route.methods or (), operations, basic_auth=given.basic_auth
-    )
+    return ApiRoute(pipeline, route, serve, route.methods or (), operations, token_sources=sources)
 
 
 def _may_be_cached(request: ApiRequest) -> bool:

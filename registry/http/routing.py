@@ -29,14 +29,27 @@ _SAFE_IN_PATH = "$&+,/:;=@~%"
 _API = "/v1/"
 
 
+class TokenSources(msgspec.Struct, frozen=True):
+    """Where a route takes a token from, beside the usual places."""
+
+    basic_auth: bool = False  # the password of basic authentication
+    header: str = ""  # in lower case
+
+
+USUAL_SOURCES = TokenSources()
+
+
 class RoutedPattern(msgspec.Struct, frozen=True):
     """One pattern: its handlers and descriptions by method, and the value of `Allow`."""
 
     pattern: str
     handlers: dict[str, Handler]
     operations: dict[str, tuple[Operation, ...]]
-    #: Whether the password of basic authentication counts as a token.
-    basic_auth: bool = False
+    token_sources: TokenSources = USUAL_SOURCES
+
+    @property
+    def is_overlay(self) -> bool:
+        return any(each.is_overlay for some in self.operations.values() for each in some)
 
     @property
     def allow(self) -> str:
@@ -103,8 +116,8 @@ class Router:
         if method in match.endpoint.handlers:
             return match
         pattern = match.endpoint.pattern
-        if not raw_path.startswith(pattern.encode()):
-            # An escaped name that looks like an endpoint: `/v1/agent/service/deregister%2Fx`.
+        # An escaped name can look like an endpoint: `/v1/agent/service/deregister%2Fx`.
+        if match.endpoint.is_overlay or not raw_path.startswith(pattern.encode()):
             shorter = self._find_prefix(path, len(pattern) - 1)
             if shorter is not None and method in shorter.endpoint.handlers:
                 return shorter

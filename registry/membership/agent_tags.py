@@ -171,6 +171,14 @@ def is_obsolete(tags: Mapping[str, str]) -> bool:
     return _is_ours(tags) and _LEVEL_TAG not in tags
 
 
+def feature_level_of(tags: Mapping[str, str]) -> int:
+    """The level that an agent announces; 0 for one of Consul, and for an invalid tag."""
+    try:
+        return _parse_count(tags.get(_LEVEL_TAG, "0"))
+    except ValueError:
+        return 0
+
+
 def _is_ours(tags: Mapping[str, str]) -> bool:
     has_level = _LEVEL_TAG in tags or _OBSOLETE_LEVEL_TAG in tags
     return has_level or ":registry-" in tags.get("build", "")

@@ -463,6 +463,9 @@ class Plugins:
     def leader_tasks(self) -> list[hooks.LeaderTask]:
         return self._collect(hooks.LeaderTask)
 
+    def rollout_judges(self) -> list[hooks.RolloutJudge]:
+        return self._collect(hooks.RolloutJudge)
+
     def server_protocols(self) -> list[IsolatedServerProtocol]:
         return cast("list[IsolatedServerProtocol]", self._collect(hooks.ServerProtocol))
 

@@ -7,6 +7,7 @@ An exception is a bug of the registry, and stops the start. Code of others must 
 The layers `state`, `server`, `agent` and `http` each declare one, in their module `extensions`.
 Features import these modules before the agent opens its ports, so they import only types.
 Two more are needed earlier than that: `former_plugins_hook`, and `registry.agent.consul_import`.
+The command line uses `registry.plugins.migration`.
 """
 
 from __future__ import annotations

@@ -39,6 +39,7 @@ from registry.hooks import (
     LogEngine,
     LoginType,
     PanelRequest,
+    RolloutJudge,
     ServerProtocol,
     ServiceSource,
     ServiceTransform,
@@ -52,6 +53,7 @@ from registry.plugins.calls import isolate_call_handler
 from registry.plugins.fields import struct_error
 from registry.plugins.front_ends import isolate_front_end
 from registry.plugins.join_providers import isolate_provider
+from registry.plugins.judges import isolate_judge
 from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.login_isolation import isolate_login_type
 from registry.plugins.record import PluginRecord, timeout_text
@@ -374,6 +376,7 @@ RULES: dict[type, HookRule] = {
         "registry_server_protocols", isolate_server_protocol, "first byte {item.first_byte}"
     ),
     LeaderTask: HookRule("registry_leader_tasks", isolate_leader_task),
+    RolloutJudge: HookRule("registry_rollout_judges", isolate_judge),
     CallHandler: HookRule("registry_calls", isolate_call_handler, "{plugin}/{item.name}"),
     CliCommand: HookRule("registry_cli_commands", isolate_command),
 }

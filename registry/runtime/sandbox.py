@@ -11,6 +11,7 @@ all children together, and do not use the idle children of other teams.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import os
 import signal
 import subprocess
@@ -22,7 +23,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final, TypeVar, TypeVarTuple, cast
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 from msgspec import Raw, msgpack
 
@@ -60,7 +61,7 @@ async def in_sandbox(team: str, function: Callable[[*Arguments], T], *arguments:
     """Return `function(*arguments)`, computed in a child process.
 
     The function is at the top of its module, and fully annotated with types that msgspec decodes.
-    Large results should be bytes. `team` is a token's accessor, or else the client's address.
+    Large results should be bytes. `team` is that of the request or of the write.
 
     Raises `InvalidInput` if the function does, `OverLimit` if it exceeds a limit, and `Overloaded`
     if the queue is full. A cancelled job that has started keeps its team's turn until it ends.
@@ -183,6 +184,7 @@ class _Child:
         if self._process is None or self._process.poll() is not None:
             self.stop()
             self._process = _start_process()
+            _processes.add(self._process)
         assert self._process.stdin
         assert self._process.stdout
         try:
@@ -197,6 +199,17 @@ class _Child:
         if self._process is not None:
             with suppress(BrokenPipeError), self._process:
                 self._process.kill()
+
+
+_processes: WeakSet[subprocess.Popen[bytes]] = WeakSet()
+
+
+@atexit.register
+def _collect_all() -> None:
+    """End the children before this process, or they stay as zombies until init collects them."""
+    for process in list(_processes):
+        process.kill()
+        process.wait()
 
 
 def _start_process() -> subprocess.Popen[bytes]:

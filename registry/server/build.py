@@ -260,7 +260,6 @@ def _write_steps(
         validators=lambda: core.plugins.validators,
         missing=core.missing_validators,
         secret_keys=parts.secret_keys,
-        has_secret_prefix=parts.has_secret_prefix,
         authorize=access.first_step,
         later=[*guards, *preparations, *access.encryption],
     )
@@ -515,9 +514,10 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
         peers=core.peers,
         recorder=core.host.recorder,
         plugins=lambda: core.plugins,
-        has_secret_prefix=authorizer.secrets.has_secret_prefix if authorizer else lambda _: False,
+        authorize=access.first_step,
         secret_keys=authorizer.secrets.secret_keys if authorizer else lambda _: (),
         observer=core.host.observer,
+        secrets=authorizer.secrets if authorizer else None,
         secondary=access.secondary,
     )
 

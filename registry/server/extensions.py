@@ -17,6 +17,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.server.leader import Task
     from registry.server.peers.members import Members
     from registry.server.peers.peers import Peers
+    from registry.server.secrets.keeper import SecretKeeper
     from registry.server.settings import ServerSettings
     from registry.server.writing.steps import WriteStep
     from registry.state.base import Command
@@ -25,7 +26,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerParts:
-    """The parts of a server that does not run yet. None of them checks a token."""
+    """The parts of a server that does not run yet. Only `authorize` checks a token."""
 
     settings: ServerSettings
     state: ReplicatedState
@@ -35,12 +36,14 @@ class ServerParts:
     recorder: Recorder
     #: Returns what plugins contribute now. A reload may change it.
     plugins: Callable[[], ServerPlugins]
-    #: Returns whether `secrets.prefixes` makes each value of a key a secret.
-    has_secret_prefix: Callable[[bytes], bool]
+    #: The step that has admitted each write. Run it again after a long wait: a token may end.
+    authorize: WriteStep
     #: Returns the keys whose values a command would store as secrets now.
     secret_keys: Callable[[Command], Collection[bytes]]
     #: None unless this server records the use of permissions.
     observer: PermissionsObserver | None
+    #: None while access control is off.
+    secrets: SecretKeeper | None
     #: None in the primary datacenter, and while access control is off.
     secondary: SecondaryAcl | None
 

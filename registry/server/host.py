@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from registry.calls.base import Call
 from registry.calls.credentials import KeysCall
-from registry.hooks import ChangeSink, ExternalLog, KvValidator, LeaderTask, LoginType
+from registry.hooks import ChangeSink, ExternalLog, KvValidator, LeaderTask, LoginType, RolloutJudge
 from registry.raft.messages import Configuration
 from registry.rpc.foreign import ForeignProtocol
 from registry.server.acl.observer import PermissionsObserver
@@ -55,6 +55,7 @@ class ServerPlugins:
     validators: Sequence[KvValidator] = ()
     login_types: Sequence[LoginType] = ()
     leader_tasks: Sequence[LeaderTask] = ()
+    judges: Sequence[RolloutJudge] = ()
     #: By the first byte. Each returns the protocol for a new connection.
     protocols: Mapping[int, Callable[[], ForeignProtocol]] = field(default_factory=dict)
 

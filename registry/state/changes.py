@@ -135,7 +135,7 @@ class ChangeJournal:
         """Record the changes of the command that `tx` has just run."""
         if ALL in tx.touched:
             return  # `add_to_batch` restarts the journal
-        ranges = tx.deleted_ranges()
+        ranges = [each for each in tx.deleted_ranges() if each.start.startswith(FOLLOWED)]
         changed = tx.changed_keys(FOLLOWED)
         sequence = 0
         # After a range deletion the order of the first changes depends on the other commands of the

@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import ClassVar, Final
+from typing import Final
 
 import msgspec
 
@@ -103,6 +103,13 @@ class SecretValue(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 KvValue = bytes | SecretValue
+
+
+class SecretsQuery(Query, frozen=True, kw_only=True):
+    """A feature's read of secrets in its own tables. Its value maps names to `(key, SecretValue)`.
+
+    The server decrypts each as the value of that key, or hides it.
+    """
 
 
 def plain_value(value: KvValue) -> bytes:
@@ -510,12 +517,7 @@ class KeyWrite(msgspec.Struct, frozen=True, gc=False):
 class KeyCommand(Command, frozen=True, kw_only=True):
     """A command by which clients write keys. Validators and guards judge its `key_writes`."""
 
-    #: Whether `key_writes` reads the state. It may then take long, and must run in a thread.
-    keys_depend_on_state: ClassVar[bool] = False
-    #: False if validators have seen these keys with an earlier command.
-    is_validated: ClassVar[bool] = True
-
-    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+    def key_writes(self) -> Sequence[KeyWrite]:
         """The writes in their order, as if all conditions held."""
         raise NotImplementedError
 
@@ -531,7 +533,7 @@ class KvSet(KeyCommand, tag="kv-set", frozen=True, kw_only=True):
     has_dry_run = True
     authorize = needs("key", "write", "key")
 
-    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+    def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("set", self.key, self.value, self.flags),)
 
     def apply(self, tx: Transaction) -> bool | Refused:
@@ -553,7 +555,7 @@ class KvCas(KeyCommand, tag="kv-cas", frozen=True, kw_only=True):
     rpc_name, timer = "KVS.Apply", "kvs.apply"
     authorize = needs("key", "write", "key")
 
-    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+    def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("cas", self.key, self.value, self.flags),)
 
     def apply(self, tx: Transaction) -> bool | Refused:
@@ -570,7 +572,7 @@ class KvDelete(KeyCommand, tag="kv-delete", frozen=True, kw_only=True):
     has_size_limits = False
     authorize = needs("key", "write", "key")
 
-    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+    def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("delete", self.key),)
 
     def apply(self, tx: Transaction) -> bool:
@@ -588,7 +590,7 @@ class KvDeleteCas(KeyCommand, tag="kv-delete-cas", frozen=True, kw_only=True):
     has_size_limits = False
     authorize = needs("key", "write", "key")
 
-    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+    def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("delete-cas", self.key),)
 
     def apply(self, tx: Transaction) -> bool:
@@ -604,7 +606,7 @@ class KvDeleteTree(KeyCommand, tag="kv-delete-tree", frozen=True, kw_only=True):
     has_size_limits = False
     authorize = needs("key", "write-tree", "prefix")
 
-    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+    def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("delete-tree", self.prefix),)
 
     def apply(self, tx: Transaction) -> bool:

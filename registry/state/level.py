@@ -19,6 +19,7 @@ from typing import Final
 from registry.errors import NewerFormat
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Transaction
+from registry.state.retired.names import drop_retired_rows
 from registry.state.tables import PlainRows, u64_row
 from registry.state.topics import table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
@@ -35,7 +36,7 @@ HISTORY_LEVEL: Final = 2
 #: From this level on, the state has versions of keys.
 CONFIG_LEVEL: Final = 3
 
-#: From this level on, the state has releases of files.
+#: From this level on, the state has releases of files, and no rows of `registry.state.retired`.
 RELEASE_LEVEL: Final = 4
 
 _TABLE = STATE + encode_parts("feature-level")
@@ -99,6 +100,8 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
     def apply(self, tx: Transaction) -> bool:
         if error := _level_error(self.to):
             raise NewerFormat(f"entry {tx.index}: {error}")
+        if state_level(tx) < RELEASE_LEVEL <= self.to:
+            drop_retired_rows(tx)
         if self.to >= state_level(tx):
             tx.put(LEVEL_KEY, encode_u64(self.to))
             tx.decoded[LEVEL_KEY] = self.to

@@ -88,7 +88,7 @@ class KvLock(KeyCommand, tag="kv-lock", frozen=True, kw_only=True):
     rpc_name, timer = "KVS.Apply", "kvs.apply"
     authorize = needs("key", "write", "key")
 
-    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+    def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("lock", self.key, self.value, self.flags, self.session),)
 
     def apply(self, tx: Transaction) -> bool | Refused:
@@ -111,7 +111,7 @@ class KvUnlock(KeyCommand, tag="kv-unlock", frozen=True, kw_only=True):
     has_size_limits = False
     authorize = needs("key", "write", "key")
 
-    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+    def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("unlock", self.key, self.value, self.flags, self.session),)
 
     def apply(self, tx: Transaction) -> bool | Refused:

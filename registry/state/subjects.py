@@ -38,6 +38,11 @@ def note_subjects(tx: Transaction) -> None:
             tx.mark_changed(_row(topic))
 
 
+def topic_index(reader: Reader, topic: Topic) -> int:
+    """Return an index that no command which touched the topic exceeds."""
+    return max_index(reader, _row(topic))
+
+
 def subject_index(reader: Reader, query: Query) -> int | None:
     """Return the index for the answer of `query`, or None if the one from its `run` applies."""
     if not query.uses_subject_index:

@@ -218,7 +218,7 @@ class Txn(KeyCommand, tag="txn", frozen=True, kw_only=True):
     authorize = _authorize_each
     visible = _visible_results
 
-    def key_writes(self, reader: Reader) -> Sequence[KeyWrite]:
+    def key_writes(self) -> Sequence[KeyWrite]:
         return [
             KeyWrite(op.verb, op.key, op.value, op.flags, op.session)
             if op.verb in VALUE_VERBS

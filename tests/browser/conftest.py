@@ -61,6 +61,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
         pytest.skip("the web UI is not built: run `make ui`")
     with AgentProcess(tmp_path_factory.mktemp("agent"), arguments=("-dev", "-ui")) as agent:
         shop.fill(agent.client)
+        shop.release(agent.client)
         yield agent
 
 

@@ -1,7 +1,8 @@
-"""The pages of applications: configurations, releases, rollbacks and canaries."""
+"""The pages of applications: configurations, releases, rollbacks and rollouts."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -11,7 +12,7 @@ from playwright.sync_api import Locator, Page, expect
 from browser.access.users import MASTER, client_of, create_token, open_as, press, visit
 from browser.test_pages import WIDE, inspect_page
 from registry.client import Client
-from registry.testing.process import AgentProcess
+from registry.testing.process import AgentProcess, wait_until
 from support.leaks.cluster import new_key, write_keys
 
 DEFAULT = {
@@ -31,7 +32,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
         "secrets": {"key_file": write_keys(root / "keys", new_key())},
     }
     with AgentProcess(root, arguments=("-dev", "-ui"), config=config) as agent:
-        client_of(agent).kv_put("config/_shared/default/smtp/host", b"smtp.example.net")
+        apply(client_of(agent), Files={"_shared/default.yaml": "smtp: {host: smtp.example.net}"})
         yield agent
 
 
@@ -48,19 +49,30 @@ def page(open_window: Callable[..., Page], problems: list[str]) -> Iterator[Page
     yield page
     page.close()
     # Browsers log the refusals that these pages explain.
-    expected = "status of 403", "status of 409", "status of 422"
+    expected = "status of 403", "status of 409"
     problems[:] = [each for each in problems if not any(text in each for text in expected)]
 
 
-def release(admin: Client, app: str, message: str, pool: int, **more: Any) -> int:
-    prod = {"db": {"host": "db.fra.example.net", "pool": pool}}
-    files = {"Default": DEFAULT, "Profiles": {"prod": prod}}
-    body = {"Applications": {app: files}, "Message": message, **more}
+def apply(admin: Client, **body: Any) -> int:
     return int(admin.put("/v1/release/apply", json_body=body).json()["Number"])
 
 
-def report(admin: Client, app: str, instance: str, number: int, error: str = "") -> None:
-    body = {"Instance": instance, "Release": number, "Error": error}
+def release(admin: Client, app: str, message: str, pool: int, policy: str = "", **more: Any) -> int:
+    files = {
+        "registry.yaml": f"references: true\n{policy}",
+        f"{app}/default.json": json.dumps(DEFAULT),
+        f"{app}/prod.yaml": f"db: {{host: db.fra.example.net, pool: {pool}}}",
+    }
+    return apply(admin, Files=files, Message=message, **more)
+
+
+def override(admin: Client, app: str, name: str, value: str, **more: Any) -> int:
+    assignment = {"Application": app, "Name": name, "Value": value, **more}
+    return apply(admin, Set=[assignment], Message=f"Set {name}")
+
+
+def report(admin: Client, app: str, instance: str, number: int) -> None:
+    body = {"Instance": instance, "Release": number, "Profiles": ["prod"]}
     admin.put(f"/v1/appconfig/{app}/running", json_body=body)
 
 
@@ -80,38 +92,36 @@ def row(within: Locator, text: str) -> Locator:
     return within.get_by_role("listitem").filter(has_text=text)
 
 
-def test_a_configuration_shows_origins_and_no_secrets(page: Page, admin: Client) -> None:
+def test_a_configuration_shows_origins_drift_and_no_secrets(
+    page: Page, admin: Client, take_picture: Callable[[Page, str], None]
+) -> None:
     release(admin, "cart", "First release", 10)
-    admin.put("/v1/kv/config/cart/default/db/password", {"secret": True}, body=b"hunter2")
-    main = open_as(page, "kv/config/cart/")
-    main.get_by_role("link", name="Effective configuration").click()
+    override(admin, "cart", "db.password", "hunter2", Secret=True)
+    main = open_as(page, "applications/cart")
     expect(row(main, "db.host")).to_contain_text('"localhost"')
     expect(row(main, "account")).to_contain_text(str(2**63 - 1))
-    expect(row(main, "smtp.host").get_by_role("link")).to_contain_text("_shared")
+    expect(row(main, "smtp.host")).to_contain_text("_shared/default.yaml")
     expect(row(main, "db.url")).to_contain_text("secret")
 
     main.get_by_label("Profile").select_option("prod")
     expect(row(main, "db.pool")).to_contain_text("10")
-    admin.kv_put("config/cart/profile/prod/db/pool", b"12")
-    expect(row(main, "db.pool")).to_contain_text('"12"')
+    override(admin, "cart", "db.pool", "12", Profile="prod")
+    expect(row(main, "db.pool")).to_contain_text("12 override of cart")
     main.get_by_label("Format").select_option("Shell")
     expect(main).to_contain_text("DB_PASSWORD='<hidden>'")
     expect(main).not_to_contain_text("hunter2")
 
-    admin.kv_put("mail/domain", b"example.net")
-    admin.kv_put("config/cart/profile/prod/sender", b"cart@${kv:mail/domain}")
-    admin.kv_delete("mail/domain")
-    main.get_by_label("Format").select_option("With origins")
-    expect(main).to_contain_text("This configuration cannot be used")
-    main.get_by_role("link", name="config/cart/profile/prod/sender").click()
-    expect(main).to_contain_text("cart@${kv:mail/domain}")
+    main.get_by_role("link", name="Drift: 1 override").click()
+    expect(row(main, "db.pool 12")).to_contain_text("deploy pipeline")
+    expect(row(main, "db.password")).to_contain_text("secret")
+    inspect_page(page, "overrides", take_picture)
 
 
 def test_a_rollback_applies_only_what_it_has_shown(
     page: Page, admin: Client, take_picture: Callable[[Page, str], None]
 ) -> None:
     good = release(admin, "orders", "First release", 10)
-    bad = release(admin, "orders", "Shrink the pool", 1)
+    bad = release(admin, "orders", "Shrink the pool", 1, Commit="4f2a9c1e")
     main, dialog = (
         open_as(page, "timeline?kind=release&prefix=config/orders/"),
         page.get_by_role("dialog"),
@@ -119,15 +129,17 @@ def test_a_rollback_applies_only_what_it_has_shown(
     main.get_by_role("link", name=f"orders #{bad}", exact=True).click()
     expect(dialog).to_contain_text("deploy pipeline")
     expect(row(dialog, "db.pool")).to_contain_text("10 → 1")
+    expect(dialog).to_contain_text("commit 4f2a9c1e")
+    expect(row(dialog, "orders/prod.yaml")).to_contain_text("changed")
     page.keyboard.press("Escape")
 
     main.get_by_role("button", name=f"Roll back to release {good}").first.click()
     expect(row(dialog, "db.pool")).to_contain_text("1 → 10")
-    admin.kv_put("config/orders/profile/prod/db/pool", b"3")
+    override(admin, "orders", "db.pool", "3", Profile="prod")
     dialog.get_by_label("Reason").fill("Requests queue up")
     press(dialog, "Roll back")
-    expect(dialog).to_contain_text("the keys have changed since the plan")
-    expect(row(dialog, "db.pool")).to_contain_text('"3" → 10')
+    expect(dialog).to_contain_text("has changed since the plan")
+    expect(row(dialog, "db.pool")).to_contain_text("3 → 10")
     inspect_page(page, "rollback", take_picture)
     press(dialog, "Roll back")
     expect(row(main, "Requests queue up")).to_contain_text("current")
@@ -137,33 +149,48 @@ def test_a_rollback_applies_only_what_it_has_shown(
     inspect_page(page, "releases", take_picture)
 
 
-def test_canaries_are_followed_aborted_and_promoted(
+def test_rollouts_are_followed_paused_aborted_and_promoted(
     page: Page, admin: Client, take_picture: Callable[[Page, str], None]
 ) -> None:
+    release(admin, "payments", "First release", 5)
+    override(admin, "payments", "db.password", "hunter2", Secret=True)
     first = release(admin, "payments", "Move to the new database", 10)
-    admin.put("/v1/kv/config/payments/default/db/password", {"secret": True}, body=b"hunter2")
+    admin.put("/v1/agent/service/register", json_body={"Name": "payments", "ID": "legacy"})
     start_instances(admin, "payments", 5, first)
     main, dialog = open_as(page, "services/payments"), page.get_by_role("dialog")
     main.get_by_role("link", name="Configuration").click()
     main.get_by_label("Profile").select_option("prod")
-    settings = {"Instances": ["payments-2"], "Bake": "10m", "Grace": "10m", "Timeout": "10m"}
-    card = main.get_by_role("region", name="canary")
+    settings = {"Bake": "10m", "Grace": "10m", "Timeout": "10m"}
+    card = main.get_by_role("region", name="Rollout")
 
-    number = release(admin, "payments", "Raise the pool size", 200, Canary=settings)
-    expect(card).to_contain_text("Waiting")
-    report(admin, "payments", "payments-2", number)
-    expect(card).to_contain_text("It is promoted in")
+    number = release(admin, "payments", "Raise the pool size", 200, Rollout=settings)
+    canary = row(card, "has not reported it yet").get_by_role("link").inner_text()
+    expect(card).to_contain_text("Step 1 of 3")
+    expect(card).to_contain_text("1 instance of payments")
+    report(admin, "payments", canary, number)
+
+    def bakes() -> bool:
+        admin.put(f"/v1/agent/check/pass/service:{canary}")
+        return "Baking" in card.inner_text()
+
+    wait_until(bakes, card.inner_text)
+    expect(row(card, canary)).to_contain_text("checks have passed")
     expect(card).to_contain_text("Raise the pool size")
     expect(row(main, "db.pool")).to_contain_text("10")
-    inspect_page(page, "canary", take_picture)
+    inspect_page(page, "rollout", take_picture)
     page.set_viewport_size(WIDE)
 
     main.get_by_role("link", name="Instances", exact=True).click()
     instances = main.get_by_role("list", name="Instances")
-    expect(row(instances, "payments-2")).to_contain_text(f"#{number} canary")
-    expect(row(instances, "payments-1")).to_contain_text(f"#{first} up to date")
-    admin.put("/v1/agent/check/fail/service:payments-2", {"note": "too many connections"})
-    expect(card).to_contain_text("Failing")
+    expect(row(instances, canary)).to_contain_text(f"#{number} canary")
+    expect(row(instances, canary)).to_contain_text("prod · applied")
+    expect(row(instances, f"#{first} up to date")).to_have_count(4)
+    for verb, phase in ("Pause", "Paused"), ("Resume", "Baking"):
+        press(card, verb)
+        press(dialog, verb)
+        expect(card).to_contain_text(phase)
+    admin.put(f"/v1/agent/check/fail/service:{canary}", {"note": "too many connections"})
+    expect(row(card, canary)).to_contain_text("checks have yet to pass")
     inspect_page(page, "instances", take_picture)
     press(card, "Abort")
     dialog.get_by_label("Reason").fill("The database is full")
@@ -172,17 +199,36 @@ def test_canaries_are_followed_aborted_and_promoted(
     expect(main).to_contain_text("The database is full")
     assert pool_of(admin, "payments") == 10
 
-    admin.put("/v1/agent/check/pass/service:payments-2")
+    admin.put(f"/v1/agent/check/pass/service:{canary}")
     visit(page, "applications")
-    release(
-        admin, "payments", "Raise it a little", 20, Canary=settings | {"Instances": ["payments-3"]}
-    )
-    row(main, "canary").get_by_role("link").click()
+    release(admin, "payments", "Raise it a little", 20, Rollout=settings)
+    row(main, "rolling out").get_by_role("link").click()
     press(card, "Promote")
     press(dialog, "Promote")
     # The aborted release is nothing to return to.
     expect(main.get_by_role("button", name=f"Roll back to release {first}")).to_be_visible()
     assert pool_of(admin, "payments") == 20
+
+
+@pytest.mark.parametrize(
+    ("right", "verb", "denied", "pool"),
+    [("approve", "Approve", "Abort", 20), ("rollback", "Abort", "Approve", 10)],
+)
+def test_approving_and_aborting_are_separate_rights(
+    page: Page, admin: Client, right: str, verb: str, denied: str, pool: int
+) -> None:
+    app, policy = f"bank-{right}", "rollout: {approval: true}"
+    release(admin, app, "First release", 10, policy)
+    release(admin, app, "Second release", 20, policy)
+    rules = f'key_prefix "" {{ policy = "read" }} key "config/{app}/{right}" {{ policy = "write" }}'
+    main = open_as(page, f"applications/{app}", create_token(admin, app, rules)["SecretID"])
+    card = main.get_by_role("region", name="Rollout")
+    expect(card).to_contain_text("Needs approval")
+    expect(card.get_by_role("button", name=denied)).to_be_disabled()
+    press(card, verb)
+    press(page.get_by_role("dialog"), verb)
+    expect(card).to_be_hidden()
+    assert pool_of(admin, app) == pool
 
 
 def test_a_reader_sees_its_application_and_cannot_change_it(page: Page, admin: Client) -> None:
@@ -193,7 +239,7 @@ def test_a_reader_sees_its_application_and_cannot_change_it(page: Page, admin: C
     release(admin, "tax", "Second release", 20)
     expect(main.get_by_role("listitem")).to_have_count(1)
     row(main, "Second release").get_by_role("link").click()
-    expect(main).to_contain_text("may not read all keys under config/_shared/default/")
+    expect(main).to_contain_text("config/_shared/default/")
     expect(main.get_by_role("button", name=f"Roll back to release {first}")).to_be_disabled()
 
     admin.put(f"/v1/release/purge/{first}")

@@ -6,6 +6,7 @@ host, or open a dialog, and each of these fails a test.
 
 from __future__ import annotations
 
+import json
 import shlex
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -43,12 +44,15 @@ def _hostile(agent: AgentProcess) -> Iterator[None]:
     client.put("/v1/kv/" + key_path(MARKUP, MARKUP), {"reason": SCRIPT}, body=SCRIPT.encode())
     client.put("/v1/kv/" + key_path(MARKUP, "lock"), {"acquire": session}, body=b"")
     client.put("/v1/event/fire/" + key_path(MARKUP), body=SCRIPT.encode())
-    files = {"Default": {MARKUP: SCRIPT}}
-    client.put("/v1/release/apply", json_body={"Applications": {"evil": files}, "Message": SCRIPT})
-    client.put("/v1/kv/" + key_path("config", MARKUP, "default", MARKUP), body=SCRIPT.encode())
+    release = {
+        "Files": {"evil/default.json": json.dumps({MARKUP: SCRIPT})},
+        "Set": [{"Application": "evil", "Name": "banner", "Value": MARKUP}],
+        "Message": SCRIPT,
+        "Commit": MARKUP,
+    }
+    client.put("/v1/release/apply", json_body=release)
     yield
-    for app in "evil", MARKUP:
-        client.kv_delete(f"config/{app}/", recurse=True)
+    client.put("/v1/release/apply", json_body={"Remove": ["evil"], "AllowDeletes": True})
     client.put(f"/v1/session/destroy/{session}")
     client.kv_delete(f"{MARKUP}/", recurse=True)
     client.put("/v1/catalog/deregister", json_body={"Node": MARKUP})
@@ -67,7 +71,9 @@ PAGES = [
     (key_path("kv", MARKUP, MARKUP), SCRIPT),
     (key_path("kv", MARKUP, MARKUP, "edit"), SCRIPT),
     ("applications", SCRIPT),
-    (key_path("applications", MARKUP) + "?format=yaml", "<script src="),
+    (key_path("applications", MARKUP), MARKUP),
+    ("applications/evil?tab=overrides", MARKUP),
+    ("applications/evil?format=yaml", "<script src="),
     ("applications/evil", MARKUP),
     ("applications/evil?tab=releases", SCRIPT),
     ("sessions", SCRIPT),

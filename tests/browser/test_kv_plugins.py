@@ -1,4 +1,4 @@
-"""The pages of keys with the feature `appconfig`."""
+"""The history of keys."""
 
 from __future__ import annotations
 

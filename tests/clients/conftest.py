@@ -57,7 +57,14 @@ def spring_application() -> Path:
     """Builds the program in `spring/`, with all its dependencies."""
     need("java")
     command = [need("mvn"), "--batch-mode", "--quiet", "package"]
-    return install("spring", "*", command) / "target" / "shop-1.jar"
+    return install("spring", "*", command) / "target" / "shop-1-consul_config.jar"
+
+
+@pytest.fixture(scope="session")
+def viper_program() -> Path:
+    """Compiles the program in `viper/`."""
+    command = [need("go"), "build", "-buildvcs=false", "-ldflags=-s -w", "-o", "settings", "."]
+    return install("viper", "*", command) / "settings"
 
 
 @pytest.fixture(scope="session")

@@ -28,15 +28,20 @@ def get(agent: AgentProcess, query: str = "", **more: Any) -> Response:
     return agent.client.get(f"/v1/appconfig/web?profile=prod{query}", **more)
 
 
+def release(agent: AgentProcess, domain: str) -> None:
+    files = {
+        "_shared/default.yaml": "level: info",
+        "web/default.yaml": f"db: {{host: db.{domain}}}",
+        "web/prod.yaml": "level: warn",
+    }
+    agent.client.put("/v1/release/apply", json_body={"Files": files})
+
+
 @pytest.mark.slow
 def test_one_request_and_a_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with AgentProcess(tmp_path, arguments=["-dev"]) as agent:
         monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.http_address)
-        put = agent.client.kv_put
-        put("domain", b"one")
-        put("config/_shared/default/level", b"info")
-        put("config/web/default/db/host", b"db.${kv:domain}")
-        put("config/web/profile/prod/level", b"warn")
+        release(agent, "one")
         first = get(agent)
         assert first.json() == {"db": {"host": "db.one"}, "level": "warn"}
         etag = {"If-None-Match": first.headers["etag"]}
@@ -46,7 +51,7 @@ def test_one_request_and_a_program(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 def check_waiting(agent: AgentProcess, first: Response) -> None:
-    """Only a change of a used key ends the wait, not other changes in the KV store."""
+    """Only a release ends the wait, not a change in the KV store."""
     answers: list[Response] = []
 
     def wait() -> None:
@@ -55,8 +60,8 @@ def check_waiting(agent: AgentProcess, first: Response) -> None:
 
     waiting = threading.Thread(target=wait)
     waiting.start()
-    agent.client.kv_put("elsewhere", b"x")
-    agent.client.kv_put("domain", b"two")
+    agent.client.kv_put("config/web/default/db/host", b"x")
+    release(agent, "two")
     waiting.join(20)
     assert [answer.json()["db"]["host"] for answer in answers] == ["db.two"]
     assert answers[0].index > first.index
@@ -70,7 +75,7 @@ def check_program(agent: AgentProcess, tmp_path: Path) -> None:
         capture_output=True,
         check=True,
     )
-    assert rendered.stdout == b"DB_HOST=db.two\nLEVEL=warn\n"
+    assert rendered.stdout == b"LEVEL=warn\nDB_HOST=db.two\n"
     log = tmp_path / "program.log"
     log.touch()
     said = tmp_path / "said.log"
@@ -82,6 +87,7 @@ def check_program(agent: AgentProcess, tmp_path: Path) -> None:
         )
 
     options = ["-app=web", "-profile=prod", "-settle=50ms", "-grace=20s"]
+    options += ["-env=DB_HOST,LEVEL", "-cache=off"]
     with said.open("wb") as errors:
         process = subprocess.Popen(
             [*registry, "exec", *options, "--", "/bin/sh", "-c", PROGRAM],
@@ -91,11 +97,11 @@ def check_program(agent: AgentProcess, tmp_path: Path) -> None:
         )
     try:
         lines("begin db.two warn")
-        agent.client.kv_put("domain", b"three")
+        release(agent, "three")
         restarted = ("begin db.two warn", "end db.two", "begin db.three warn")
         lines(*restarted)
-        agent.client.kv_delete("domain")
-        wait_until(lambda: "which does not exist" in said.read_text(), "the error message")
+        agent.client.put("/v1/release/apply", json_body={"Remove": ["web"], "AllowDeletes": True})
+        wait_until(lambda: "there is no configuration" in said.read_text(), "the error message")
         process.send_signal(signal.SIGHUP)
         lines(*restarted, "hup db.three")
         process.send_signal(signal.SIGTERM)

@@ -11,13 +11,16 @@ from unittest.mock import patch
 import pytest
 
 from registry.errors import NotLeader, OutcomeUnknown
-from registry.features.appconfig.releases.applying import MESSAGE_CHARACTERS_MAX, ApplyRelease
-from registry.features.appconfig.releases.trees import PACKED_BYTES_MAX, Leaf, pack
+from registry.features.appconfig.releases.uploads import PACKED_BYTES_MAX
+from registry.features.appconfig.serving.query import ReadSources
+from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX
 from registry.raft.shell.settings import RaftSettings
 from registry.state.base import ReadOptions
 from registry.state.kv import KvCas, KvGet, KvSet
-from registry.state.level import CONFIG_LEVEL, state_level
+from registry.state.level import RELEASE_LEVEL, state_level
+from registry.state.machine import encode_command
 from support.agents.servers import LocalCluster, LocalServer, cluster_of
+from support.inputs.releases import release_of, values_of
 from support.log_engines.chosen_engine import new_name, shared_engine
 from support.timing.waiting import until
 
@@ -86,16 +89,18 @@ async def test_proposals_are_applied_in_order_before_a_barrier(cluster: LocalClu
 
 @steady_leader
 async def test_the_largest_release_is_one_entry(cluster: LocalCluster) -> None:
-    text = base64.b64encode(random.Random(1).randbytes(PACKED_BYTES_MAX * 98 // 100)).decode()
-    leaves = [Leaf(f"default/{n}", text[n::4]) for n in range(4)]
-    command = ApplyRelease(trees=pack({"web": leaves}), message="ü" * MESSAGE_CHARACTERS_MAX)
-    assert len(command.trees["web"]) > PACKED_BYTES_MAX * 0.98
+    # The entry has the text twice: as a file, and parsed.
+    text = base64.b64encode(random.Random(1).randbytes(PACKED_BYTES_MAX * 49 // 100)).decode()
+    values = {f"k{n}": text[n::4] for n in range(4)}
+    command = release_of({"web": values}, message="ü" * MESSAGE_CHARACTERS_MAX)
+    assert command.prepared is not None
+    assert command.prepared.size_bytes > PACKED_BYTES_MAX * 0.98
     leader = await cluster.leader()
-    await until(lambda: state_level(leader.server.machine.reader) >= CONFIG_LEVEL)
-    assert (await leader.server.write(command)).written == len(leaves)
+    await until(lambda: state_level(leader.server.machine.reader) >= RELEASE_LEVEL)
+    assert (await leader.driver.submit(encode_command(command))).release.number == 1
     await all_apply(cluster)
     for member in cluster.alive:
-        assert (await read(member, "stale", b"config/web/default/3")).value == text[3::4].encode()
+        assert values_of(ReadSources(app="web").run(member.server.machine.reader)[1]) == values
 
 
 async def test_reads_see_the_last_write_across_leaders(cluster: LocalCluster) -> None:

@@ -48,6 +48,8 @@ SERVER = AGENT | {
     "consul_log_engine_available": 1,
     "consul_log_engine_serving": 1,
     "consul_log_engine_warnings": 0,
+    "consul_release_held": 0,
+    "consul_release_last_taken_back": 0,
 }
 #: Servers a, b and c, and the client w with a certificate of `auto_encrypt`, are in dc1. The server
 #: z of dc2 stays healthy, and must not hide their trouble.
@@ -91,6 +93,14 @@ RESTARTS = {name: f"{value}x14 stale 0x9" for name, value in SERVER.items() if v
 CASES = [
     Case("a server differs", {"a": {"consul_state_differing_servers": 1}}, "ServersDiffer"),
     Case("healthy", {}),
+    Case("a held rollout", {name: {"consul_release_held": 1} for name in "abc"}, "RolloutHeld"),
+    Case("a short hold", {"a": {"consul_release_held": "0x17 1x9"}}),
+    Case(
+        "a bad release",
+        {"a": {"consul_release_last_taken_back": "0x14 1200x9"}},
+        "ReleaseTakenBack",
+    ),
+    Case("a bad release long ago", {"a": {"consul_release_last_taken_back": 300}}),
     Case(
         "a restart resets the counters, and the server has no leader for a moment",
         {"a": RESTARTS | {"up": "1x14 0 1x9", "consul_server_hasLeader": "1x14 stale 0 1x9"}},
@@ -115,7 +125,7 @@ CASES = [
     ),
     Case(
         "one server is cut off",
-        {"a": LEADERLESS, "b": DEGRADED, "c": DEGRADED},
+        {"a": LEADERLESS | {"consul_release_held": 1}, "b": DEGRADED, "c": DEGRADED},
         "NoFailureTolerance ServerUnhealthy",
     ),
     Case(

@@ -1,4 +1,4 @@
-"""The example shop with the commands of its README: canaries on three real servers."""
+"""The example shop with the commands of its README: rollouts on three real servers."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class Shop:
     def sell_in(self, currency: str) -> None:
         """Make an ordinary release, and wait until all instances run it."""
         self.reader.run(f"echo 'currency: {currency}' > config/pricing/prod.yaml", [])
-        self.reader.run("registry release apply config -m Reset", [])
+        self.reader.run("registry release apply config -now -m Reset", [])
         self.settle()
 
 
@@ -161,7 +161,7 @@ def shop(shared_shop: Shop, cluster: AgentCluster) -> Shop:
     return shared_shop
 
 
-def start_canary(shop: Shop, command: str, cluster: AgentCluster, kills: bool) -> None:
+def start_rollout(shop: Shop, command: str, cluster: AgentCluster, kills: bool) -> None:
     """With `kills`, the leader dies before its verdict: the canary instance is paused till then."""
     if not kills:
         shop.reader.type(command)
@@ -171,22 +171,23 @@ def start_canary(shop: Shop, command: str, cluster: AgentCluster, kills: bool) -
     instance.suspend()
     try:
         shop.reader.type(command)
-        shop.reader.wait_for(["Waiting: 0 of 1 instances …"])
+        shop.reader.wait_for(["Step 1 of 2, starting: 0 of 1 instances …"])
         cluster.leader().kill()
     finally:
         instance.resume()
 
 
 def story(shop: Shop) -> list[Any]:
-    """Return the timeline's releases and elections, from the last canary's start to its end."""
+    """Return the timeline's releases and elections, from the last rollout's start to its end."""
     entries = shop.agent.get("/v1/timeline", {"kind": "release,leader"}).json()["Entries"]
-    *_, start, end = (at for at, each in enumerate(entries) if each["Kind"] == "release")
+    *_, start = (at for at, each in enumerate(entries) if each["Action"] == "running")
+    *_, end = (at for at, each in enumerate(entries) if each["Kind"] == "release")
     return entries[start : end + 1]
 
 
 def assert_story(entries: list[Any], verdict: str, kills: bool) -> None:
-    start, *elections, end = (each["Action"] for each in entries)
-    assert (start, end) == ("canary", verdict)
+    start, *elections, end = (each["Action"] for each in entries if each["Action"] != "step")
+    assert (start, end) == ("running", verdict)
     assert elections or not kills, "the former leader has given the verdict"
 
 
@@ -198,7 +199,7 @@ def test_a_bad_release_rolls_itself_back(shop: Shop, cluster: AgentCluster, kill
     before, current = shop.record(), shop.status()["Release"]
     edit, apply, timeline = shop.steps("A bad release")
     shop.reader.run(*edit)
-    start_canary(shop, f"{apply.command} -grace=1s", cluster, kills)
+    start_rollout(shop, f"{apply.command} -retry -grace=1s", cluster, kills)
     shop.reader.expect(apply.shown, status=3)
     shop.settle()
     assert shop.status()["Release"] == current
@@ -217,16 +218,17 @@ def test_a_good_release_is_promoted(shop: Shop, cluster: AgentCluster, kills: bo
     before = shop.record()
     edit, apply, visit = shop.steps("A good release")
     shop.reader.run(*edit)
-    # Within the grace, a failure by a stall only starts the bake again.
-    start_canary(shop, f"{apply.command} -bake=1s -grace=1h", cluster, kills)
-    shop.reader.expect([line.replace("for 8s", "for 1s") for line in apply.shown])
+    # Within the grace, a failure by a stall counts as a restart.
+    start_rollout(shop, f"{apply.command} -bake=1s -grace=1h", cluster, kills)
+    shop.reader.expect([line.replace("for 5s", "for 1s") for line in apply.shown])
     shop.settle()
     shop.reader.run(*visit)
     assert shop.record_since(before) == {each: ["USD"] for each in INSTANCES}
 
     entries = story(shop)
     assert_story(entries, "promoted", kills)
-    promoted = datetime.fromisoformat(entries[-1]["Time"])
+    steps = [each["Time"] for each in entries if each["Action"] == "step"]
+    second_step = datetime.fromisoformat(steps[1])
     reports = {each["Instance"]: each["Time"] for each in shop.status()["Instances"]}
-    early = [each for each in INSTANCES if datetime.fromisoformat(reports[each]) < promoted]
+    early = [each for each in INSTANCES if datetime.fromisoformat(reports[each]) < second_step]
     assert early == [CANARY]

@@ -1,43 +1,127 @@
-"""Rules of releases and canaries."""
+"""Rules of releases and rollouts."""
 
 from mutations.rule import Rule, Seed
-from registry.features.appconfig.canaries.judging import phase_of
-from registry.features.appconfig.canaries.storage import running_canary
-from registry.features.appconfig.layers.state import ReadLayers
-from registry.features.appconfig.releases.applying import publish
+from registry.features.appconfig.releases.applying import ApplyRelease
+from registry.features.appconfig.rollouts import (
+    choosing,
+    commands,
+    deciding,
+    evidence,
+    fleet,
+)
+from registry.features.appconfig.serving.query import ReadSources
+from registry.features.appconfig.store.releases import publish
 
 _CALM = "--seconds 30 --servers 3 --engine raft --faults transfer"
+_FLEET = "--fleet state"
 
 RELEASE_RULES = {
-    "release-deletes": Rule(
-        "keys of the former release stay among those of the new one",
-        [(publish, "delete_key(tx, key)", "pass")],
+    "release-whole": Rule(
+        "only one application of a release is served",
+        [(publish, "in release.changed:", "in release.changed[-1:]:")],
         Seed(2, _CALM),
     ),
     "release-header": Rule(
         "a canary is served under the number of the release before it",
-        [(ReadLayers.run_as, "canary.number if canary else release.number", "release.number")],
-        Seed(1, _CALM),
-    ),
-    "canary-chosen": Rule(
-        "each reader gets a canary",
         [
-            (ReadLayers._as_instance, " if self.node else None", ""),
-            (ReadLayers._as_instance, "not is_chosen(", "False and is_chosen("),
+            (
+                ReadSources.run_as,
+                "release.rollout if is_canary else release.number",
+                "release.number",
+            )
         ],
-        Seed(1, _CALM),
+        Seed(0, _FLEET),
     ),
-    "canary-health": Rule(
-        "a canary is promoted although a check of its instance fails",
+    "rollout-profiles": Rule(
+        "a step takes one instance for all profiles",
         [
-            (phase_of, "_failing_service(canary) is not None", "False"),
-            (phase_of, "each.is_ready", "each.is_running"),
+            (
+                choosing.groups_of,
+                "trials, lambda each: each.instance.group",
+                "trials, lambda each: each.instance.follows",
+            ),
+            (
+                choosing.groups_of,
+                "rank), lambda each: each.instance.group",
+                "rank), lambda each: each.instance.follows",
+            ),
         ],
-        Seed(1, _CALM),
+        Seed(135, _FLEET),
     ),
-    "canary-verdict": Rule(
-        "a canary that was promoted can still be aborted, and the reverse",
-        [(running_canary, " if is_running else None", "")],
-        Seed(3, _CALM),
+    "rollout-changed": Rule(
+        "a step takes the instances whose configuration stays as it is",
+        [(fleet.read_fleet, " not in unchanged", " in unchanged or not unchanged")],
+        Seed(40, _FLEET),
+    ),
+    "rollout-step-size": Rule(
+        "a step takes ever more instances",
+        [(choosing.Group.lacking, "count - self.tried", "count")],
+        Seed(18, _FLEET),
+    ),
+    "rollout-pace": Rule(
+        "all instances of a step restart together",
+        [(deciding._take_more, " if name not in waiting", "")],
+        Seed(0, _FLEET),
+    ),
+    "rollout-chosen": Rule(
+        "each reader gets a release in its first step",
+        [(ReadSources.run_as, "release.is_open or", "bool(taken.places) or")],
+        Seed(0, _FLEET),
+    ),
+    "rollout-health": Rule(
+        "an instance may fail again and again if it recovers in between",
+        [(evidence._with_health, "old.failures + (not is_restart)", "0")],
+        Seed(8, _FLEET),
+    ),
+    "rollout-grace": Rule(
+        "an instance may be down for the whole timeout",
+        [(deciding._failure, "if has_fallen and", "if False and")],
+        Seed(4, _FLEET),
+    ),
+    "rollout-rejection": Rule(
+        "the refusal of an instance is ignored",
+        [(deciding._assess, "bool(each.error)", "False")],
+        Seed(41, _FLEET),
+    ),
+    "rollout-confirmation": Rule(
+        "a check that has stopped running during the bake counts as passing",
+        [(commands._begin_phase, "asked_again(tx, trial)", "trial")],
+        Seed(10, _FLEET),
+    ),
+    "rollout-exits": Rule(
+        "instances that exit on a release are replaced until none is left",
+        [(deciding._departures, "gone > max(1, len(trials) // 2)", "False")],
+        Seed(21, _FLEET),
+    ),
+    "rollout-bake": Rule(
+        "a step ends before a late failure shows",
+        [(deciding._next_phase, "has_passed(rollout.bake_ms, since)", "has_passed(0, since)")],
+        Seed(4, _FLEET),
+    ),
+    "rollout-last-step": Rule(
+        "the last step is not watched",
+        [
+            (
+                deciding._next_phase,
+                "has_passed(rollout.bake_ms, since)",
+                "has_passed(0 if rollout.is_open else rollout.bake_ms, since)",
+            )
+        ],
+        Seed(10, _FLEET),
+    ),
+    "rollout-silent": Rule(
+        "programs that name no instance get a release only after its promotion",
+        [(commands._begin_phase, "open_rollout(tx, owner)", "pass")],
+        Seed(10, _FLEET),
+    ),
+    "rollout-rollback": Rule(
+        "a rollout goes on after a rollback",
+        [(ApplyRelease.apply, "in prepared.aborts:", "in ():")],
+        Seed(10, _FLEET),
+    ),
+    "rollout-verdict": Rule(
+        "a release that was aborted can still be promoted",
+        [(commands.RolloutCommand.apply, "running_rollout(", "get_rollout(")],
+        Seed(0, _FLEET),
     ),
 }

@@ -3,7 +3,7 @@
 from typing import Any
 
 from mutations.rule import Rule
-from registry.features.appconfig.layers.guard import LayerGuard
+from registry.features.kv.schemas.guard import SchemaGuard
 from registry.server.build import _refusal_for_1_0, _write_steps
 from registry.server.writing.missing import MissingSteps
 from registry.server.writing.retries import _retry
@@ -36,7 +36,7 @@ WRITE_RULES = {
         _ORDER + "test_a_token_that_ends_while_a_validator_works_writes_nothing",
     ),
     "validate-before-guards": Rule(
-        "a slow validator holds up the writes of all configurations",
+        "a slow validator holds up the writes of all schemas",
         _moved(_VALIDATE, before="*access.encryption,"),
         _ORDER + "test_the_first_check_that_fails_answers",
     ),
@@ -55,15 +55,15 @@ WRITE_RULES = {
         [(_retry, "is not OVERTAKEN", "is not None")],
         _ORDER + "test_an_overtaken_write_is_encrypted_in_each_attempt_and_validated_once",
     ),
-    "validated-release": Rule(
-        "a release writes keys that no validator has seen",
-        [(LayerGuard._refusal, "writes not in write.validated", "False")],
-        _ORDER + "test_validators_see_a_release_again_if_its_keys_change_while_they_work",
+    "schema-right-again": Rule(
+        "a token removes a schema of other keys that was written while its request waited",
+        [(SchemaGuard._commit, "self._change_refusal(write):", "None:")],
+        "features/kv/test_schemas.py::test_a_removal_is_checked_after_an_earlier_write_of_the_schema",
     ),
     "missing-step": Rule(
-        "a leader without the config server accepts a layer that breaks its schema",
+        "a leader without the feature kv accepts a value that breaks its schema",
         [(MissingSteps.refusing, "need.name not in names", "False")],
-        "features/appconfig/test_disabled_leader.py"
+        "features/kv/test_schemas_disabled.py"
         "::test_a_write_is_refused_while_the_state_has_a_schema_for_it",
     ),
     "missing-validator": Rule(

@@ -1,7 +1,7 @@
 """Each operation of the OpenAPI document with no token, weak tokens and a sufficient token.
 
 The sufficient token has only the permissions of the row. A weak token has all permissions except
-one of them.
+one of them, or one of each alternative.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from functools import cache
+from itertools import product
 from pathlib import Path
 from random import Random
 
@@ -69,16 +70,17 @@ def walk(
     row: AccessRow, agent: GuardedThread, site: Site, token_with: Callable[[str], str]
 ) -> Iterator[str]:
     line, body, shows = (fill(each, site) for each in (row.line, row.body, row.shows))
-    needs = parse_needs(fill(row.needs, site))
-    weak = {"no token": "", **{f"no {need}": token_with(all_except(*need)) for need in needs}}
+    ways = [parse_needs(each) for each in fill(row.needs, site).split("|")]
+    weak = {"no token": "", **{f"no {it}": token_with(all_except(*it)) for it in product(*ways)}}
     for name, token in weak.items():
         reply = agent.send(line, token, body)
-        expected = row.refused if needs else (row.allowed,)
+        expected = row.refused if row.needs else (row.allowed,)
         if shows in reply.text if shows else reply.status not in expected:
             yield f"{row.line} {row.body} with {name}: {reply.status} {reply.text[:200]!r}"
-    reply = agent.send(line, token_with("\n".join(only(*need) for need in needs)), body)
-    if reply.status != row.allowed or shows not in reply.text:
-        yield f"{row.line} {row.body} with its rights: {reply.status} {reply.text[:200]!r}"
+    for needs in ways:
+        reply = agent.send(line, token_with("\n".join(only(*need) for need in needs)), body)
+        if reply.status != row.allowed or shows not in reply.text:
+            yield f"{row.line} {row.body} with its rights: {reply.status} {reply.text[:200]!r}"
 
 
 def only(resource: str, name: str, access: str) -> str:
@@ -87,11 +89,14 @@ def only(resource: str, name: str, access: str) -> str:
     return str(OracleRule(resource, name, is_prefix, level, access == "read-secret"))
 
 
-def all_except(resource: str, name: str, access: str) -> str:
-    """Rules that allow everything except this access, secrets, and writing tokens."""
+def all_except(*needs: list[str]) -> str:
+    """Rules that allow everything except these needs, secrets, and writing tokens."""
     rules = [OracleRule(each, "", True, "write") for each in NAMED]
-    others = (each for each in UNNAMED if each != resource)
+    others = (each for each in UNNAMED if all(each != need[0] for need in needs))
     rules += [OracleRule(each, "", False, "read" if each == "acl" else "write") for each in others]
-    name += "below" if access == "write-tree" else ""
-    rules.append(OracleRule(resource, name, False, "deny" if access == "read" else "read"))
+    for resource, name, access in sorted(set(map(tuple, needs))):
+        below = "below" if access == "write-tree" else ""
+        rules.append(
+            OracleRule(resource, name + below, False, "deny" if access == "read" else "read")
+        )
     return "\n".join(map(str, rules))

@@ -108,6 +108,18 @@ def test_the_header_does_not_tell_whether_a_hidden_name_exists(
     assert told(agents["server"], f"GET /v1/{path}", weak) == [FILTERED]
 
 
+def test_no_header_tells_whether_a_hidden_node_has_an_id(agents: Agents) -> None:
+    server, node_id = agents["server"], "abcdef01-0000-4000-8000-000000000001"
+    server.ok(
+        "PUT /v1/catalog/register", body={"Node": "vault", "ID": node_id, "Address": "192.0.2.1"}
+    )
+    token = server.token(node=":read vault:deny")
+    lines = [f"GET /v1/catalog/node/{each}" for each in ("abcdef01", "abcdef02")]
+    assert [told(server, line, token) for line in lines] == [[FILTERED]] * 2
+    assert len({server.send(line, token).headers["x-consul-index"] for line in lines}) == 1
+    server.ok("PUT /v1/catalog/deregister", body={"Node": "vault"})  # other tests count the nodes
+
+
 def test_a_transaction_that_reads_says_so(agents: Agents, weak: str) -> None:
     body = [{"KV": {"Verb": "get-tree", "Key": "app/"}}]
     assert told(agents["client"], "PUT /v1/txn", weak, body) == [FILTERED]

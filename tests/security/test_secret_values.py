@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import gzip
 import json
+import logging
 import os
+import re
+import zlib
 from base64 import b64encode
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from threading import Event
 from typing import Any, NamedTuple
@@ -93,6 +97,28 @@ def op(verb: str, key: str, **fields: Any) -> dict[str, Any]:
 
 def files(directory: Path) -> bytes:
     return b"".join(path.read_bytes() for path in directory.rglob("*") if path.is_file())
+
+
+def inflated(content: bytes) -> bytes:
+    """The content, and all compressed objects of releases in it."""
+    parts = [content]
+    for header in re.finditer(b"\x78\x9c", content):
+        with suppress(zlib.error):
+            parts.append(
+                zlib.decompressobj().decompress(content[header.start() : header.end() + 4096])
+            )
+    return b"".join(parts)
+
+
+def with_secrets(app: str, default: str = "{}", **secrets: str) -> dict[str, Any]:
+    """The body of a release."""
+    return {
+        "Files": {"registry.yaml": "references: true", f"{app}/default.yaml": default},
+        "Set": [
+            {"Application": app, "Name": name, "Value": value, "Secret": True}
+            for name, value in secrets.items()
+        ],
+    }
 
 
 def test_only_read_secret_shows_the_value(world: World) -> None:
@@ -193,10 +219,65 @@ def test_streams_search_sinks_and_history_hide_it_from_all(
 
 
 def test_appconfig_needs_read_secret(world: World, agent: GuardedThread) -> None:
-    agent.ok("PUT /v1/kv/config/shop/default/password?secret", body="a${b}$${")
+    agent.ok("PUT /v1/release/apply", body=with_secrets("shop", password="a${b}$${"))
     assert agent.ok("GET /v1/appconfig/shop", world.reader) == {"password": "a${b}$${"}
     reply = agent.send("GET /v1/appconfig/shop", world.writer)
     assert (reply.status, "lacks read-secret" in reply.text) == (403, True)
+
+
+def test_the_secret_of_a_release_is_in_no_file_log_or_snapshot(
+    world: World, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "registry")
+    secret, plain, answers = os.urandom(12).hex(), os.urandom(12).hex(), []
+    for agent in world.agents:
+        body = with_secrets("pay", f"url: {plain}/${{password}}", password=secret)
+        schema = {"pay/schema.json": '{"additionalProperties": {"maxLength": 1}}'}
+        refused = agent.send("PUT /v1/release/apply", body=body | {"Files": body["Files"] | schema})
+        assert refused.status == 400
+        answers += [refused.text, agent.ok("PUT /v1/release/plan", body=body)]
+        number = agent.ok("PUT /v1/release/apply", body=body)["Number"]
+        assert agent.ok("GET /v1/appconfig/pay", world.reader)["url"] == f"{plain}/{secret}"
+        for path in (f"info/{number}", f"diff/{number}", "list", "overrides/pay", "status/pay"):
+            answers.append(agent.ok(f"GET /v1/release/{path}"))
+        answers.append(agent.ok("GET /v1/timeline?kind=release"))
+    snapshot = gzip.decompress(world.agents[0].send("GET /v1/snapshot").text.encode("latin-1"))
+    wanted = plain.encode(), secret.encode(), b64encode(secret.encode())
+    for content in (inflated(files(world.root)), inflated(snapshot), str(answers).encode()):
+        assert [each in content for each in wanted] == [True, False, False]
+    assert ("/v1/release/apply" in caplog.text, secret in caplog.text) == (True, False)
+
+
+def test_after_reencrypt_no_release_needs_the_old_key(tmp_path: Path) -> None:
+    old, new, path = new_key(), new_key(), tmp_path / "keys"
+    first = {f"s{n}": f"{TEXT}{n}" for n in range(30)}  # more than one command takes
+    with guarded_thread(
+        tmp_path, "a", *SERVER, secrets={"key_file": write_keys(path, old)}
+    ) as agent:
+
+        def use(*keys: str) -> None:
+            write_keys(path, *keys)
+            agent.ok("PUT /v1/agent/reload")
+
+        wait_until(lambda: agent.send("GET /v1/release/list").status == 200, "the feature level")
+        for secrets in (first, {"s0": "second"}):
+            agent.ok("PUT /v1/release/apply", body=with_secrets("pay", **secrets))
+        use(new)
+        for line in ("GET /v1/appconfig/pay", "PUT /v1/release/reencrypt"):
+            assert "lacks the key whose SHA-256" in agent.send(line).text
+        for body in ({"Files": {"pay/default.yaml": "a: 1"}}, {"Rollback": 1, "Secrets": True}):
+            assert (
+                "cannot decrypt the secret" in agent.send("PUT /v1/release/apply", body=body).text
+            )
+        use(new, old)
+        assert main(["release", "reencrypt", f"-http-addr={agent.address}", f"-token={ROOT}"]) == 0
+        use(new)
+        assert agent.ok("GET /v1/appconfig/pay") == first | {"s0": "second"}
+        assert (
+            agent.ok("PUT /v1/release/apply", body={"Rollback": 1, "Secrets": True})["Number"] == 3
+        )
+        assert agent.ok("GET /v1/appconfig/pay") == first
+    assert TEXT.encode() not in inflated(files(tmp_path))
 
 
 @pytest.mark.parametrize(("key", "status"), [("refused", 400), ("fails", 403)])

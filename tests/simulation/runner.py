@@ -19,6 +19,7 @@ from simulation.cluster.engine import ENGINES
 from simulation.faults import FAULTS
 from simulation.faults.drills import DRILLS
 from simulation.faults.starts import STARTS
+from simulation.fleets.oracle import shortfall
 from simulation.scenario import Options, Outcome, simulate
 
 _PROGRESS_S = 10
@@ -51,6 +52,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--engine", choices=("raft", *ENGINES), help="where the cluster starts")
     add("--restores", choices=("yes", "no"), help="restore snapshots under load")
     add("--drills", choices=("engine",), help="end each run with a drill on an engine")
+    add("--fleet", choices=("agents", "state"), help="only rollouts; on a state machine is cheaper")
     add("--faults", nargs="+", choices=faults, metavar="FAULT", help="only these: %(choices)s")
     add("--without", nargs="+", choices=RULES, metavar="RULE", help="remove: %(choices)s")
     add("--logs", nargs="?", const="info", choices=("debug", "info", "warning"), help="show a run")
@@ -122,4 +124,6 @@ def main() -> int:
     report()
     if missing := [name for name in given.until or () if not counts[name]]:
         print(f"never happened: {', '.join(missing)}")
-    return 1 if counts["failed"] or missing else 0
+    if too_few := shortfall(counts):
+        print(too_few)
+    return 1 if counts["failed"] or missing or too_few else 0

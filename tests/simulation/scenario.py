@@ -27,8 +27,12 @@ from simulation.faults.disks import empty_moved_copies
 from simulation.faults.drills import DRILLS, ENGINE_DRILLS
 from simulation.faults.members import rolling_upgrade
 from simulation.faults.starts import STARTS, plain_start
+from simulation.fleets.on_state import StateSite
 from simulation.workloads import WORKLOADS
 from simulation.workloads.backups import Backups
+from simulation.workloads.base import Workload
+from simulation.workloads.releases import Releases
+from simulation.workloads.rollouts import Rollouts
 from simulation.world.process import running
 from simulation.world.scheduler import Scheduler
 from simulation.world.substitutes import substituted
@@ -56,6 +60,7 @@ class Options:
     engine: str = ""
     restores: str = ""
     drills: str = ""
+    fleet: str = ""
     faults: tuple[str, ...] = ()
     without: tuple[str, ...] = ()
     logs: str = ""
@@ -87,6 +92,18 @@ def _has_restores(scheduler: Scheduler, options: Options) -> bool:
     return scheduler.rng("restores").random() < 0.1
 
 
+def _workloads(cluster: Cluster, options: Options) -> list[Workload]:
+    kinds = [] if options.fleet else WORKLOADS
+    if cluster.has_restores:
+        kinds = [Backups, *(each for each in kinds if each.survives_restores)]
+    is_plain = options.seconds >= Options.seconds and not (options.faults or options.drills)
+    if not (options.fleet or (is_plain and cluster.scheduler.rng("rollouts").random() < 0.2)):
+        return [each(cluster) for each in kinds]
+    # `Releases` changes `_shared`, which no rollout may have beside it.
+    rollouts = Rollouts(cluster, size_max=20 if options.fleet else 8)
+    return [rollouts, *(each(cluster) for each in kinds if each is not Releases)]
+
+
 class Scenario:
     def __init__(self, scheduler: Scheduler, options: Options) -> None:
         self._options, self._scheduler = options, scheduler
@@ -98,10 +115,8 @@ class Scenario:
             for agent in cluster.agents:
                 agent.keys |= _CHEAP_GOSSIP
         cluster.checks += [check(cluster) for check in CHECKS]
-        cluster.has_restores, workloads = _has_restores(scheduler, options), WORKLOADS
-        if cluster.has_restores:
-            workloads = [Backups, *(each for each in WORKLOADS if each.survives_restores)]
-        self._workloads = [workload(cluster) for workload in workloads]
+        cluster.has_restores = _has_restores(scheduler, options)
+        self._workloads = _workloads(cluster, options)
         # With few kinds of faults, the same ones meet more often (Groce et al., "Swarm testing").
         named = [fault for fault in FAULTS if fault.__name__ in options.faults]
         self._faults = named or rng.sample(list(FAULTS), rng.randint(4, len(FAULTS)))
@@ -212,6 +227,19 @@ def simulate(seed: int, options: Options) -> Outcome:
     return outcome
 
 
+def _begin(scheduler: Scheduler, options: Options) -> None:
+    if options.fleet == "state":
+        cluster, limit_s = Cluster(scheduler, 0, {}), 86_400
+        scheduler.note("runs")
+        cluster.tester.spawn(StateSite(cluster.tester).run())
+    else:
+        scenario = Scenario(scheduler, options)
+        cluster, limit_s = scenario.cluster, options.seconds + _OVERTIME_S
+        cluster.tester.spawn(scenario.run())
+    logging.root.handlers = [_LogReader(cluster)]
+    scheduler.at(limit_s, scheduler.fail, "stuck", "the run does not end")
+
+
 def _run(scheduler: Scheduler, options: Options) -> Outcome:
     # No setting turns the compression of gossip off, and it takes a sixth of a run's CPU time.
     swim = replace(LAN_SWIM, compresses=scheduler.rng("compression").random() < 0.05)
@@ -223,10 +251,7 @@ def _run(scheduler: Scheduler, options: Options) -> Outcome:
         patch("registry.agent.gossip.pool_settings.LAN_SWIM", swim),
         patch.multiple("registry.server.digests.comparer", **pauses),  # type: ignore[call-overload]
     ):
-        scenario = Scenario(scheduler, options)
-        logging.root.handlers = [_LogReader(scenario.cluster)]
-        scenario.cluster.tester.spawn(scenario.run())
-        scheduler.at(options.seconds + _OVERTIME_S, scheduler.fail, "stuck", "the run does not end")
+        _begin(scheduler, options)
         scheduler.run()
         scheduler.counts["virtual seconds"] = int(scheduler.now_s)
         digest, scheduler.show = scheduler.digest.hexdigest()[:16], None

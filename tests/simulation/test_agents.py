@@ -82,10 +82,18 @@ def test_views_pass_a_lagging_server_and_show_no_hidden_row() -> None:
     simulate(options, "--until", "rows hidden from a view", "lagging server passed")
 
 
+ROLLOUTS = ("good releases completed", "fatal releases taken back", "releases withdrawn")
+
+
+def test_fleets_keep_good_releases_and_lose_the_others() -> None:
+    simulate("--fleet state --seeds 0-40", "--until", *ROLLOUTS, "leaders lost", "scaled in")
+
+
 @pytest.mark.slow
-def test_canaries_get_their_verdicts_while_leaders_change() -> None:
-    options = "--seeds 0-40 --seconds 30 --servers 3 --faults transfer crash"
-    simulate(options, "--until", "canaries served", "canaries promoted", "canaries aborted")
+@pytest.mark.timeout(600)
+def test_rollouts_on_whole_agents_end_while_leaders_change() -> None:
+    options = "--fleet agents --seeds 1-40 --seconds 30 --servers 3 --faults transfer crash"
+    simulate(options, "--until", *ROLLOUTS)
 
 
 @pytest.mark.slow

@@ -20,18 +20,10 @@ FORBIDDEN = {
     r"SingleFlight\(": "use `GroupWait` or `Renderings`",
 }
 
-#: It joins writes.
-ALLOWED = {("features/appconfig/releases/reporting.py", r"SingleFlight\(")}
-
 
 @pytest.mark.parametrize("pattern", FORBIDDEN)
 def test_no_private_way_to_read(pattern: str) -> None:
     paths = [*PACKAGE.glob("features/**/*.py"), *PACKAGE.glob("http/endpoints/*.py")]
     assert len(paths) > 100
-    found = [
-        name
-        for path in paths
-        if re.search(pattern, path.read_text())
-        and (name := path.relative_to(PACKAGE).as_posix(), pattern) not in ALLOWED
-    ]
+    found = [path for path in paths if re.search(pattern, path.read_text())]
     assert not found, FORBIDDEN[pattern]

@@ -1,4 +1,4 @@
-"""While a server is held at level 2, layers work. Versions and releases say what is missing."""
+"""While a server is held at level 2, keys work. Versions and releases say what is missing."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from registry.client import ApiError
 from support.upgrades.stored import server_in
 
-RELEASE = {"Applications": {"web": {"Default": {"a": 2}}}}
+RELEASE = {"Files": {"web/default.yaml": "a: 2"}}
 REFUSED = {
     "PUT release/apply": RELEASE,
     "GET history/config/web/default/a": None,
@@ -23,6 +23,7 @@ def test_versions_and_releases_are_refused_in_one_line(tmp_path: Path) -> None:
         agent.client.kv_put("config/web/default/a", b"1")
         for request, body in REFUSED.items():
             method, path = request.split()
-            with pytest.raises(ApiError, match=r"^[^\n]* 409 [^\n]*feature level 3[^\n]*$"):
+            level = 4 if body else 3
+            with pytest.raises(ApiError, match=rf"^[^\n]* 409 [^\n]*feature level {level}[^\n]*$"):
                 agent.client.request(method, f"/v1/{path}", json_body=body)
-        assert agent.client.get("/v1/appconfig/web").json() == {"a": "1"}
+        assert agent.client.kv_get("config/web/default/a") == b"1"

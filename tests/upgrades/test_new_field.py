@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from registry.client import ApiError
-from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.upgrades.stored import level_of_state
 from support.upgrades.versions import (
@@ -15,27 +14,13 @@ from support.upgrades.versions import (
     NEW_WRITES,
     assert_equal_stores,
     cluster_of,
+    make_leader,
     next_version,
     released_version,
     send,
 )
 
 pytestmark = pytest.mark.slow
-
-
-def make_leader(cluster: AgentCluster, server: AgentProcess) -> None:
-    server_id = server.client.get("/v1/agent/self").json()["Config"]["NodeID"]
-
-    def leads() -> bool:
-        if cluster.leader() is server:
-            return True
-        try:
-            server.client.request("POST", f"/v1/operator/raft/transfer-leader?id={server_id}")
-        except ApiError as error:  # it may not have caught up yet
-            print(error)
-        return False
-
-    wait_until(leads, f"{server.name} as the leader")
 
 
 def keepers(agent: AgentProcess, service: str) -> list[str | None]:

@@ -16,13 +16,14 @@ import pytest
 
 from registry.client import ApiError
 from registry.server.leader import REAP_INTERVAL_SECONDS
+from registry.state.level import RELEASE_LEVEL
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.loads.history_load import HistoryLoad, wait_for_equal_state
 from support.loads.kv_load import RetryingClient
 from support.runs.campaign import IS_LONG, size
 from support.runs.seeds import seed_from
-from support.upgrades.stored import answers_now, config_for, fill, level_of_state
+from support.upgrades.stored import answers_now, config_for, fill, level_of_state, retired_tables_in
 from support.upgrades.versions import (
     NEW_QUERY,
     NEW_WRITES,
@@ -65,12 +66,13 @@ async def watch(agent: AgentProcess, mode: str, index: int, value: bytes) -> Non
 class Upgrade:
     """Restarts agents, and checks after each restart that nothing is lost."""
 
-    def __init__(self, cluster: AgentCluster) -> None:
+    def __init__(self, cluster: AgentCluster, first: Version) -> None:
         self.cluster, self.rng = cluster, random.Random(SEED)
         self.load = HistoryLoad(cluster.agents, "load/", self.rng)
         self.client = client = cluster.clients[0].client
         self.restarts = 0
-        self.answers = fill(client)
+        self.is_from_1_0 = first.level < RELEASE_LEVEL
+        self.answers = fill(client, with_releases=not self.is_from_1_0)
         self.services = {
             each.name: set(each.client.get("/v1/agent/services").json()) for each in cluster.agents
         }
@@ -113,6 +115,17 @@ class Upgrade:
         for name in (f"a{self.restarts}", f"b{self.restarts}"):
             agent.client.put("/v1/agent/service/register", json_body={"Name": name})
             names.add(name)
+        if self.is_from_1_0:
+            self._report()
+
+    def _report(self) -> None:
+        """Programs report also without releases. That works as long as only 1.0 is on the way."""
+        for agent in self.cluster.agents:
+            for name in self.services[agent.name]:
+                body = {"Instance": name, "Error": f"after {self.restarts} restarts"}
+                with suppress(ApiError):
+                    agent.client.put("/v1/appconfig/web/running", json_body=body)
+        assert self.restarts > 1 or "appconfig-reports" in retired_tables_in(self.client)
 
     def _start(self, agent: AgentProcess) -> None:
         def is_healthy() -> bool:
@@ -173,7 +186,7 @@ async def follow_route(tmp_path: Path, first: Version, route: list[Version]) -> 
     for agent in cluster.agents:
         agent.write_config("30-secrets.json", secrets if agent in cluster.servers else {})
     with cluster:
-        upgrade = Upgrade(cluster)
+        upgrade = Upgrade(cluster, first)
         load = upgrade.load
         async with load.running():
             for version in route:
@@ -191,6 +204,8 @@ async def follow_route(tmp_path: Path, first: Version, route: list[Version]) -> 
         assert not load.violations(upgrade.client)
         wait_for_equal_state(cluster.servers)
         assert_equal_stores(cluster.servers)
+        assert retired_tables_in(upgrade.client) == []
+        assert "3 of 3 servers equal" in cluster.clients[0].run("operator", "compare")
     logs = "".join(agent.log_path.read_text() for agent in cluster.agents)
     print(
         f"\n{upgrade.restarts} restarts, {logs.count('installed a snapshot')} "

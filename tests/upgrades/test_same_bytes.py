@@ -15,17 +15,20 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from registry.state.acl.rechecked import Rechecked
+from registry.state.base import Command
 from registry.state.level import RaiseLevel, needed_level
 from registry.state.machine import encode_command
+from registry.state.retired.reports import FormerReport
 from support.agents.state import START_MS
-from support.inputs.random_commands import RandomCommands
+from support.inputs.random_commands import NODES, SERVICE_IDS, SERVICES, RandomCommands
 from support.runs.seeds import seed_from
 from support.upgrades.versions import RELEASED_LEVEL, Version, present_version, released_version
 
 pytestmark = pytest.mark.slow
 
 SEED = seed_from("REGISTRY_UPGRADE_SEED")
-LOGS, ENTRIES = 8, 400
+LOGS, ENTRIES = 8, 650
 
 #: Applies the logs on its standard input, and writes the changes of each entry.
 APPLY = """
@@ -49,6 +52,16 @@ sys.stdout.buffer.write(msgspec.msgpack.encode(changes))
 """
 
 
+def random_reports(rng: random.Random) -> list[Command]:
+    """What only a leader of 1.0 proposes. An instance may report about 16 applications."""
+    node, (first, *others) = rng.choice(NODES), rng.sample(SERVICE_IDS, rng.choice([1, 1, 2]))
+    report = FormerReport(app="", node=node, service_id=first, others=tuple(others))
+    report = msgspec.structs.replace(report, error=rng.choice(["", "no"]), now_ms=rng.randrange(9))
+    reports = [msgspec.structs.replace(report, app=str(it)) for it in range(rng.choice([1, 1, 17]))]
+    writes = {f"service:{name}" for name in rng.sample(SERVICES, 2)}
+    return [rng.choice([each, each, Rechecked.around(each, writes)]) for each in reports]
+
+
 def random_log(rng: random.Random) -> list[bytes]:
     """Commands that a leader would propose beside a server of the release."""
     source = RandomCommands(rng, START_MS)
@@ -57,6 +70,8 @@ def random_log(rng: random.Random) -> list[bytes]:
         command = source.draw(len(commands) + 1)
         if needed_level(command).level <= RELEASED_LEVEL:
             commands.append(command)
+        if rng.random() < 0.1:
+            commands += random_reports(rng)
     return list(map(encode_command, commands))
 
 

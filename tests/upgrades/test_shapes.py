@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from msgspec import UNSET, UnsetType, defstruct
 
+from registry.state.retired import names as retired
 from registry.values.bounds import Unsigned
 from registry.values.levels import Since
 from support.upgrades.shapes import RECORD, Shapes, differences, present
@@ -24,11 +25,22 @@ HARMLESS = {
     ),
 }
 
+#: What is gone, and must never come back with another meaning. Reports are still applied.
+RETIRED = {
+    *(f"command {tag}" for tag in retired.COMMANDS),
+    *(f"query {tag}" for tag in retired.QUERIES),
+    *(f"table {name}" for name in retired.TABLES if "report" not in name),
+    "bytes of a release",  # only these commands and tables had them
+}
+
 GUIDE = 'See "How to extend it" in registry/state/DESIGN.md. Do not record again before a release.'
 
 
 def test_what_differs_from_the_last_release_has_a_level() -> None:
     found = differences(Shapes.parse(RECORD.read_text()), present())
+    wrapped = {f"command rechecked, command, {tag}" for tag in retired.COMMANDS} & found.keys()
+    for place in RETIRED | wrapped:
+        assert found.pop(place).startswith("is gone"), place
     errors = [f"{place}: {error}" for place, error in found.items() if place not in HARMLESS]
     if errors:
         pytest.fail("\n".join([*errors, GUIDE]), pytrace=False)

@@ -209,3 +209,24 @@ groups:
         annotations:
           summary: A certificate or authority in datacenter {{ $labels.datacenter }} has less than 12 hours left.
           runbook_url: http://127.0.0.1:8000/monitoring.html#registrycertificatelasthours
+
+  - name: registry-rollouts
+    rules:
+      # A server without a leader may have an old state.
+      - alert: RegistryRolloutHeld
+        expr: |
+          max by (job, datacenter) (
+            consul_release_held{job=~"registry.*"} and on (job, instance) consul_server_hasLeader{job=~"registry.*"} == 1
+          ) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A judge holds a rollout in datacenter {{ $labels.datacenter }}.
+          runbook_url: http://127.0.0.1:8000/monitoring.html#registryrolloutheld
+
+      - alert: RegistryReleaseTakenBack
+        expr: time() - max by (job, datacenter) (consul_release_last_taken_back{job=~"registry.*"}) < 15 * 60
+        labels: {severity: warning}
+        annotations:
+          summary: A release in datacenter {{ $labels.datacenter }} has failed, and was taken back.
+          runbook_url: http://127.0.0.1:8000/monitoring.html#registryreleasetakenback

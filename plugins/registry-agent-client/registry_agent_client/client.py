@@ -15,11 +15,15 @@ from .connection import Connection
 from .discovery import Catalog, Discovery, Query
 from .keys import Keys
 from .locks import DEFAULT_TTL, Contender, Lock, cancelled_when_lost
+from .portal import BlockFailed
 from .services import Registration, Service, ServiceOptions
 from .tasks import Tasks, Turns
 from .timing import Duration, seconds
 
 T = TypeVar("T")
+
+#: How long the first use after a fork waits for the changes since the fork.
+CATCH_UP_S = 2.0
 
 
 class ClientOptions(TypedDict, total=False):
@@ -58,19 +62,32 @@ class Registry:
         self._tasks, self._turns = Tasks(), Turns()
         self._catalog = Catalog(self._connection, self._tasks)
         self._instances: dict[str, str] = {}  # the id of our own instance, by service name
-        self._expected: set[str] = set()  # the ids that this client is about to register
+        self._expected: set[str] = set()  # ids that this process has not registered yet
         self._followers: dict[tuple[Wanted, type[Any], bool], Follower[Any]] = {}
         self._checked: set[Registration] = set()  # those with a check of the application
+        self._follows = True  # false if it closes right after a read
         self.kv = Keys(self._connection)
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        if self._connection.is_inherited:
+            self._connection.abandon()
+            return
         try:
             await self._tasks.close()
         finally:
             await self._connection.close()
+
+    async def _after_fork(self) -> None:
+        """Continue on this event loop, in the child of a fork."""
+        for part in (self._connection, self._tasks, self._catalog):
+            part.after_fork()
+        self._turns, self._checked = Turns(), set()
+        self._expected.update(self._instances.values())  # the parent checks them, and reports
+        if reads := [each.after_fork(self._expected) for each in self._followers.values()]:
+            await asyncio.wait(reads, timeout=CATCH_UP_S)
 
     @asynccontextmanager
     async def service(self, name: str, **options: Unpack[ServiceOptions]) -> AsyncIterator[Service]:
@@ -86,14 +103,25 @@ class Registry:
                 self._checked.add(registration)
             try:
                 yield service
+            except Exception as error:
+                await self._report_crash(service, error)
+                raise
             finally:
                 self._checked.discard(registration)
+
+    async def _report_crash(self, service: Service, error: Exception) -> None:
+        """A rollout would take the deregistration for scaling down, and try another instance."""
+        kind = error.args[0] if isinstance(error, BlockFailed) else type(error)
+        if issubclass(kind, Exception) and not self._connection.is_inherited:
+            reason = f"the program failed with {kind.__name__}"  # its text may have a secret
+            for follower in list(self._followers.values()):
+                await follower.reject_canary(service.id, reason)
 
     def _check_services(self) -> list[asyncio.Event]:
         return [each.check_now() for each in self._checked]
 
     def _expect(self, service: Service) -> None:
-        """Report nothing as this instance before it is registered: the agent would log an error."""
+        """Report nothing as this instance before it is registered: its check comes first."""
         self._expected.add(service.id)
 
     def _on_registered(self, service: Service) -> None:
@@ -137,7 +165,7 @@ class Registry:
 
     async def _follow(self, wanted: Wanted, into: type[T], on_disk: bool) -> Follower[T]:
         file = last_good_of(self._cache_dir, self._connection, wanted, into) if on_disk else None
-        source = Source(self._connection, wanted, into, file)
+        source = Source(self._connection, wanted, into, file, follows=self._follows)
         reports = wanted.instance not in self._expected
         follower = await start_following(source, self._tasks, self._check_services, reports=reports)
         if not wanted.instance and wanted.app in self._instances:  # registered in the meantime

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Container
 from contextlib import suppress
 from pathlib import Path
 from typing import Generic, NamedTuple, TypeVar
@@ -19,14 +19,14 @@ from .timing import pause
 
 T = TypeVar("T")
 
-#: The status for a stored configuration that is broken, for example by a missing reference.
+#: The status for a configuration that cannot be merged, or written as JSON.
 _BROKEN = 422
-
-#: A new instance reaches the catalog after its agent. These attempts take about two minutes.
-UNKNOWN_INSTANCE_ATTEMPTS = 36
 
 #: A restore, or the removal of the node, drops a report without notice. So it is repeated.
 REPEAT_S = 60.0
+
+#: How long a failed program tries to report that.
+LAST_REPORT_S = 5.0
 
 #: Starts the application's checks. Each event is set once the agent was sent the result.
 StartChecks = Callable[[], list[asyncio.Event]]
@@ -45,31 +45,37 @@ class Status(NamedTuple):
 
     release: int | None
     error: str = ""
+    digest: str = ""  # of the configuration in use
+    rejected: int | None = None  # the release that `error` is about
 
 
 class Config(Generic[T]):
     """The configuration of an application. Any thread may read its properties."""
 
-    def __init__(self, value: Latest[T], status: Latest[Status]) -> None:
-        self._value, self._status = value, status
+    def __init__(self, connection: Connection, value: Latest[T], status: Latest[Status]) -> None:
+        self._connection, self._value, self._status = connection, value, status
 
     @property
     def value(self) -> T:
         """The newest good configuration. A change replaces the object, and never modifies it."""
+        self._connection.validate_process()
         return self._value.value
 
     @property
     def release(self) -> int | None:
         """The release of `value`; None before the application's first release."""
+        self._connection.validate_process()
         return self._status.value.release
 
     @property
     def error(self) -> str:
         """Why `value` may be out of date, such as a rejection or an outage; "" if it is current."""
+        self._connection.validate_process()
         return self._status.value.error
 
     def changes(self) -> AsyncGenerator[T, None]:
         """Yield `value` now and after each change. A slow reader skips to the newest one."""
+        self._connection.validate_process()
         return self._value.values()
 
 
@@ -77,16 +83,22 @@ class Source(Generic[T]):
     """Reads one configuration from the agent or from disk, and converts it."""
 
     def __init__(
-        self, connection: Connection, wanted: Wanted, into: type[T], last_good: LastGood | None
+        self,
+        connection: Connection,
+        wanted: Wanted,
+        into: type[T],
+        last_good: LastGood | None,
+        *,
+        follows: bool,
     ) -> None:
         validate_type(into)
         self.connection, self.wanted = connection, wanted
         self.path = path_of("/v1/appconfig", wanted.app)
-        self._into, self._last_good = into, last_good
+        self._into, self._last_good, self._follows = into, last_good, follows
 
     def watch(self, instance: str) -> Watch:
         parameters = {"profile": ",".join(self.wanted.profiles) or None}
-        parameters["instance"] = instance or None
+        parameters |= {"instance": instance or None, "report": "false"}  # `report` says more
         return Watch(self.connection, self.path, parameters, accept=[_BROKEN])
 
     def accept(self, document: Document) -> T:
@@ -116,7 +128,11 @@ class Source(Generic[T]):
     async def report(self, instance: str, status: Status, *, is_repeated: bool = False) -> None:
         """Tell the agent what an instance runs. Raises `Unavailable` and `Refused`."""
         if instance:
+            profiles = [name for each in self.wanted.profiles for name in each.split(",") if name]
             body = {"Instance": instance, "Release": status.release or 0, "Error": status.error}
+            body |= {"Profiles": profiles, "Digest": status.digest}
+            body |= {"Rejected": status.rejected} if status.rejected else {}
+            body |= {} if self._follows else {"Follows": False}
             body |= {"Repeated": True} if is_repeated else {}
             await self.connection.send("PUT", f"{self.path}/running", body=body)
 
@@ -128,13 +144,18 @@ def last_good_of(
     return LastGood(directory, wanted.app, [connection.address, wanted, name_of(into)])
 
 
+def _release_of(response: httpx.Response) -> int | None:
+    release = response.headers.get("x-registry-release", "")
+    return int(release) if release.isdecimal() else None
+
+
 def _document_of(response: httpx.Response) -> Document:
     """Raises `ConfigRejected` if the agent has found the configuration broken."""
     if response.status_code == _BROKEN:
         raise ConfigRejected(str(status_error(response)))
-    release = response.headers.get("x-registry-release", "")
-    number = int(release) if release.isdecimal() else None
-    return Document(response.content, number, "x-registry-canary" in response.headers)
+    number = _release_of(response)
+    digest = response.headers.get("x-registry-digest", "")
+    return Document(response.content, number, "x-registry-canary" in response.headers, digest)
 
 
 async def start_following(
@@ -178,33 +199,60 @@ class Follower(Generic[T]):
     ) -> None:
         self._source, self._tasks, self._start_checks = source, tasks, start_checks
         self._checks: list[asyncio.Event] = []  # those of the newest value
-        self._document = document
+        self._document, self._instance = document, source.wanted.instance
         self._value = Latest(value)
-        self._status = Latest(Status(document.release, str(problem or "")))
+        self._sending = asyncio.Lock()  # no earlier report may overtake a rejection
+        self._status = Latest(Status(document.release, str(problem or ""), document.digest))
         #: What the agent should know; None while it does not answer, to report again afterwards.
         self._reportable = Latest[Status | None](
             None if isinstance(problem, Unavailable) else self._status.value
         )
-        self.config = Config(self._value, self._status)
+        self.config = Config(source.connection, self._value, self._status)
         self._running = self._start(watch, source.wanted.instance if reports else "")
 
     def follow_as(self, instance: str) -> None:
         """Read and report anew, as this instance."""
         for task in self._running:
             task.cancel()
+        self._instance = instance
         self._running = self._start(self._source.watch(instance), instance)
+
+    def after_fork(self, unreported: Container[str]) -> asyncio.Task[None]:
+        """Follow in this process too. The returned task ends after the first read."""
+        self._value.after_fork()
+        self._status.after_fork()
+        self._checks, self._reportable = [], Latest(None)
+        self._sending = asyncio.Lock()
+        first_read = self._tasks.start(self._status.replaced())
+        watch = self._source.watch(self._instance)
+        self._running = self._start(watch, "" if self._instance in unreported else self._instance)
+        return first_read
+
+    async def reject_canary(self, instance: str, reason: str) -> None:
+        """Report a rejection, if this instance runs a release that is being rolled out."""
+        if instance == self._instance and (used := self._document).is_canary:
+            status = Status(used.release, reason, used.digest, rejected=used.release)
+            with suppress(RegistryError, TimeoutError):
+                await asyncio.wait_for(self._send(instance, status), LAST_REPORT_S)
+
+    async def _send(self, instance: str, status: Status, *, is_repeated: bool = False) -> None:
+        async with self._sending:
+            await self._source.report(instance, status, is_repeated=is_repeated)
 
     def _start(self, watch: Watch, instance: str) -> list[asyncio.Task[None]]:
         return [self._tasks.start(self._follow(watch)), self._tasks.start(self._report(instance))]
 
     async def _follow(self, watch: Watch) -> None:
         while True:
-            problem = None
+            problem, offered = None, None
             try:
-                await self._take(_document_of(await watch.next()))
+                offered = _release_of(response := await watch.next())
+                await self._take(_document_of(response))
             except RegistryError as error:
                 problem = error
-            status = Status(self._document.release, str(problem or ""))
+            status = Status(self._document.release, digest=self._document.digest)
+            if problem:
+                status = status._replace(error=str(problem), rejected=offered)
             if isinstance(problem, ConfigRejected) and status != self._status.value:
                 logger.error("keeping the last good configuration: %s", problem)
             self._status.set(status)
@@ -235,25 +283,24 @@ class Follower(Generic[T]):
                         await self._reportable.replaced()
                 if reported and self._reportable.value is reported:
                     with suppress(RegistryError):
-                        await self._source.report(instance, reported, is_repeated=True)
+                        await self._send(instance, reported, is_repeated=True)
 
     async def _deliver(self, instance: str, outage: Outage) -> Status | None:
         """Report the newest status, with retries, and return it."""
         attempt = 0
         while True:
-            # A canary bakes from its report on, so the result of its checks goes first.
+            # No heartbeat after the report may come from a check of the former configuration.
             while running := [each for each in self._checks if not each.is_set()]:
                 await running[0].wait()
             status, attempt = self._reportable.value, attempt + 1
             try:
                 if status:
-                    await self._source.report(instance, status)
+                    await self._send(instance, status)
                     outage.end()
                 return status
             except Unavailable as error:
                 outage.begin(error)
             except Refused as error:
-                if error.status != 404 or attempt >= UNKNOWN_INSTANCE_ATTEMPTS:
-                    logger.warning("cannot report the release of %s: %s", instance, error)
-                    return status
+                logger.warning("cannot report the release of %s: %s", instance, error)
+                return status
             await pause(attempt)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import os
 from collections.abc import Container, Mapping
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -11,8 +12,8 @@ from urllib.parse import quote
 import httpx
 import msgspec
 
-from . import environment
-from .errors import Closed, NotApplied, Refused, RegistryError, Unavailable
+from . import environment, forks
+from .errors import Closed, Forked, NotApplied, Refused, RegistryError, Unavailable
 from .tasks import logger
 from .timing import api_duration, now, pause
 
@@ -41,19 +42,43 @@ class Connection:
     def __init__(self, address: str, token: str, timeout_s: float) -> None:
         self.address = address or environment.variable("HTTP_ADDR") or environment.DEFAULT_ADDRESS
         self.timeout_s = timeout_s
-        self._url, unix_socket = environment.parse_address(self.address)
+        self._url, self._unix_socket = environment.parse_address(self.address)
         self._headers = environment.credentials(token)
         self._scope = environment.scope()
         self._extensions = {"sni_hostname": environment.variable("TLS_SERVER_NAME") or None}
+        self._tls = environment.tls_context(self._url)
+        self._pid = 0  # of the process that uses the pool; 0 = none yet
+        self._is_closed = False
+        self._create_pool()
+
+    def _create_pool(self) -> None:
         # Unlike httpx's client, its transport logs no requests and uses no proxy. The pool has no
         # limit, so that blocking reads never keep the renewal of a lock waiting.
         self._transport = httpx.AsyncHTTPTransport(
-            verify=environment.tls_context(self._url),
-            uds=unix_socket,
+            verify=self._tls,
+            uds=self._unix_socket,
             limits=httpx.Limits(max_connections=None, max_keepalive_connections=None),
         )
         self._requests = asyncio.Semaphore(REQUESTS_MAX)
-        self._is_closed = False
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the pool is open, and belongs to another process."""
+        return self._pid not in (0, os.getpid()) and not self._is_closed
+
+    def validate_process(self) -> None:
+        if self.is_inherited:
+            raise Forked
+
+    def after_fork(self) -> None:
+        """Take a new pool. It reads no file again: a worker may have given up its privileges."""
+        forks.inherited.append(self._transport)
+        self._create_pool()
+        self._pid = os.getpid()
+
+    def abandon(self) -> None:
+        """Close it in the child of a fork, without touching the sockets."""
+        self._is_closed = True
 
     async def close(self) -> None:
         self._is_closed = True
@@ -76,6 +101,8 @@ class Connection:
         """
         if self._is_closed:
             raise Closed
+        self.validate_process()
+        self._pid = os.getpid()
         given = {name: value for name, value in (parameters or {}).items() if value is not None}
         request = httpx.Request(
             method,

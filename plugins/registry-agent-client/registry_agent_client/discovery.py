@@ -13,7 +13,7 @@ import httpx
 import msgspec
 
 from .connection import Connection, Watch, decode, path_of
-from .errors import NoInstance, RegistryError
+from .errors import NoInstance, RegistryError, Unavailable
 from .tasks import Latest, Tasks
 from .timing import Duration, seconds
 
@@ -95,8 +95,15 @@ class Catalog:
     def __init__(self, connection: Connection, tasks: Tasks) -> None:
         self._connection, self._tasks = connection, tasks
         self._followed: OrderedDict[Query, _Followed] = OrderedDict()
+        self._inherited: dict[Query, tuple[Instance, ...]] = {}
+
+    def after_fork(self) -> None:
+        """Follow each service anew at its next use. The parent's instances serve in an outage."""
+        self._inherited |= {query: each.instances.value for query, each in self._followed.items()}
+        self._followed.clear()
 
     async def instances(self, query: Query) -> Latest[tuple[Instance, ...]]:
+        self._connection.validate_process()
         if query not in self._followed:
             await self._follow(query)
         self._followed.move_to_end(query)
@@ -107,7 +114,14 @@ class Catalog:
         wanted = {"passing": "", "stale": "", "tag": query.tag or None}
         wanted["dc"] = query.datacenter or None
         watch = Watch(self._connection, path_of("/v1/health/service", query.name), wanted)
-        instances = Latest(_instances_of(await watch.first()))
+        known = self._inherited.get(query)
+        try:
+            instances = Latest(_instances_of(await watch.first(retries=known is None)))
+        except Unavailable:
+            if known is None:
+                raise
+            instances = Latest(known)
+        self._inherited.pop(query, None)
         if query in self._followed:
             return  # another caller was faster
         self._followed[query] = _Followed(instances, self._tasks.start(_update(instances, watch)))

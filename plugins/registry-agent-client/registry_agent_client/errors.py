@@ -41,7 +41,14 @@ class LockLost(RegistryError):
 
 
 class Closed(RuntimeError):
-    """The client was used outside its `with` block, or in a forked process."""
+    """The client was used outside its `with` block."""
 
     def __str__(self) -> str:
-        return "the client is not open: use it inside its `with` block, in the same process"
+        return "the client is not open: use it inside its `with` block"
+
+
+class Forked(Closed):
+    """An async client was used in a child of the process that has opened it."""
+
+    def __str__(self) -> str:
+        return "this Registry was opened before a fork: open it in the child, or use SyncRegistry"

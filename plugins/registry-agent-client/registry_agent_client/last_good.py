@@ -20,6 +20,7 @@ class Document(msgspec.Struct, frozen=True):
     body: bytes
     release: int | None
     is_canary: bool = False
+    digest: str = ""
 
 
 class LastGood:

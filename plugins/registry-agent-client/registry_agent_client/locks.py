@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
@@ -113,7 +114,7 @@ class Contender:
         self._path = path_of(KV, f"{name.strip('/')}/.lock")
         self._turn = turns.of(self._path)
         self._session = _Session(connection, f"Lock at '{name}'", seconds(ttl))
-        self._fence = 0
+        self._fence, self._pid = 0, os.getpid()
         self._ended = ""  # the reason why the lock is no longer held
 
     @asynccontextmanager
@@ -139,7 +140,7 @@ class Contender:
                 guard.cancel()
         finally:
             try:
-                if self._session.id:
+                if self._session.id and os.getpid() == self._pid:
                     await tasks.clean_up(self._release())
             finally:
                 self._turn.release()
@@ -192,6 +193,8 @@ class Contender:
         return entry, index_of(found)
 
     def _why_lost(self) -> str:
+        if os.getpid() != self._pid:
+            return "it stays with the parent process after a fork"
         is_late = now() >= self._session.safe_until
         return self._ended or ("its session was not renewed in time" if is_late else "")
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
-from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import ParamSpec, TypeVar
 
+from . import forks
 from .connection import CLEANUP_S
 from .errors import Closed
 
@@ -16,33 +18,75 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Portal:
-    """Runs coroutines for any thread, between `open` and `close`."""
+class _LoopThread:
+    """A running event loop in a new thread."""
 
     def __init__(self) -> None:
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._loop_lock = threading.Lock()
         self._started: Future[asyncio.AbstractEventLoop] = Future()
         self._stop = asyncio.Event()
         self._thread = threading.Thread(
             target=lambda: asyncio.run(self._run()), name="registry-client", daemon=True
         )
+        self._thread.start()
+        self.loop, self.pid = self._started.result(), os.getpid()
 
     async def _run(self) -> None:
-        self._started.set_result(asyncio.get_running_loop())
+        loop = forks.loops[threading.get_ident()] = asyncio.get_running_loop()
+        self._started.set_result(loop)
         await self._stop.wait()
+        del forks.loops[threading.get_ident()]
+
+    def stop(self) -> None:
+        self.loop.call_soon_threadsafe(self._stop.set)
+        self._thread.join()
+
+
+class Portal:
+    """Runs coroutines for any thread, between `open` and `close`.
+
+    In the child of a fork, it starts a new thread at its first use, and runs `after_fork` first.
+    """
+
+    def __init__(self, after_fork: Callable[[], Coroutine[None, None, None]]) -> None:
+        self._after_fork = after_fork
+        self._thread: _LoopThread | None = None
+        self._mutexes: dict[int, threading.Lock] = {}
+        self._resuming: Future[None] | None = None
+
+    @property
+    def _mutex(self) -> threading.Lock:
+        """That of this process: another thread may have held the parent's during the fork."""
+        return self._mutexes.setdefault(os.getpid(), threading.Lock())
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether its thread runs in another process."""
+        thread = self._thread
+        return thread is not None and thread.pid != os.getpid()
 
     def open(self) -> None:
-        self._thread.start()
-        self._loop = self._started.result()
+        self._thread = _LoopThread()
 
     def close(self) -> None:
         """End the thread. Calls that still wait raise `Closed`."""
-        with self._loop_lock:
-            loop, self._loop = self._loop, None
-        if loop:
-            loop.call_soon_threadsafe(self._stop.set)
-            self._thread.join()
+        with self._mutex:
+            thread, self._thread, self._resuming = self._thread, None, None
+        if thread and thread.pid == os.getpid():
+            thread.stop()
+
+    def resume(self) -> None:
+        """After a fork, start the thread, and wait for `after_fork`. Otherwise do nothing."""
+        if self.is_inherited:
+            with self._mutex:
+                if self.is_inherited:
+                    forks.inherited.append(self._thread)
+                    new = _LoopThread()
+                    self._resuming = asyncio.run_coroutine_threadsafe(self._after_fork(), new.loop)
+                    self._thread = new
+        # The loop cannot wait for itself, as when a log handler reads the configuration.
+        if (resuming := self._resuming) and threading.get_ident() not in forks.loops:
+            resuming.result()
+            self._resuming = None
 
     def call(self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call an async function, and wait for its result. Ctrl-C cancels it."""
@@ -54,10 +98,11 @@ class Portal:
             finally:
                 ended.set()
 
-        with self._loop_lock:
-            if not (self._loop and self._thread.is_alive()):  # a fork has no such thread
+        self.resume()
+        with self._mutex:
+            if not self._thread or self._thread.loop.is_closed():
                 raise Closed
-            future = asyncio.run_coroutine_threadsafe(run(), self._loop)
+            future = asyncio.run_coroutine_threadsafe(run(), self._thread.loop)
         try:
             return future.result()
         except CancelledError:
@@ -68,15 +113,25 @@ class Portal:
 
     @contextmanager
     def enter(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
-        """Run the block inside an async context manager, which cannot suppress its exception."""
-        entered = self.call(manager.__aenter__)
+        """Run the block inside an async context manager, which cannot suppress its exception.
+
+        Only the process that has entered the manager leaves it.
+        """
+
+        def leave(error: Exception | None) -> None:
+            if os.getpid() == pid:
+                self.call(manager.__aexit__, type(error) if error else None, error, None)
+            else:
+                forks.inherited.append(manager)
+
+        pid, entered = os.getpid(), self.call(manager.__aenter__)
         try:
             yield entered
-        except BaseException:
+        except BaseException as error:
             # The exception stays in this thread: a KeyboardInterrupt would end the loop.
-            self.call(manager.__aexit__, _BlockFailed, _BlockFailed(), None)
+            leave(BlockFailed(type(error)))
             raise
-        self.call(manager.__aexit__, None, None, None)
+        leave(None)
 
     def iterate(self, values: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         """Yield the values of an async generator, until it ends or the portal closes."""
@@ -88,5 +143,5 @@ class Portal:
             yield value
 
 
-class _BlockFailed(Exception):
-    """Stands for the exception of a synchronous block."""
+class BlockFailed(Exception):
+    """Stands for the exception of a synchronous block. Its argument is the type of that."""

@@ -35,6 +35,7 @@ class RegistrySource(InitSettingsSource):
         # A type whose conversion validates the settings, but returns only our part of them.
         values = type(self.settings_cls.__name__, (), {"model_validate": self._validated})
         with self._client() as registry:
+            registry._registry._follows = False
             found: dict[str, Any] = registry.config(self._app, into=values, **self._options).value
         return found
 

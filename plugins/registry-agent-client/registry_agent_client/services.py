@@ -22,6 +22,9 @@ HealthCheck = Callable[[], bool | Awaitable[bool]]
 #: Two heartbeats in a row may fail before the TTL expires.
 HEARTBEATS_PER_TTL = 3
 
+#: A rollout waits for a heartbeat, however long the TTL is.
+HEARTBEAT_S_MAX = 30.0
+
 
 class ServiceOptions(TypedDict, total=False):
     """The keyword arguments of `Registry.service`; `Service` describes them."""
@@ -107,7 +110,7 @@ class Registration:
                 await tasks.clean_up(self._deregister(heartbeats))
 
     async def _beat_forever(self) -> None:
-        interval_s = seconds(self._service.ttl) / HEARTBEATS_PER_TTL
+        interval_s = min(seconds(self._service.ttl) / HEARTBEATS_PER_TTL, HEARTBEAT_S_MAX)
         while True:
             pause_s = interval_s if self._is_registered else min(interval_s, PAUSE_MAX_S)
             with suppress(TimeoutError):

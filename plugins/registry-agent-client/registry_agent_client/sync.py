@@ -53,19 +53,24 @@ class SyncConfig(Generic[T]):
         self._portal, self._config = portal, config
 
     @property
+    def _current(self) -> Config[T]:
+        self._portal.resume()
+        return self._config
+
+    @property
     def value(self) -> T:
-        return self._config.value
+        return self._current.value
 
     @property
     def release(self) -> int | None:
-        return self._config.release
+        return self._current.release
 
     @property
     def error(self) -> str:
-        return self._config.error
+        return self._current.error
 
     def changes(self) -> Generator[T, None, None]:
-        return self._portal.iterate(self._config.changes())
+        return self._portal.iterate(self._current.changes())
 
 
 class SyncDiscovery:
@@ -90,16 +95,17 @@ class SyncLock(Lock):
 
     def sleep(self, duration: Duration) -> None:
         """Sleep, but raise `LockLost` as soon as the lock is lost."""
+        self.check()
         self._lost.wait(seconds(duration))
         self.check()
 
 
 class SyncRegistry:
-    """`Registry` for synchronous code. Use it in `with`; all threads may share it."""
+    """`Registry` for synchronous code. Use it in `with`; threads and forks may share it."""
 
     def __init__(self, address: str = "", **options: Unpack[ClientOptions]) -> None:
         self._registry = Registry(address, **options)
-        self._portal = Portal()
+        self._portal = Portal(self._registry._after_fork)
         self.kv = SyncKeys(self._portal, self._registry.kv)
 
     def __enter__(self) -> Self:
@@ -108,7 +114,10 @@ class SyncRegistry:
 
     def __exit__(self, *_: object) -> None:
         try:
-            self._portal.call(self._registry.__aexit__)
+            if self._portal.is_inherited:
+                self._registry._connection.abandon()
+            else:
+                self._portal.call(self._registry.__aexit__)
         finally:
             self._portal.close()
 
@@ -144,3 +153,4 @@ class SyncRegistry:
         holding = self._registry._lock_without_cancelling(name, ttl, wait, lost.set)
         with self._portal.enter(holding) as lock:
             yield SyncLock(lock, lost)
+            lock.check()  # also in the child of a fork

@@ -8,6 +8,8 @@ from collections.abc import AsyncGenerator, Coroutine
 from typing import Any, Generic, TypeVar
 from weakref import WeakValueDictionary
 
+from . import forks
+
 T = TypeVar("T")
 
 logger = logging.getLogger(__package__)
@@ -44,6 +46,11 @@ class Tasks:
         while tasks := self._running | self._cleanups:
             await asyncio.wait(tasks)
 
+    def after_fork(self) -> None:
+        """Forget the tasks of the parent process."""
+        forks.inherited.append(self._running | self._cleanups)
+        self._running, self._cleanups = set(), set()
+
     def _add(
         self, work: Coroutine[Any, Any, None], tasks: set[asyncio.Task[None]]
     ) -> asyncio.Task[None]:
@@ -74,10 +81,17 @@ class Latest(Generic[T]):
 
     def __init__(self, value: T) -> None:
         self.value = value
+        self._version = 0
+        self._replaced = asyncio.Event()
+
+    def after_fork(self) -> None:
+        """Forget the waiters of the parent process."""
+        forks.inherited.append(self._replaced)
         self._replaced = asyncio.Event()
 
     def set(self, value: T) -> None:
         self.value = value
+        self._version += 1
         self._replaced.set()
         self._replaced = asyncio.Event()
 
@@ -88,6 +102,7 @@ class Latest(Generic[T]):
     async def values(self) -> AsyncGenerator[T, None]:
         """Yield the value now and after each `set`. A slow reader skips to the newest one."""
         while True:
-            replaced = self._replaced
+            version = self._version
             yield self.value
-            await replaced.wait()
+            if version == self._version:
+                await self.replaced()

@@ -22,6 +22,7 @@ class Worker:
 
     def __init__(self, directory: Path | None, address: str, instance: str) -> None:
         self._file: tuple[Path, int] | None = None
+        self._pid = os.getpid()
         if sys.platform != "win32":
             with suppress(OSError, RuntimeError):
                 path = cache_path(directory, instance, address, ".lock")
@@ -31,6 +32,8 @@ class Worker:
 
     def leave(self) -> bool:
         """Return whether this process was the last one. Call it once."""
+        if os.getpid() != self._pid:  # the lock is the parent's
+            return False
         if sys.platform == "win32" or self._file is None:
             return True
         path, descriptor = self._file

@@ -17,9 +17,9 @@ from typing import Any
 import httpx
 import pytest
 from pydantic_settings import BaseSettings
-from registry_agent_client import ConfigRejected, Registry, SyncRegistry, Unavailable
+from registry_agent_client import ConfigRejected, Registry, SyncRegistry
 
-from registry.client import Client, Settings
+from registry.client import ApiError, Client, Settings
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
@@ -50,6 +50,11 @@ def master(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
         yield Client(Settings(address=agent.address, token=ROOT))
 
 
+def release(agent: Client, text: str, profile: str = "default") -> None:
+    body = {"Files": {f"web/{profile}.yaml": text}, "AllowDeletes": True, "Now": True}
+    agent.put("/v1/release/apply", json_body=body)
+
+
 def test_the_service_of_the_readme_is_short() -> None:
     lines = [line for line in FILES["app.py"].splitlines() if line]
     assert len(lines) <= 13
@@ -61,8 +66,8 @@ def test_a_fastapi_service_registers_discovers_follows_and_locks(
     examples: Path, master: Client
 ) -> None:
     def run(command: str) -> None:
-        words = [sys.executable, "-m", *shlex.split(command, comments=True)]
-        subprocess.run(words, check=True, env=os.environ | {"REGISTRY_HTTP_TOKEN": ROOT})
+        line = re.sub("^registry", f"{shlex.quote(sys.executable)} -m registry", command)
+        subprocess.run(line, shell=True, check=True, env=os.environ | {"REGISTRY_HTTP_TOKEN": ROOT})
 
     def answer() -> Any:
         assert service.poll() is None
@@ -73,7 +78,7 @@ def test_a_fastapi_service_registers_discovers_follows_and_locks(
         rows = master.get("/v1/health/service/web", {"passing": True}).json()
         return [row["Service"]["Port"] for row in rows]
 
-    *preparation, change, _ = re.findall(r"(?m)^    (registry .*)", README)
+    *preparation, change, _ = re.findall(r"(?m)^    ((?:registry|mkdir) .*)", README)
     for command in preparation:
         run(command)
     (port,) = free_ports(1)
@@ -99,13 +104,14 @@ def test_the_test_of_the_readme_passes(examples: Path, monkeypatch: pytest.Monke
     monkeypatch.setenv("PYTEST_DEBUG_TEMPROOT", str(examples))  # else it deletes old runs' files
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     monkeypatch.setenv("CONSUL_HTTP_ADDR", "production.invalid:8500")
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    subprocess.run(re.findall(r"(?m)^    (mkdir .*)", README)[0], shell=True, check=True)
     done = subprocess.run([sys.executable, "-m", "pytest"], capture_output=True, text=True)
     assert "1 passed" in done.stdout, done.stdout + done.stderr
 
 
 def test_the_settings_of_the_readme(agent: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    for key, value in {"greeting": b"hello", "workers": b"4", "other": b""}.items():
-        agent.kv_put(f"config/web/default/{key}", value)
+    release(agent, "{greeting: hello, workers: 4, other: ''}")
     monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.settings.address)
     monkeypatch.setenv("GREETING", "from the environment")
     module: dict[str, Any] = {}
@@ -113,9 +119,9 @@ def test_the_settings_of_the_readme(agent: Client, monkeypatch: pytest.MonkeyPat
     expected = {"greeting": "from the environment", "workers": 4}
     assert dict(module["Settings"]()) == expected
 
-    agent.kv_put("config/web/default/workers", b"many")
+    release(agent, "{greeting: hello, workers: many}")
     assert dict(module["Settings"]()) == expected  # from the disk
-    agent.kv_delete("config/web/default/greeting")
+    release(agent, "workers: many")
     monkeypatch.setenv("WORKERS", "5")
     assert dict(module["Settings"]()) == expected | {"workers": 5}
     monkeypatch.delenv("WORKERS")
@@ -134,7 +140,7 @@ async def test_the_program_of_the_readme(agent: Client, monkeypatch: pytest.Monk
         assert agent.get("/v1/kv/nightly/.lock").json()[0]["ModifyIndex"] == fence
         assert agent.get("/v1/agent/health/service/name/web").json()[0]["Service"]["Port"] == 8000
 
-    agent.kv_put("config/web/profile/prod/user", b"web")
+    release(agent, "user: web", "prod")
     agent.put("/v1/agent/service/register", json_body={"Name": "db", "Port": 5432})
     await until(lambda: agent.get("/v1/catalog/service/db").json())
     monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.settings.address)
@@ -147,8 +153,8 @@ async def test_the_program_of_the_readme(agent: Client, monkeypatch: pytest.Monk
 @pytest.mark.slow
 def test_an_application_survives_the_leader_and_its_agent(tmp_path: Path) -> None:
     def has_changed_to(step: str) -> bool:
-        with suppress(Unavailable):  # a write during the election has an unknown outcome
-            registry.kv.put("config/web/default/step", step)
+        with suppress(ApiError):  # a write during the election has an unknown outcome
+            release(own.client, f"step: {step}")
         return settings.value == {"step": step}
 
     def passing_checks() -> list[str]:
@@ -162,7 +168,7 @@ def test_an_application_survives_the_leader_and_its_agent(tmp_path: Path) -> Non
             registry.service("web", id="web-1", ttl="1s"),
             registry.lock("job", ttl="60s") as lock,
         ):
-            registry.kv.put("config/web/default/step", "start")
+            release(own.client, "step: start")
             settings = registry.config("web")
             assert registry.discover("db").instances() == ()
 

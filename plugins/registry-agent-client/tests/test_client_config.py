@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
@@ -31,8 +33,20 @@ class Settings:
     port: int
 
 
-def set_port(agent: Client, app: str, port: str, layer: str = "default") -> None:
-    assert agent.kv_put(f"config/{app}/{layer}/port", port.encode())
+def set_port(agent: Client, app: str, port: object, prod: object = None, **more: Any) -> int:
+    """Release a default port, and perhaps one for the profile prod. Returns the number."""
+    files = {f"{app}/default.yaml": f"port: {port}"}
+    files |= {f"{app}/prod.yaml": f"port: {prod}"} if prod else {}
+    return apply(agent, Files=files, **more)
+
+
+def apply(agent: Client, **body: Any) -> int:
+    body["Now"] = "Rollout" not in body
+    return agent.put("/v1/release/apply", json_body=body).json()["Number"]
+
+
+def port_of_one(app: str, **more: str) -> list[dict[str, str]]:
+    return [{"Application": app, "Instance": "one", "Name": "port", **more}]
 
 
 def reported_releases(agent: Client, app: str) -> list[int | None]:
@@ -43,20 +57,19 @@ def reported_releases(agent: Client, app: str) -> list[int | None]:
 async def test_it_follows_changes_and_keeps_the_last_good_one(
     registry: Registry, agent: Client, cable: Cable, name: str
 ) -> None:
-    set_port(agent, name, "1")
-    set_port(agent, name, "2", "profile/prod")
+    set_port(agent, name, "1", prod="2")
     settings = await registry.config(name, profile="prod", into=Settings)
     changes = settings.changes()
     assert await anext(changes) == settings.value == Settings(2)
 
-    set_port(agent, name, "http", "profile/prod")
+    set_port(agent, name, "1", prod="http")
     await until(lambda: settings.error)
     assert "does not fit Settings: Expected `int`, got `str` - at `$.port`" in settings.error
     cable.cut()
     await until(lambda: "no answer from the agent" in settings.error)
     assert settings.value == Settings(2)
 
-    set_port(agent, name, "3", "profile/prod")
+    set_port(agent, name, "1", prod="3")
     cable.mend()
     assert await anext(changes) == Settings(3)
     assert settings.error == ""
@@ -84,7 +97,7 @@ async def test_it_starts_from_a_private_file(
     rejecting = await start()
     assert (rejecting.value, "does not fit" in rejecting.error) == (Settings(1), True)
 
-    agent.kv_delete(f"config/{name}/", recurse=True)
+    apply(agent, Remove=[name], AllowDeletes=True)
     with pytest.raises(Refused, match="404"):
         await start()
 
@@ -104,7 +117,7 @@ async def test_it_works_without_a_place_on_disk(
 ) -> None:
     set_port(agent, name, "1")
     async with Registry(agent.settings.address, cache_dir=os.devnull) as registry:
-        assert (await registry.config(name)).value == {"port": "1"}
+        assert (await registry.config(name)).value == {"port": 1}
     assert "cannot save the configuration; set REGISTRY_CACHE_DIR" in caplog.text
 
 
@@ -112,7 +125,7 @@ async def test_a_later_service_becomes_its_instance(
     registry: Registry, agent: Client, name: str
 ) -> None:
     set_port(agent, name, "1")
-    set_port(agent, name, "2", "instance/one")
+    apply(agent, Set=port_of_one(name, Value="2"))
     settings = await registry.config(name, into=Settings)
     assert settings.value == Settings(1)
     async with registry.service(name, id="one"):
@@ -131,11 +144,11 @@ async def test_it_keeps_its_value_while_the_application_is_unknown(
     registry: Registry, agent: Client, name: str
 ) -> None:
     set_port(agent, name, "1")
-    set_port(agent, name, "2", "instance/one")
+    apply(agent, Set=port_of_one(name, Value="2"))
     settings = await registry.config(name, into=Settings, instance="one")
-    agent.kv_delete(f"config/{name}/instance/one/port")
+    apply(agent, Unset=port_of_one(name))
     await until(lambda: settings.value == Settings(1))
-    agent.kv_delete(f"config/{name}/", recurse=True)
+    apply(agent, Remove=[name], AllowDeletes=True)
     await until(lambda: "404" in settings.error)
     assert settings.value == Settings(1)
     set_port(agent, name, "3")
@@ -145,9 +158,7 @@ async def test_it_keeps_its_value_while_the_application_is_unknown(
 async def test_it_reports_its_release_and_a_rejection(
     registry: Registry, agent: Client, cable: Cable, name: str
 ) -> None:
-    def release(port: object) -> int:
-        body = {"Applications": {name: {"Default": {"port": port}}}, "Message": "a test"}
-        return agent.put("/v1/release/apply", json_body=body).json()["Number"]
+    release = partial(set_port, agent, name)
 
     async def reported(number: int, error: str = "") -> None:
         def reports() -> list[tuple[int, str]]:
@@ -156,10 +167,15 @@ async def test_it_reports_its_release_and_a_rejection(
 
         await until(lambda: reports() == [(number, error)])
         assert (settings.release, settings.error) == (number, error)
+        (report,) = agent.get(f"/v1/release/status/{name}").json()["Instances"]
+        served = agent.get(f"/v1/appconfig/{name}").headers["x-registry-digest"]
+        assert report["Profiles"] == ["a", "b"]
+        assert report["State"] == ("rejected" if error else "applied")
+        assert (report["Digest"] == served) == (not error)
 
     first = release(1)
-    settings = await registry.config(name, into=Settings, instance=name)
-    await until(lambda: cable.sent.count(b"/running") > 1, "a retry for the unknown instance")
+    settings = await registry.config(name, into=Settings, instance=name, profile="a,b")
+    await until(lambda: b"/running" in cable.sent, "a report before the registration")
     async with registry.service(name, id=name, ttl="60ms"):
         await reported(first)
         reason = "does not fit Settings: Expected `int`, got `str` - at `$.port`"
@@ -175,9 +191,7 @@ async def test_it_reports_its_release_and_a_rejection(
 async def test_a_new_configuration_is_checked_before_it_is_reported(
     registry: Registry, agent: Client, cable: Cable, name: str
 ) -> None:
-    def release(port: int) -> int:
-        body = {"Applications": {name: {"Default": {"port": port}}}}
-        return agent.put("/v1/release/apply", json_body=body).json()["Number"]
+    release = partial(set_port, agent, name)
 
     first = release(1)
     settings = await registry.config(name, into=Settings)
@@ -193,8 +207,7 @@ async def test_a_report_that_the_servers_have_lost_is_repeated(
     registry: Registry, agent: Client, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("registry_agent_client.config.REPEAT_S", 0.02)
-    body = {"Applications": {name: {"Default": {"port": 1}}}}
-    number = agent.put("/v1/release/apply", json_body=body).json()["Number"]
+    number = set_port(agent, name, 1)
     async with registry.service(name, id=name, ttl="1h"):
         await registry.config(name)
         await until(lambda: reported_releases(agent, name) == [number])
@@ -219,29 +232,49 @@ async def test_a_lifespan_reports_only_after_it_has_registered(
 async def test_a_canary_is_saved_only_after_its_promotion(
     registry: Registry, agent: Client, name: str, tmp_path: Path
 ) -> None:
-    def release(port: int, **more: Any) -> int:
-        body = {"Applications": {name: {"Default": {"port": port}}}, **more}
-        return agent.put("/v1/release/apply", json_body=body).json()["Number"]
+    release = partial(set_port, agent, name)
 
     def on_disk() -> int | None:
         (file,) = (tmp_path / "cache").glob("*.json")
         return msgspec.json.decode(file.read_bytes())["release"]
 
-    first, canary = release(1), {"Instances": [name], "Bake": "1h", "Timeout": "1h"}
+    first, canary = release(1), {"Bake": "1h", "Timeout": "1h"}
     async with registry.service(name, id=name, ttl="1h"):
         settings = await registry.config(name, into=Settings)
         await until(lambda: agent.get(f"/v1/health/service/{name}", {"passing": True}).json())
-        bad = release(2, Canary=canary)
+        await until(lambda: reported_releases(agent, name) == [first])
+        bad = release(2, Rollout=canary)
         await until(lambda: settings.release == bad)
         assert on_disk() == first
         agent.put(f"/v1/release/abort/{bad}")
         await until(lambda: settings.value == Settings(1))
 
-        good = release(3, Canary=canary)
+        good = release(3, Rollout=canary)
         await until(lambda: settings.release == good)
         assert agent.put(f"/v1/release/purge/{good}", accept=(409,)).status == 409
         agent.put(f"/v1/release/promote/{good}")
         await until(lambda: on_disk() == good)
+
+
+async def test_rollouts_try_a_registered_reader(
+    registry: Registry, agent: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def outcome(port: str, page: str) -> Any:
+        files = {f"{name}/default.yaml": f"port: {port}", f"{name}/page.html": page}
+        number = apply(agent, Files=files, Retry=True, Rollout={"Bake": "1ms", "Timeout": "1h"})
+        path = f"/v1/release/rollout/{number}"
+        await until(lambda: agent.get(path).json()["State"] != "running")
+        rollout = agent.get(path).json()
+        return rollout["State"], [each["Running"] for each in rollout["Instances"]]
+
+    monkeypatch.setattr("registry_agent_client.services.HEARTBEAT_S_MAX", 0.05)
+    first = set_port(agent, name, "1")
+    async with registry.service(name, port=80, ttl="1h"):
+        await registry.config(name, into=Settings)
+        await until(lambda: reported_releases(agent, name) == [first])
+        for _ in range(2):
+            assert await outcome("none", "") == ("aborted", [False])
+        assert await outcome("1", "a file that it does not read") == ("promoted", [True])
 
 
 def test_synchronous_code_follows_changes(agent: Client, name: str) -> None:
@@ -289,3 +322,29 @@ def test_a_rejection_shows_no_value(into: type, reason: str) -> None:
 async def test_a_plain_class_is_refused_by_name(registry: Registry) -> None:
     with pytest.raises(ValueError, match="to Event: make it a dataclass"):
         await registry.config("web", into=asyncio.Event)
+
+
+@pytest.mark.parametrize("kind", [ValueError, KeyboardInterrupt])
+async def test_a_crash_rejects_a_canary(
+    agent: Client, name: str, kind: type[BaseException]
+) -> None:
+    first = set_port(agent, name, "1")
+    with (
+        SyncRegistry(agent.settings.address, cache_dir=os.devnull) as registry,
+        suppress(kind),
+        registry.service(name, id=name, ttl="1h"),
+    ):
+        settings = registry.config(name)
+        await until(lambda: agent.get(f"/v1/health/service/{name}", {"passing": True}).json())
+        await until(lambda: reported_releases(agent, name) == [first])
+        number = set_port(agent, name, 2, Rollout={"Bake": "1h", "Timeout": "1h", "Grace": "1h"})
+        await until(lambda: settings.release == number)
+        raise kind("a secret")
+    path = f"/v1/release/rollout/{number}"
+    if kind is ValueError:
+        await until(lambda: agent.get(path).json()["State"] == "aborted")
+        (tried,) = agent.get(path).json()["Instances"]
+        assert tried["Error"] == "the program failed with ValueError"
+    else:
+        assert not any(each["Error"] for each in agent.get(path).json()["Instances"])
+        agent.put(f"/v1/release/abort/{number}", accept=(200, 409))

@@ -153,12 +153,12 @@ async def test_an_unchanged_configuration_is_not_sent_again(
     agent: Client, cable: Cable, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("registry_agent_client.connection.WAIT_S", 0.01)
-    assert agent.kv_put(f"config/{name}/default/port", b"1")
+    agent.put("/v1/release/apply", json_body={"Files": {f"{name}/default.yaml": "port: 1"}})
     connection = Connection(cable.address, "", 10)
     try:
         watch = Watch(connection, f"/v1/appconfig/{name}", {})
         first, again = await watch.first(), await watch.next()
     finally:
         await connection.close()
-    assert again.json() == first.json() == {"port": "1"}
+    assert again.json() == first.json() == {"port": 1}
     assert "content-type" not in again.headers  # so it was a 304

@@ -187,4 +187,5 @@ async def test_the_rows_work_for_the_master_token(search: BridgeSearch) -> None:
         assert is_done, row
         seen |= learned
     hidden = {kind for kind in canaries.SHOWN_BY if site[kind][-12:] not in seen}
-    assert hidden <= {"event", "payload", "app", "setting"}  # no method reads these
+    of_releases = {"app", "setting", "override", "file", "password"}
+    assert hidden <= {"event", "payload", *of_releases}  # no method reads these

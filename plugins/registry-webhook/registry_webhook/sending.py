@@ -18,7 +18,7 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.hooks import Change, CursorLost, Origin, PluginContext
 
-from .settings import Settings
+from .settings import Receiver, Settings
 from .signing import SIGNATURE_HEADER, TIMESTAMP_HEADER, sign
 
 logger = logging.getLogger("registry.plugin.webhook")
@@ -110,15 +110,13 @@ class Sender:
             msgspec.json.encode(datacenter),
             msgspec.json.encode(node),
         )
-        self._client = httpx.AsyncClient(
-            timeout=settings.timeout_s, trust_env=False, proxy=settings.proxy or None
-        )
+        self._poster = Poster(settings)
         #: The last change accepted by the receiver, since this process started. If a batch fails,
         #: its accepted part is not sent again.
         self._accepted_cursor = (0, -1)
 
     async def close(self) -> None:
-        await self._client.aclose()
+        await self._poster.close()
 
     async def send(self, changes: Sequence[Change]) -> None:
         """Raises `DeliveryFailed`, or `CursorLost` if the receiver requests the complete state."""
@@ -130,7 +128,7 @@ class Sender:
         try:
             async with asyncio.timeout(DELIVERY_LIMIT_S):
                 for batch, body in self._bodies(wanted):
-                    await self._post_with_retries(body)
+                    await self._poster.post(body)
                     self._accepted_cursor = (batch[-1].index, batch[-1].sequence)
                     sent += len(batch)
         except TimeoutError:
@@ -165,7 +163,21 @@ class Sender:
     def _body(self, items: Sequence[bytes]) -> bytes:
         return self._head + b",".join(items) + b"]}"
 
-    async def _post_with_retries(self, body: bytes) -> None:
+
+class Poster:
+    """Sends requests to one receiver."""
+
+    def __init__(self, settings: Receiver) -> None:
+        self._settings = settings
+        self._client = httpx.AsyncClient(
+            timeout=settings.timeout_s, trust_env=False, proxy=settings.proxy or None
+        )
+
+    async def close(self) -> None:
+        await self._client.aclose()
+
+    async def post(self, body: bytes) -> None:
+        """Return once the receiver has accepted the body, with a few quick retries."""
         for attempt in range(1, ATTEMPTS + 1):
             try:
                 await self._post(body)
@@ -184,8 +196,9 @@ class Sender:
             **settings.headers,
             "content-type": "application/json",
             TIMESTAMP_HEADER: str(now),
-            SIGNATURE_HEADER: sign(settings.secret, now, body),
         }
+        if settings.secret:
+            headers[SIGNATURE_HEADER] = sign(settings.secret, now, body)
         try:
             async with (
                 asyncio.timeout(settings.timeout_s),

@@ -17,25 +17,14 @@ from .signing import SIGNATURE_HEADER, TIMESTAMP_HEADER
 OWN_HEADERS = ("content-type", "content-length", SIGNATURE_HEADER, TIMESTAMP_HEADER)
 
 
-class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """`url` and `secret` have no default: without them the plugin does nothing."""
+class Receiver(msgspec.Struct, frozen=True, kw_only=True):
+    """Where requests go. Without a secret they are not signed."""
 
     url: str
-    secret: Annotated[str, Secret, msgspec.Meta(min_length=16)]
-    kinds: tuple[Literal["kv", "node", "service", "check", "member"], ...] = (
-        "kv",
-        "node",
-        "service",
-        "check",
-        "member",
-    )
-    #: Prefixes of the KV keys to send; empty = all keys.
-    prefixes: tuple[str, ...] = ()
+    secret: Annotated[str, Secret, msgspec.Meta(min_length=16)] = ""
     headers: dict[str, Annotated[str, Secret]] = msgspec.field(default_factory=dict)
     #: Time limit of one request; a whole delivery has a minute.
     timeout_s: Annotated[float, msgspec.Meta(gt=0, le=30)] = 10.0
-    #: Maximum number of changes in one request.
-    batch_max: Annotated[int, msgspec.Meta(ge=1, le=500)] = 100
     proxy: str = ""
 
     def __post_init__(self) -> None:
@@ -50,6 +39,28 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             if name.lower() in OWN_HEADERS:
                 raise ValueError(f"the header {name} is set by the plugin itself")
 
+    @property
+    def safe_url(self) -> str:
+        """The URL for logs, without credentials."""
+        return redact_url(self.url)
+
+
+class Settings(Receiver, frozen=True, kw_only=True):
+    """`url` and `secret` have no default: without them the plugin does nothing."""
+
+    secret: Annotated[str, Secret, msgspec.Meta(min_length=16)]
+    kinds: tuple[Literal["kv", "node", "service", "check", "member"], ...] = (
+        "kv",
+        "node",
+        "service",
+        "check",
+        "member",
+    )
+    #: Prefixes of the KV keys to send; empty = all keys.
+    prefixes: tuple[str, ...] = ()
+    #: Maximum number of changes in one request.
+    batch_max: Annotated[int, msgspec.Meta(ge=1, le=500)] = 100
+
     def rules(self) -> list[Rule]:
         """Return the permissions for the changes that are sent."""
         rules = []
@@ -60,8 +71,3 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         if {"service", "check"} & set(self.kinds):
             rules.append(Rule("service", "read"))
         return rules
-
-    @property
-    def safe_url(self) -> str:
-        """The URL for logs, without credentials."""
-        return redact_url(self.url)

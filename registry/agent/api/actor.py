@@ -162,13 +162,16 @@ class Actor:
         valid = _validated(replace(command, origin=self.origin), encode_command, decode_command)
         return _accepted(await self.run(lambda: self.target().write(valid)))
 
+    def options_for(self, index: int, wait_s: float) -> ReadOptions:
+        wait_s = min(wait_s, self.agent.config.max_query_time_ns / SECOND) if index else 0
+        return replace(self.options, min_index=index, wait_ms=math.ceil(wait_s * 1000))
+
     async def fetch(
         self, query: Query, index: int = 0, wait_s: float = 0, *, is_cached: bool = False
     ) -> Result[Any]:
         """Return the result of a query, which blocks if `index` is set."""
         valid = _validated(query, encode_query, decode_query)
-        wait_s = min(wait_s, self.agent.config.max_query_time_ns / SECOND) if index else 0
-        options = replace(self.options, min_index=index, wait_ms=math.ceil(wait_s * 1000))
+        options = self.options_for(index, wait_s)
         found = await self.run(
             lambda: reading.read(self.target(), valid, options, is_cached=is_cached),
             blocks=bool(index),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import math
+from functools import cached_property
 from typing import get_args
 
 from msgspec.structs import replace
@@ -18,9 +19,10 @@ from registry.agent.api.local import AgentServices
 from registry.agent.api.sessions import AgentSessions
 from registry.agent.api.snapshots import AgentSnapshots
 from registry.agent.api.store import AgentStore
+from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
-from registry.errors import Rejected
-from registry.plugin_api import Api, Consistency, PluginStore
+from registry.errors import NotFound, Rejected
+from registry.plugin_api import Api, Configurations, Consistency, PluginStore, Timeline
 from registry.state.base import ReadOptions, WriteOrigin
 
 
@@ -35,6 +37,22 @@ class AgentApi:
         self.sessions = AgentSessions(actor)
         self.snapshots = AgentSnapshots(actor)
         self.certificates = AgentCertificates(actor)
+
+    @cached_property
+    def configurations(self) -> Configurations:
+        agent = self._actor.agent
+        for extension in agent.plugins.from_features(agent_hook, agent.config):
+            if extension.configurations is not None:
+                return extension.configurations(self._actor)
+        raise NotFound("this agent serves no configurations: see its setting plugins.disable")
+
+    @cached_property
+    def timeline(self) -> Timeline:
+        agent = self._actor.agent
+        for extension in agent.plugins.from_features(agent_hook, agent.config):
+            if extension.timeline is not None:
+                return extension.timeline(self._actor)
+        raise NotFound("this agent has no timeline: see its setting plugins.disable")
 
     def using(
         self,

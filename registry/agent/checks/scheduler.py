@@ -15,12 +15,12 @@ from typing import cast
 
 from registry.agent.checks.base import Follower, Report, timeout_of
 from registry.agent.checks.probes import Probes
-from registry.agent.clock import Clock, pause
+from registry.agent.clock import Clock, Wakeup, pause
 from registry.agent.records import CheckProgress, LocalCheck
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.redaction import redact_url
-from registry.values.catalog import CRITICAL, WARNING
+from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
@@ -41,6 +41,8 @@ CONFIRM_S = 30.0
 FOLLOW_RETRY_SECONDS = 10.0
 #: Mean pause before a run is repeated that the agent's overload has left without a result.
 OVERLOAD_RETRY_S = 1.0
+#: The shortest pause before an early run. It lets a change of the program take effect first.
+EARLY_RUN_S = 5.0
 
 Job = Callable[[], Coroutine[None, None, None]]
 
@@ -124,11 +126,10 @@ async def run_check(
     pause_s, head_start_s = _first_pause(progress, interval_s, clock.monotonic(), rng, starts)
     timeout_ns, was_slow, has_failed = timeout_of(definition), False, False
     while True:
-        due = round((clock.monotonic() + pause_s) / TICK_S) * TICK_S
-        await pause(clock, max(0.0, due - clock.monotonic()))
-        late_s = clock.monotonic() - due
+        due = await _until_due(check, pause_s, clock)
+        began = clock.monotonic()
         result, was_slow = await probes.run(
-            runner, definition.id, timeout_ns, late_s, was_slow, has_failed=has_failed
+            runner, definition.id, timeout_ns, began - due, was_slow, has_failed=has_failed
         )
         if result is None:
             pause_s = OVERLOAD_RETRY_S * rng.uniform(0.5, 1.5)
@@ -136,11 +137,29 @@ async def run_check(
         result, has_failed = _without_credentials(result, definition), result.status == CRITICAL
         logger.debug("Check status updated: check=%s status=%s", definition.id, result.status)
         counters = progress.successes, progress.failures
+        progress.passed_at = began if result.status == PASSING else None
         if (counted := counted_result(check, result)) is not None:
             report(counted)
         progress.ran_at = clock.monotonic() - head_start_s
         ran(counters != (progress.successes, progress.failures))
         pause_s, head_start_s = interval_s - head_start_s, 0.0
+
+
+async def _until_due(check: LocalCheck, pause_s: float, clock: Clock) -> float:
+    """Wait for the next run, and return the time at which it was due.
+
+    Early runs go on until one passes, ever more rarely. Otherwise one that meets a restart would
+    keep the instance out of service for a whole interval.
+    """
+    start = clock.monotonic()
+    wakeup = check.wakeup = Wakeup(clock)
+    while True:
+        due = start + pause_s
+        if (since := check.wanted_since) is not None:
+            due = min(due, max(start, since) + max(EARLY_RUN_S, (start - since) / 4))
+        due = round(due / TICK_S) * TICK_S
+        if not await wakeup.wait(max(0.0, due - clock.monotonic())):
+            return due
 
 
 def _without_credentials(result: CheckResult, definition: CheckDefinition) -> CheckResult:

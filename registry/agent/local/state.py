@@ -77,6 +77,8 @@ _WORDS_BYTES_MAX = 1024
 #: `check_update_interval`: each write wakes every reader of the service.
 OUTPUT_BURST = 10
 
+_ANY = ("any",)
+
 _Records = Mapping[str, LocalService | LocalCheck]
 
 #: Raises if the caller may not make a change. It sees the records that the change will replace.
@@ -195,6 +197,14 @@ class LocalState:
     def waiting_for_service(self, service_id: str) -> AbstractContextManager[Waiter]:
         """Return a waiter for the service: its registration, removal, or a changed definition."""
         return self._topics.waiting((("service", fold(service_id)),))
+
+    def waiting_for_any(self) -> AbstractContextManager[Waiter]:
+        """Return a waiter for all changes, and for each pass that was wanted (`fresh_results`)."""
+        return self._topics.waiting((_ANY,))
+
+    @property
+    def has_service_checks(self) -> bool:
+        return len(self.checks) > len(self._checks_by_service.get("", ()))
 
     # Start and stop
 
@@ -639,6 +649,7 @@ class LocalState:
                 check.awaits_state = False
                 self.mark_unsynced(check)
             self._states.note(check.check_id, is_urgent=has_counted)
+            self._note_run(check)
 
         job = partial(
             run_check,
@@ -687,7 +698,7 @@ class LocalState:
 
     def _changed(self, kind: str, service_id: str) -> None:
         """Wake the waiters of this topic, and anti-entropy."""
-        self._topics.publish(frozenset({(kind, fold(service_id))}))
+        self._topics.publish(frozenset({(kind, fold(service_id)), _ANY}))
         self.version += 1
         self.sync_wanted.set()
 
@@ -704,7 +715,14 @@ class LocalState:
         check.awaits_state = False
         self._set_state(check, status, output)
         check.progress.ran_at = self.clock.monotonic()
+        check.progress.passed_at = check.progress.ran_at if status == PASSING else None
         self._states.note(check_id)
+        self._note_run(check)
+
+    def _note_run(self, check: LocalCheck) -> None:
+        if check.wanted_since is not None and check.has_passed_since(check.wanted_since):
+            check.wanted_since = None
+            self._topics.publish(frozenset({_ANY}))
 
     def adopt_states(self, in_catalog: Mapping[str, Check]) -> None:
         """Give each check that was taken over from Consul the state that Consul wrote last.

@@ -48,6 +48,7 @@ from registry.server.damage import diagnose
 from registry.server.extensions import server_hook
 from registry.server.host import Host, ServerPlugins
 from registry.server.skipping import log_failure, read_skipped
+from registry.server.upgrading import continue_from_1_0
 from registry.server.writing.missing_validators import VALIDATORS_TAG, validators_tag
 from registry.state import cluster
 from registry.state.level import validate_state_level
@@ -288,6 +289,7 @@ def _open_state(
     skipped = read_skipped(data_dir / "raft") if data_dir else ()
     machine = StateMachine(store, skipped=skipped, report=log_failure)
     if data_dir is not None:
+        continue_from_1_0(store, machine.applied_index)
         recover_from_file(data_dir / "raft", store, machine, node_id)
     return machine
 
@@ -308,6 +310,7 @@ def _server_plugins(config: AgentConfig, plugins: Plugins) -> ServerPlugins:
         validators=plugins.kv_validators(),
         login_types=plugins.login_types() if config.acl.enabled else (),
         leader_tasks=plugins.leader_tasks(),
+        judges=plugins.rollout_judges(),
         protocols={each.first_byte: each.for_connection for each in plugins.server_protocols()},
     )
 

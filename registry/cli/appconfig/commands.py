@@ -2,285 +2,178 @@
 
 from __future__ import annotations
 
+import math
 import os
-import random
-import re
-import shlex
 import shutil
 import signal
 import sys
-import tempfile
 import threading
-import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
-from functools import partial
-from pathlib import Path
-from typing import Any
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
-from registry.cli.appconfig.reporting import Reporter, release_of, send_report
+from registry.cli.appconfig import options
+from registry.cli.appconfig.last_good import LastGood
+from registry.cli.appconfig.reporting import Instance, Reporter
+from registry.cli.appconfig.sidecar import Sidecar
+from registry.cli.appconfig.source import Missing, Source, Unusable
 from registry.cli.appconfig.supervisor import NOT_EXECUTABLE, NOT_FOUND, Changed, Events, Supervisor
-from registry.cli.command import (
-    Invocation,
-    UsageError,
-    command,
-    duration_flag,
-    fails_as,
-    file_fails_as,
-)
-from registry.client import ApiError, Response, key_path
+from registry.cli.appconfig.target import Target
+from registry.cli.appconfig.variables import VariableRules, without_credentials
+from registry.cli.command import Invocation, command, fails_as
 from registry.errors import RegistryError
-from registry.runtime.backoff import retry_pause_s
-from registry.values.goflags import Flag, switch
-
-#: How long one request waits for a change, and how much longer until it times out.
-WAIT_S = 300
-RESPONSE_S = 60
 
 _FAILED = "Error reading the configuration"
 
-#: The API's escapes of `<`, `>` and `&`. An escaped backslash matches too, so that it begins none.
-_HTML_ESCAPE = re.compile(rb"\\\\|\\u00(3c|3e|26)")
-
-_SELECTION = (
-    Flag("app", "The application. Required.", default="", metavar="name"),
-    Flag("profile", "A profile; may be repeated.", repeat=True, metavar="name"),
-    Flag(
-        "instance",
-        "The id of the service instance, for its layer and canaries.",
-        default="",
-        metavar="id",
-    ),
-)
+#: How long `render` waits for the agent if it writes its files only once.
+_ONCE_WAIT_S = 60
 
 
-def _signal(text: str) -> signal.Signals:
-    found = getattr(signal, f"SIG{text.upper().removeprefix('SIG')}", None)
-    if not isinstance(found, signal.Signals):
-        raise ValueError("expected a signal such as TERM or INT")
-    return found
-
-
-class Source:
-    """Repeatedly requests an application's configuration."""
-
-    def __init__(self, call: Invocation, parameters: Mapping[str, Any]) -> None:
-        if not call["app"]:
-            raise UsageError("Missing -app flag")
-        self._client = call.client
-        self._path = key_path("/v1/appconfig", call["app"])
-        self._parameters = {
-            "profile": call["profile"],
-            "instance": call["instance"] or None,
-            **parameters,
-        }
-        self._index, self._etag = 0, ""
-        #: That of the last valid configuration; 0 = none.
-        self.release = 0
-
-    def get(self, *, wait_s: int = 0, known: bool = False) -> Response:
-        """Return the response: 200, or 304 if `known` is set and the last configuration is still
-        valid.
-
-        With `wait_s` it arrives at the next change. Raises `RegistryError`.
-        """
-        waiting = {"index": self._index, "wait": f"{wait_s}s"} if wait_s and self._index else {}
-        response = self._client.get(
-            self._path,
-            {**self._parameters, **waiting},
-            headers={"If-None-Match": self._etag} if known and self._etag else None,
-            accept=(200, 304, 404, 422),
-            timeout=wait_s * 17 / 16 + RESPONSE_S,
-        )
-        # A lower index means that the state was replaced: start without an index.
-        self._index = response.index if response.index >= self._index else 0
-        if response.status in (404, 422):
-            raise Unusable(response.text)
-        self.release = release_of(response)
-        if response.status == 200:
-            self._etag = response.headers.get("etag", "")
-        return response
-
-    def forget(self) -> None:
-        """Make the next response a full one, without a wait."""
-        self._index, self._etag = 0, ""
-
-
-class Unusable(RegistryError):
-    """The agent reports why there is no valid configuration."""
-
-
-@command(
-    "appconfig render [options]",
-    *_SELECTION,
-    Flag("format", "json, yaml, env or properties. Default: json", default="json"),
-    switch("flat", "Write full names instead of a tree."),
-    switch("typed", "Write the text of single keys as numbers and booleans where possible."),
-    switch("origins", "Show the key that has set each value."),
-    switch("masked", "Hide the values that contain secrets. It needs no right to read them."),
-    Flag("out", "Replace this file instead of printing.", default="", metavar="path"),
-    switch("report", "Report that the instance runs this release now. Needs -instance."),
-)
+@command("appconfig render [options]", *options.SHARED, *options.RENDER)
 def render(call: Invocation) -> None:
-    """Prints the merged configuration of an application, or writes it to a file.
+    """Prints the merged configuration of an application, or writes it and whole files of its
+    release. With -follow, it keeps the files current, and reports as -instance.
 
     $ registry appconfig render -app=web -profile=prod -format=yaml
+    $ registry appconfig render -app=proxy -follow -file=nginx.conf=/etc/nginx/nginx.conf \\
+    $   -check='nginx -t -c {}/nginx.conf' -reload='nginx -s reload'
     """
     call.validate_argument_count(0)
-    style = ("format", "flat", "typed", "origins", "masked")
-    source = Source(call, {name: call[name] for name in style})
-    if call["report"] and not call["instance"]:
-        raise UsageError("-report needs -instance")
-    with fails_as(_FAILED):
-        body = source.get().body
-    if call["format"] == "json":
-        body = _HTML_ESCAPE.sub(_unescaped, body)
-    if body and not body.endswith(b"\n"):
-        body += b"\n"
-    if path := call["out"]:
-        with file_fails_as("Error writing the configuration", path):
-            _replace_file(Path(path), body)
-    else:
-        sys.stdout.flush()
-        sys.stdout.buffer.write(body)
-        sys.stdout.buffer.flush()
+    options.validate_render(call)
+    instance = options.instance_of(call, follows=call["follow"])
+    target = options.target_of(call, None, _say, starts_program=False)
+    sidecar = _sidecar(call, target, instance, call["release"])
+    if call["follow"]:
+        with _exit_on_sigterm(0):
+            _follow(call, sidecar, instance)
+        return
+    patience_s = _patience_s(call, 0 if target.prints else _ONCE_WAIT_S)
+    change = _start(sidecar, patience_s, reports=call["report"], survives_rejection=False)
     if call["report"]:
+        sidecar.reporter.runs(change)
         with fails_as("Error reporting the release"):
-            send_report(call.client, call["app"], call["instance"], source.release)
+            sidecar.reporter.send_now()
 
 
-def _unescaped(escape: re.Match[bytes]) -> bytes:
-    return bytes([int(escape[1], 16)]) if escape[1] else escape[0]
-
-
-def _replace_file(path: Path, body: bytes) -> None:
-    """Write a file atomically, readable only by this user: configurations contain passwords."""
-    handle, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    try:
-        with os.fdopen(handle, "wb") as file:
-            file.write(body)
-        os.replace(name, path)
-    except BaseException:
-        with suppress(OSError):
-            os.unlink(name)
-        raise
+def _follow(call: Invocation, sidecar: Sidecar, instance: Instance) -> None:
+    with fails_as(_FAILED):
+        try:
+            sidecar.reporter.runs(sidecar.start(_patience_s(call), survives_rejection=True))
+        except Missing:
+            raise
+        except Unusable as error:  # the program may be running, and the next release may be good
+            _say(str(error))
+    with _reporting(sidecar.reporter, instance):
+        sidecar.follow(call["settle"] / 1e9, sidecar.reporter.runs)
 
 
 @command(
-    "appconfig exec [options] [--] program...",
-    *_SELECTION,
-    duration_flag("grace", "Time for the program to exit before it is killed; default 10s.", 10),
-    duration_flag("settle", "Restart when a change has been stable this long; default 1s.", 1),
-    Flag(
-        "stop-signal", "The signal that stops the program; default TERM.", _signal, signal.SIGTERM
-    ),
-    switch("once", "Do not restart the program after changes."),
-    switch("pristine", "Do not pass on other environment variables."),
-    takes_program=True,
+    "appconfig exec [options] [--] program...", *options.SHARED, *options.EXEC, takes_program=True
 )
 def run(call: Invocation) -> int:
-    """Runs a program with the configuration of an application as its environment: db.pool.size
-    becomes DB_POOL_SIZE. The program is restarted after each change. The exit status is the
+    """Runs a program with the configuration of an application, in files or in variables:
+    db.pool.size becomes DB_POOL_SIZE. A release sets only the variables that -env or -env-prefix
+    allow. After each change, the program is restarted or reloaded. The exit status is the
     program's. With -instance, it reports the release that the program runs.
 
-    $ registry appconfig exec -app=web -profile=prod -- ./server --port 8080
+    $ registry appconfig exec -app=web -profile=prod -env='DB_*,PORT' -- ./server
+    $ registry appconfig exec -app=web -out=yaml=web.yaml -reload-signal=HUP -- ./server
     """
-    if not (words := call.arguments):
-        raise UsageError("Missing program")
-    source = Source(call, {"format": "env"})
-    with fails_as(_FAILED):
-        variables = variables_of(source.get())
+    options.validate_exec(call)
+    base = {} if call["pristine"] else without_credentials(os.environ)
+    allowed = [pattern for each in call["env"] for pattern in each]
+    wants_variables = allowed or call["env-prefix"] or not (call["out"] or call["file"])
+    rules = VariableRules(allowed, call["env-prefix"], base) if wants_variables else None
+    instance = options.instance_of(call, follows=not call["once"])
+    sidecar = _sidecar(call, options.target_of(call, rules, _say, starts_program=True), instance)
+    with _exit_on_sigterm(128 + signal.SIGTERM):
+        first = _start(sidecar, _patience_s(call), reports=True, survives_rejection=True)
+        with _reporting(sidecar.reporter, instance):
+            return _supervise(call, sidecar, instance, base, first)
+
+
+def _supervise(
+    call: Invocation, sidecar: Sidecar, instance: Instance, base: dict[str, str], first: Changed
+) -> int:
+    name, *arguments = call.arguments
     events: Events = Events()
-    base = {} if call["pristine"] else dict(os.environ)
-    # Find a program without a path in our own PATH, not in one from the configuration.
-    found = shutil.which(words[0])
-    reporter = Reporter(partial(send_report, call.client, call["app"], call["instance"]), _say)
     supervisor = Supervisor(
-        [found or words[0], *words[1:]],
+        # Find a program without a path in our own PATH, not in one from the configuration.
+        [shutil.which(name) or name, *arguments],
         events,
         base=base,
         grace_s=call["grace"] / 1e9,
         stop_signal=call["stop-signal"],
+        reload_signal=call["reload-signal"],
         say=_say,
-        release=source.release,
-        on_running=reporter.runs,
+        on_running=sidecar.reporter.runs,
+        on_failure=sidecar.reporter.rejects if instance.id and instance.follows else None,
     )
-    ended = threading.Event()
     if not call["once"]:
-        following = threading.Thread(
-            target=follow,
-            args=(source, variables, events, call["settle"] / 1e9, ended, reporter.rejects),
-            name="follow",
-            daemon=True,
-        )
-        following.start()
-        if call["instance"]:
-            threading.Thread(target=reporter.run, name="report", daemon=True).start()
+        following = call["settle"] / 1e9, events.put
+        threading.Thread(target=sidecar.follow, args=following, name="follow", daemon=True).start()
     try:
-        return supervisor.run(variables)
+        return supervisor.run(first)
     except OSError as error:
-        _say(f"{words[0]}: {error.strerror or error}")
+        _say(f"{name}: {error.strerror or error}")
         return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
     finally:
-        ended.set()
-        reporter.close()
+        sidecar.ended.set()
 
 
-def follow(
-    source: Source,
-    variables: Mapping[str, str],
-    events: Events,
-    settle_s: float,
-    ended: threading.Event,
-    on_unusable: Callable[[str], None],
-) -> None:
-    """Pass on each change of `variables` once it is stable, until `ended` is set.
+def _sidecar(
+    call: Invocation, target: Target, instance: Instance, release: int | None = None
+) -> Sidecar:
+    as_of = {} if release is None else {"release": release}
+    parts = [{**instance.selection, **as_of, **each} for each in target.parts]
+    last_good = None
+    if call["cache"] != "off" and not (target.prints or as_of):
+        identity = [call.client.url, call["datacenter"], instance.app, parts]
+        last_good = LastGood(call["cache-dir"], identity, call["cache"] == "secrets", _say)
+    source = Source(call.client, instance.app, parts)
+    return Sidecar(source, target, last_good, Reporter(instance.report, _say), _say)
 
-    Retry failed requests forever: meanwhile the program keeps its last configuration.
-    """
-    failures, reported = 0, ""
-    release: int | None = source.release  # None while the configuration is unusable
-    while not ended.is_set():
+
+def _patience_s(call: Invocation, default_s: float = math.inf) -> float:
+    return default_s if call["wait"] is None else float(call["wait"] / 1e9)
+
+
+def _start(
+    sidecar: Sidecar, patience_s: float, *, reports: bool, survives_rejection: bool
+) -> Changed:
+    with fails_as(_FAILED):
         try:
-            response = source.get(wait_s=WAIT_S, known=True)
-            if response.status == 200:
-                variables = variables_of(_settled(source, response, settle_s))
-            if response.status == 200 or source.release != release:
-                release = source.release
-                events.put(Changed(variables, release))
-        except RegistryError as error:
-            if str(error) != reported:
-                reported = str(error)
-                _say(f"the program keeps its current configuration: {reported}")
-            if isinstance(error, Unusable):
-                release = None
-                on_unusable(str(error))
-            else:
-                failures += 1
-                is_outage = not isinstance(error, ApiError) or error.is_transient
-                ended.wait(retry_pause_s(failures, random.Random(), is_outage=is_outage))
-            continue
-        failures, reported = 0, ""
-
-
-def _settled(source: Source, response: Response, settle_s: float) -> Response:
-    """Wait until the configuration has not changed for `settle_s`, and return it."""
-    while True:
-        time.sleep(settle_s)
-        try:
-            later = source.get(known=True)
-        except RegistryError:
-            source.forget()  # the program does not have this configuration yet
+            return sidecar.start(patience_s, survives_rejection=survives_rejection)
+        except Unusable:
+            if reports:
+                with suppress(RegistryError):
+                    sidecar.reporter.send_now()
             raise
-        if later.status == 304:
-            return response
-        response = later
 
 
-def variables_of(response: Response) -> dict[str, str]:
-    """Return the variables in a response of the format `env`, which is written for a shell."""
-    pairs = (word.partition("=") for word in shlex.split(response.body.decode()))
-    return {name: value for name, _, value in pairs}
+@contextmanager
+def _reporting(reporter: Reporter, instance: Instance) -> Iterator[None]:
+    """Keep the instance registered, and send its reports, during the block."""
+    with fails_as("Error registering the instance"):
+        instance.register()
+    try:
+        threading.Thread(target=reporter.run, name="report", daemon=True).start()
+        yield
+    finally:
+        reporter.close()
+        try:
+            instance.deregister()
+        except RegistryError as error:
+            _say(f"cannot deregister the instance: {error}")
+
+
+@contextmanager
+def _exit_on_sigterm(status: int) -> Iterator[None]:
+    """By default, SIGTERM would skip the cleanup, and a container's first process ignores it."""
+    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(status))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, before)
 
 
 def _say(text: str) -> None:

@@ -1,64 +1,132 @@
-"""Tells the agent which release an instance runs, so that it can take part in canaries."""
+"""Registers an instance, and tells the agent which release it runs, which rollouts need."""
 
 from __future__ import annotations
 
 import random
 import threading
 from collections.abc import Callable
-from typing import Final
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
-from registry.client import ApiError, Client, Response, key_path
+from registry.cli.appconfig.source import RESPONSE_S, is_outage
+from registry.cli.appconfig.supervisor import Changed
+from registry.client import Client, key_path
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
-
-#: A program may register its instance itself, once it has started. It gets this many attempts.
-_UNKNOWN_ATTEMPTS_MAX: Final = 36
 
 #: A restore, or the removal of the node, drops a report without notice. So it is repeated.
 REPEAT_S = 60.0
 
 
-def release_of(response: Response) -> int:
-    """The number of the release in a configuration's response; 0 = none."""
-    text = response.headers.get("x-registry-release", "")
-    return int(text) if text.isdecimal() else 0
+class Report(NamedTuple):
+    """What the program runs, and why not the newest configuration; "" if it does."""
+
+    release: int = 0
+    digest: str = ""
+    error: str = ""
+    rejected: int = 0  # the release that `error` is about
 
 
-def send_report(
-    client: Client,
-    app: str,
-    instance: str,
-    release: int,
-    error: str = "",
-    is_repeated: bool = False,
-) -> None:
-    """Raises `RegistryError`."""
-    body = {"Instance": instance, "Release": release, "Error": error, "Repeated": is_repeated}
-    client.put(f"{key_path('/v1/appconfig', app)}/running", json_body=body)
+@dataclass
+class Instance:
+    """The program as the agent knows it. Without an `id`, it sends nothing.
+
+    `service` is its definition, if the sidecar registers it. Methods raise `RegistryError`.
+    """
+
+    client: Client
+    app: str
+    profiles: list[str]
+    id: str
+    node: str
+    service: dict[str, object] | None
+    follows: bool
+    _is_wanted: bool = False
+    _is_registered: bool = False
+    _mutex: threading.Lock = field(default_factory=threading.Lock)
+
+    @property
+    def selection(self) -> dict[str, object]:
+        """The parameters that select its configuration."""
+        return {"profile": self.profiles, "instance": self.id or None, "node": self.node or None}
+
+    def register(self) -> None:
+        """If the agent is away, or loses the instance, the next report registers it."""
+        self._is_wanted = self.service is not None
+        try:
+            self._keep_registered()
+        except RegistryError as error:
+            if not is_outage(error):
+                raise
+
+    def deregister(self) -> None:
+        with self._mutex:
+            if self._is_wanted:
+                self._is_wanted = False
+                path = key_path("/v1/agent/service/deregister", self.id)
+                self.client.put(path, accept=(200, 404), timeout=RESPONSE_S)
+
+    def report(self, report: Report, is_repeated: bool) -> None:
+        if not self.id:
+            return
+        self._keep_registered()
+        body = {
+            "Instance": self.id,
+            "Node": self.node,
+            "Profiles": self.profiles,
+            "Release": report.release,
+            "Digest": report.digest,
+            "Error": report.error,
+            "Rejected": report.rejected,
+            "Follows": self.follows,
+            "Repeated": is_repeated,
+        }
+        path = f"{key_path('/v1/appconfig', self.app)}/running"
+        self.client.put(path, json_body=body, timeout=RESPONSE_S)
+
+    def _keep_registered(self) -> None:
+        with self._mutex:
+            if self._is_wanted and not (self._is_registered and self._is_known()):
+                body = {"ID": self.id, "Name": self.app, **(self.service or {})}
+                self.client.put("/v1/agent/service/register", json_body=body, timeout=RESPONSE_S)
+                self._is_registered = True
+
+    def _is_known(self) -> bool:
+        path = key_path("/v1/agent/service", self.id)
+        return self.client.get(path, accept=(200, 404), timeout=RESPONSE_S).status == 200
 
 
 class Reporter:
     """Sends the newest report, in the thread that calls `run`. Any thread may change it."""
 
-    def __init__(self, send: Callable[[int, str, bool], None], say: Callable[[str], None]) -> None:
+    def __init__(self, send: Callable[[Report, bool], None], say: Callable[[str], None]) -> None:
         self._send, self._say = send, say
         self._changed = threading.Condition()
-        self._release, self._error = 0, ""
+        self._report = Report()
         self._is_due = self._is_closed = False
 
-    def runs(self, release: int) -> None:
-        """The program has this release now."""
-        self._set(release, "")
+    def runs(self, change: Changed) -> None:
+        """The program has this release now. The rejection of a newer one stays."""
+        with self._changed:
+            self._set(self._report._replace(release=change.release, digest=change.digest))
 
-    def rejects(self, error: str) -> None:
+    def rejects(self, error: str, release: int) -> None:
         """The newest configuration cannot be used, so the program keeps its release."""
         with self._changed:
-            self._set(self._release, error)
+            self._set(self._report._replace(error=error, rejected=release))
 
-    def _set(self, release: int, error: str) -> None:
+    def accepts(self) -> None:
+        """The newest configuration is good. `runs` follows, and reports it."""
         with self._changed:
-            self._release, self._error, self._is_due = release, error, True
-            self._changed.notify()
+            self._report = self._report._replace(error="", rejected=0)
+
+    def _set(self, report: Report) -> None:
+        self._report, self._is_due = report, True
+        self._changed.notify()
+
+    def send_now(self) -> None:
+        """Send it once, in place of `run`. Raises `RegistryError`."""
+        self._send(self._report, False)
 
     def close(self) -> None:
         with self._changed:
@@ -66,7 +134,7 @@ class Reporter:
             self._changed.notify()
 
     def run(self) -> None:
-        """Run until `close`. It retries while the agent is away or does not know the instance."""
+        """Run until `close`. It retries while the agent is away."""
         failures, said, repeat_s = 0, "", None
         while True:
             with self._changed:
@@ -76,23 +144,17 @@ class Reporter:
                 if self._is_closed:
                     return
                 is_repeated = not (self._is_due or failures)
-                self._is_due, report = False, (self._release, self._error, is_repeated)
+                self._is_due, report = False, self._report
             repeat_s = REPEAT_S
             try:
-                self._send(*report)
+                self._send(report, is_repeated)
                 failures = 0
             except RegistryError as error:
                 if is_repeated:
                     continue
                 failures += 1
-                if not _may_pass(error, failures):
+                if not is_outage(error):
                     failures = 0
                     if said != str(error):
                         said = str(error)
-                        self._say(f"cannot report the release, which canaries need: {said}")
-
-
-def _may_pass(error: RegistryError, failures: int) -> bool:
-    if not isinstance(error, ApiError) or error.is_transient:
-        return True
-    return error.status == 404 and failures < _UNKNOWN_ATTEMPTS_MAX
+                        self._say(f"cannot report the release, which rollouts need: {said}")

@@ -1,4 +1,4 @@
-"""Run a program with a configuration as its environment, and restart it after changes.
+"""Run a program with a configuration, and restart or signal it after changes.
 
 Three kinds of events can occur: the program ends, a signal arrives, or the configuration changes.
 All of them reach the main thread through one queue. It is a `SimpleQueue`, because a signal handler
@@ -15,6 +15,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from types import FrameType
@@ -34,6 +35,9 @@ FORWARDED = (
 KEYBOARD = (signal.SIGINT, signal.SIGQUIT)
 #: Signals after which the program is not restarted.
 ENDING = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
+
+#: How long a program that a rollout has ended waits for the former release.
+TAKE_BACK_S = 30.0
 
 #: Exit statuses, as in shells.
 NOT_FOUND, NOT_EXECUTABLE = 127, 126
@@ -55,6 +59,9 @@ class Changed:
 
     variables: Mapping[str, str]
     release: int = 0
+    digest: str = ""
+    has_new_files: bool = False
+    is_canary: bool = False
 
 
 Event = Ended | Signalled | Changed
@@ -64,7 +71,9 @@ Events = SimpleQueue[Event]
 class Supervisor:
     """Keeps one program running. `say` receives a line for each restart, with the reason.
 
-    `on_running` receives the number of a release once the program runs with it.
+    `on_running` receives a change once the program runs with it. With a `reload_signal`, only new
+    variables restart the program. `on_failure` receives the reason and the release if the program
+    fails during a rollout, and ("", 0) once it has another configuration.
     """
 
     def __init__(
@@ -76,19 +85,21 @@ class Supervisor:
         grace_s: float,
         stop_signal: int = signal.SIGTERM,
         say: Callable[[str], None],
-        release: int = 0,
-        on_running: Callable[[int], None] = lambda release: None,
+        reload_signal: int = 0,
+        on_running: Callable[[Changed], None] = lambda change: None,
+        on_failure: Callable[[str, int], None] | None = None,
     ) -> None:
         self._words, self._events, self._base = words, events, base
         self._grace_s, self._stop_signal, self._say = grace_s, stop_signal, say
         self._on_terminal = sys.stdin is not None and sys.stdin.isatty()
-        self._variables: Mapping[str, str] = {}
-        self._release, self._on_running = release, on_running
+        self._newest = Changed({})
+        self._reload_signal, self._on_running = reload_signal, on_running
+        self._on_failure = on_failure
         self._is_ending = False
         #: When to kill the program, while it is being stopped.
         self._kill_at: float | None = None
 
-    def run(self, variables: Mapping[str, str]) -> int:
+    def run(self, first: Changed) -> int:
         """Run the program and return its exit status, or 128 plus the number of the signal that
         ended it.
 
@@ -99,7 +110,7 @@ class Supervisor:
             for number, handler in before:
                 if handler is not signal.SIG_IGN:  # ignored under nohup and in background jobs
                     signal.signal(number, self._signalled)
-            return self._supervise(variables)
+            return self._supervise(first)
         finally:
             for number, handler in before:
                 signal.signal(number, handler)
@@ -107,8 +118,8 @@ class Supervisor:
     def _signalled(self, number: int, frame: FrameType | None) -> None:
         self._events.put(Signalled(number))
 
-    def _supervise(self, variables: Mapping[str, str]) -> int:
-        program = self._start(variables)
+    def _supervise(self, first: Changed) -> int:
+        program = self._start(first)
         while True:
             event = self._next_event()
             if event is None:
@@ -118,13 +129,38 @@ class Supervisor:
             elif isinstance(event, Signalled):
                 self._forward(event.number, program)
             elif isinstance(event, Changed):
-                self._restart_with(event, program)
+                self._take(event, program)
             else:
                 status = _status(program.wait())
-                if self._kill_at is None or self._is_ending:
+                is_done = status == 0 and self._newest is first  # a job that met no change
+                if self._is_ending or is_done:
+                    return status
+                if self._kill_at is None and not self._is_taken_back(status):
                     return status
                 self._kill_at = None
-                program = self._start(self._variables)
+                program = self._start(self._newest)
+
+    def _is_taken_back(self, status: int) -> bool:
+        """Reject a release that is being rolled out, and wait for another configuration.
+
+        If the sidecar ended too, the rollout would take that for scaling in, and try the next one.
+        """
+        if not (self._newest.is_canary and self._on_failure):
+            return False
+        release, deadline = self._newest.release, time.monotonic() + TAKE_BACK_S
+        reason = f"release {release} is rejected: the program has exited with status {status}"
+        self._say(f"{reason}; waiting for it to be taken back")
+        self._on_failure(reason, release)
+        with suppress(Empty):
+            while True:
+                event = self._events.get(timeout=max(0.0, deadline - time.monotonic()))
+                if isinstance(event, Signalled) and event.number in ENDING:
+                    break
+                if isinstance(event, Changed):
+                    self._newest = event
+                    self._on_failure("", 0)
+                    return True
+        return False
 
     def _forward(self, number: int, program: Program) -> None:
         self._is_ending = self._is_ending or number in ENDING
@@ -142,30 +178,33 @@ class Supervisor:
         except Empty:
             return None
 
-    def _restart_with(self, change: Changed, program: Program) -> None:
-        is_same = change.variables == self._variables
-        self._variables, self._release = change.variables, change.release
+    def _take(self, change: Changed, program: Program) -> None:
+        is_same = change.variables == self._newest.variables
+        self._newest = change
         if self._is_ending or self._kill_at is not None:
             return
-        if is_same:
-            self._on_running(self._release)
+        if is_same and not change.has_new_files:
+            self._on_running(change)
+        elif is_same and self._reload_signal:
+            self._say("the files have changed, signalling the program")
+            program.send_signal(self._reload_signal)
+            self._on_running(change)
         else:
             self._say("the configuration has changed, restarting the program")
             self._kill_at = time.monotonic() + self._grace_s
             program.send_signal(self._stop_signal)
 
-    def _start(self, variables: Mapping[str, str]) -> Program:
-        self._variables = variables
-        program = Program(
+    def _start(self, change: Changed) -> Program:
+        self._newest = change
+        return Program(
             self._words,
-            environment={**self._base, **variables},
+            environment={**change.variables, **self._base},
             stdin=0,
             shares_terminal=self._on_terminal,
             grace_s=self._grace_s,
+            on_start=lambda: self._on_running(change),
             on_end=lambda: self._events.put(Ended()),
         )
-        self._on_running(self._release)
-        return program
 
 
 def _status(returncode: int) -> int:

@@ -2,9 +2,6 @@
 
 A file may be far larger than a transaction. So the leader first checks every key in a dry run:
 permissions, validators and sizes. Only then are the keys written, in the order of the file.
-
-A key in a layer of a configuration may need keys of another transaction, such as those that it
-refers to. If it is refused for its merged result, it is postponed until the others are written.
 """
 
 from __future__ import annotations
@@ -22,7 +19,6 @@ from registry.cli.output import drop_output, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import ApiError, key_path
 from registry.errors import RemoteProtocolError
-from registry.values.documents import INVALID_CONFIGURATION
 from registry.values.goflags import Flag
 
 #: The default limits of a transaction. If an agent has lower limits, it refuses the transaction,
@@ -60,9 +56,7 @@ def import_(call: Invocation) -> None:
     """Imports the output of `kv export`. DATA is the JSON itself, @FILE, or - for standard input.
 
     The import is refused as a whole if a key is invalid, too large, denied, or refused by a
-    validator. If a failure interrupts the writing, the error says which keys were written. In a
-    file of more than 64 keys, those that would break the configuration of an application are tried
-    again at the end; if they still would, only they are left out.
+    validator. If a failure interrupts the writing, the error says which keys were written.
     """
     if not call.arguments:
         raise CommandError("Error! Missing DATA argument")
@@ -135,11 +129,6 @@ def _alone(entry: _Entry) -> _Write:
     return _Write([entry], key_path("/v1/kv", entry.key), parameters, entry.value)
 
 
-def _breaks_configuration(error: CommandError) -> bool:
-    cause = error.__cause__
-    return isinstance(cause, ApiError) and cause.text.startswith(INVALID_CONFIGURATION)
-
-
 class _Import:
     """Sends the entries twice: as dry runs, and then to write them."""
 
@@ -147,9 +136,7 @@ class _Import:
         self._client, self._entries = call.client, entries
         self._progress = _Progress(len(entries))
         self._planned: list[_Write] = []
-        self._postponed: list[_Entry] = []
         self._written, self._last_key = 0, ""
-        self._is_in_order = True
         self._in_doubt: Sequence[_Entry] = ()  # sent, but without a clear answer so far
 
     def run(self) -> None:
@@ -159,8 +146,7 @@ class _Import:
                 for batch, operations in _batches(self._entries):
                     self._plan(batch, operations)
                 for write in self._planned:
-                    self._send_or_postpone(write)
-                self._send_postponed()
+                    self._send(write)
         except CommandError as error:
             raise CommandError(f"{error}; {self._outcome()}") from error
         except KeyboardInterrupt as error:
@@ -174,41 +160,14 @@ class _Import:
         """Plan one transaction. If the agent refuses it, try each key: an error then names it."""
         if len(batch) > 1:
             try:
-                self._send_or_postpone(_together(batch, operations), dry_run=True)
+                self._send(_together(batch, operations), dry_run=True)
             except CommandError as error:
                 if not isinstance(error.__cause__, ApiError) or error.__cause__.is_transient:
                     raise
-                if _breaks_configuration(error):
-                    raise  # no single key is the cause
             else:
                 return
         for entry in batch:
-            self._send_or_postpone(_alone(entry), dry_run=True)
-
-    def _send_or_postpone(self, write: _Write, *, dry_run: bool = False) -> None:
-        try:
-            self._send(write, dry_run=dry_run)
-        except CommandError as error:
-            if not _breaks_configuration(error) or len(write.entries) == len(self._entries):
-                raise
-            self._postponed += write.entries
-            self._is_in_order = False
-
-    def _send_postponed(self) -> None:
-        """Write in rounds, as long as each writes something. Together first, then key by key."""
-        last = {entry.key: entry for entry in self._entries}  # a file may repeat a key
-        while due := [entry for entry in self._postponed if last[entry.key] is entry]:
-            self._postponed = []
-            for batch, operations in _batches(due):
-                if len(batch) > 1:
-                    self._send_or_postpone(_together(batch, operations))
-                else:
-                    self._postponed += batch
-            refused, self._postponed = self._postponed, []
-            for entry in refused:
-                self._send_or_postpone(_alone(entry))
-            if len(self._postponed) == len(due):
-                self._send(_alone(self._postponed.pop(0)))  # raises the reason
+            self._send(_alone(entry), dry_run=True)
 
     def _send(self, write: _Write, *, dry_run: bool = False) -> None:
         keys = [entry.key for entry in write.entries]
@@ -235,10 +194,8 @@ class _Import:
 
     def _outcome(self) -> str:
         text, total = "nothing was written", len(self._entries)
-        if self._written and self._is_in_order:
+        if self._written:
             text = f"the first {self._written} of {total} keys were written, up to {self._last_key}"
-        elif self._written:
-            text = f"the {self._written} printed keys of {total} were written"
         if doubt := self._in_doubt:
             keys = doubt[0].key if len(doubt) == 1 else f"{doubt[0].key} to {doubt[-1].key}"
             before = f"{text}; " if self._written else ""

@@ -23,7 +23,7 @@ PAGE_MAX = 500
 SHOWN_CHARACTERS = 40
 
 _RECURSE = switch("recurse", "Every key with the prefix. A name that ends in / implies it.")
-_POINT = 'an index, a release such as r12, a duration such as 10m or 2d, or a time such as "17:20"'
+_POINT = 'an index, a duration such as 10m or 2d, or a time such as "17:20"'
 
 
 def _request(
@@ -74,9 +74,9 @@ def _point(text: str) -> str | None:
 def history(call: Invocation) -> None:
     """Lists the versions of a key or a prefix, newest first, with their authors and reasons.
 
-    $ registry kv history config/web/default/port
+    $ registry kv history config/web/port
     $ registry kv history -since=2h config/web/
-    $ registry kv history -at=r12 config/web/default/port
+    $ registry kv history -at=2h config/web/port
     """
     path, recurse = _keys(call, "/v1/history")
     failure = "Error reading the history"
@@ -135,10 +135,10 @@ def _short(version: dict[str, Any]) -> str:
 @command("kv diff [options] KEY_OR_PREFIX FROM [TO]", _RECURSE, EXACT, FORMAT, flags_anywhere=True)
 def diff(call: Invocation) -> None:
     """Shows how a key or a prefix has changed from one point to another, by default to now. A
-    point is an index, a release such as r12, a duration such as 10m, or a time such as 17:20.
+    point is an index, a duration such as 10m, or a time such as 17:20.
 
     $ registry kv diff config/web/ 10m
-    $ registry kv diff config/web/default/port r11 r12
+    $ registry kv diff config/web/port 2h 1h
     """
     path, recurse = _keys(call, "/v1/history-diff", "FROM", optional=1)
     before, after = (*call.arguments[1:], "")[:2]
@@ -194,7 +194,7 @@ def _difference_lines(difference: dict[str, Any]) -> Iterator[str]:
 )
 def rollback(call: Invocation) -> None:
     """Restores the values that a key or a prefix had at a point, and deletes the keys that did not
-    exist then. POINT is an index, a release such as r12, a duration such as 10m, or a time.
+    exist then. POINT is an index, a duration such as 10m, or a time.
 
     $ registry kv rollback -reason="the pool is too small" config/web/ 10m
     """

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
+from registry.cli.output import warn
 from registry.errors import Corrupt
 from registry.runtime.private_files import open_private
 from registry.runtime.tar_files import READ_BYTES_MAX, TAR_ERRORS, open_tar
@@ -107,7 +108,9 @@ def restore(call: Invocation) -> None:
         open(path, "rb") as file,
         _progress(file),
     ):
-        call.client.put("/v1/snapshot", body=file)
+        response = call.client.put("/v1/snapshot", body=file)
+    if skipped := response.headers.get("x-registry-skipped"):
+        warn(f"Warning! The restore has skipped {skipped}")
     print("Restored snapshot")
 
 

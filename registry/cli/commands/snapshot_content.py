@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from registry.app.snapshot_records import INTERNAL, SnapshotRow, read_rows, read_state
+from registry.app.snapshot_records import INTERNAL, SnapshotRow, read_rows, read_state, skipped_text
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as, file_fails_as
 from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify
 from registry.cli.output import print_json, table, warn
@@ -47,7 +47,7 @@ def inspect(call: Invocation) -> None:
         print(table([[name, str(value)] for name, value in meta.items()], gap=6), flush=True)
     try:
         with _state(path) as (rows, consul):
-            types, keys = _measure(call, rows, has_keys=has_keys)
+            types, keys, tables = _measure(call, rows, has_keys=has_keys)
     except StorageError as error:
         if is_json or has_keys:
             raise CommandError(f"{_UNREADABLE}: {error}") from error
@@ -67,6 +67,8 @@ def inspect(call: Invocation) -> None:
             print(f"\n{_report_text(consul)}", flush=True)
     if consul is not None and (refusal := consul.refusal()):
         warn(f"{_NOT_RESTORABLE}: {refusal}")
+    if skipped := skipped_text(tables):
+        warn(f"Warning! A restore skips {skipped}")
 
 
 def _report_text(report: ConsulReport) -> str:
@@ -140,14 +142,15 @@ class _Usage:
 
 def _measure(
     call: Invocation, rows: Iterator[SnapshotRow], *, has_keys: bool
-) -> tuple[_Usage, _Usage]:
-    """Return the usage by type, and by prefix of keys."""
-    types, keys = _Usage(), _Usage()
+) -> tuple[_Usage, _Usage, set[bytes]]:
+    """Return the usage by type, the usage by prefix of keys, and the tables."""
+    types, keys, tables = _Usage(), _Usage(), set()
     for row in rows:
+        tables.add(row.table)
         types.add(row.type, row.size_bytes)
         if has_keys and row.type == "KVS" and row.name.startswith(call["kvfilter"]):
             keys.add("/".join(row.name.split("/")[: call["kvdepth"] or None]), row.size_bytes)
-    return types, keys
+    return types, keys, tables
 
 
 def _size_text(size_bytes: int) -> str:

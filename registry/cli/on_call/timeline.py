@@ -32,9 +32,17 @@ WAIT_S = 15
 _FILTERS = ("service", "node", "prefix", "kind")
 
 _STYLES = {
-    **dict.fromkeys(("critical", "failed"), screen.RED),
-    **dict.fromkeys(("warning", "deleted", "deregistered"), screen.YELLOW),
-    "passing": screen.GREEN,
+    **dict.fromkeys(("critical", "failed", "aborted"), screen.RED),
+    **dict.fromkeys(("warning", "deleted", "deregistered", "held", "paused"), screen.YELLOW),
+    **dict.fromkeys(("passing", "promoted"), screen.GREEN),
+}
+
+#: What follows the name of a release. Any other action follows "was".
+_OF_RELEASES = {
+    "running": "began its rollout",
+    "step": "moved on",
+    "held": "is held",
+    "aborted": "was taken back",
 }
 
 
@@ -172,6 +180,8 @@ def _print_entry(entry: Any) -> None:
 
 def describe(entry: Any) -> str:
     """Return what happened and who did it. It goes by the fields, so it also fits new kinds."""
+    if entry.get("Kind") == "release":
+        return _describe_release(entry)
     text = " ".join(filter(None, (_subject(entry), entry.get("Action"))))
     if previous := entry.get("Previous"):
         text += f" (was {previous})"
@@ -186,6 +196,14 @@ def describe(entry: Any) -> str:
     if output := entry.get("Output"):
         text += f": {screen.excerpt(output)}"
     return text
+
+
+def _describe_release(entry: Any) -> str:
+    app, action = entry.get("Key", "").removeprefix("config/").rstrip("/"), entry["Action"]
+    text = f"{entry['Name']}{app and f' of {app}'} {_OF_RELEASES.get(action, f'was {action}')}"
+    if author := author_text(entry.get("Author", {})):
+        text += f", by {author}"
+    return f"{text}: {' '.join(entry['Reason'].split())}" if entry.get("Reason") else text
 
 
 def _subject(entry: Any) -> str:

@@ -1,131 +1,120 @@
-"""Converts between a directory of configuration files and the `Applications` of the API.
-
-APP/default.yaml    the values for every profile
-APP/PROFILE.yaml    the values for one profile
-APP/schema.json     a JSON Schema for the merged configuration
-_shared/…           the same for all applications
-"""
+"""Lists, reads and writes the files of a release. The servers decide what each one means."""
 
 from __future__ import annotations
 
-import json
-import re
-import sys
+import base64
+import hashlib
+import os
+import subprocess
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
 from registry.cli.command import CommandError, file_fails_as
-from registry.cli.on_call.screen import plain
-from registry.values.documents import SUFFIXES, InvalidDocument, read_document
+from registry.cli.release.plans import warn
 
-#: The stems of the files that are no profiles, and their fields in the API.
-_FIELDS: Final = {"default": "Default", "schema": "Schema"}
-_DOCUMENTATION: Final = (".md", ".rst", ".txt")
+MANIFEST: Final = "registry.yaml"
 
-
-def read_directory(root: Path) -> dict[str, Any]:
-    """Return the applications by name. Raises `CommandError` with the file and the reason.
-
-    Warns of files that look like configuration, but are left out.
-    """
-    with file_fails_as("Error reading the directory", str(root)):
-        folders = {each.name: _listed(each) for each in _listed(root) if each.is_dir()}
-        ignored = list(_ignored(root, folders))
-    found = {name: _application(root, files) for name, files in folders.items() if files}
-    if not found:
-        advice = "name the directory that has a folder for each one, such as web/default.yaml"
-        raise CommandError(f"{root} has no application: {advice}")
-    for path in ignored:
-        print(f"Warning: {plain(str(path))} is left out: it is no APP/NAME file", file=sys.stderr)
-    return found
+#: Folders of tools. They may be huge, and are not always ignored by git.
+_SKIPPED: Final = (".git", ".hg", ".svn", ".venv", "node_modules", "__pycache__")
+#: No release is larger, or has more files.
+_BYTES_MAX, _PATHS_MAX = 8 << 20, 10_000
 
 
-def _ignored(root: Path, applications: Iterable[str]) -> Iterator[Path]:
-    yield from (each for each in _listed(root) if each.suffix in SUFFIXES and not each.is_dir())
-    for name in applications:
-        yield from sorted((root / name).glob(".env*"))
+class Directory:
+    """The files below a folder, without those that git ignores. Methods raise `CommandError`."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        ignored = self._git("ls-files", "-z", "-oi", "--exclude-standard", "--directory").split(
+            "\0"
+        )
+        #: Folders end with a slash. If git ignores the root itself, all of it is meant.
+        self.ignored = set() if "./" in ignored else set(filter(None, ignored))
+        with file_fails_as("Error reading the directory", str(root)):
+            self.paths = list(islice(self._walk(root, (root.resolve(),)), _PATHS_MAX + 1))
+        if len(self.paths) > _PATHS_MAX:
+            raise CommandError(f"{root} has over {_PATHS_MAX} files: name a smaller folder")
+        if not self.paths:
+            raise CommandError(f"{root} has no files: name the directory with the configuration")
+
+    def _walk(self, folder: Path, above: tuple[Path, ...]) -> Iterator[str]:
+        for entry in sorted(folder.iterdir()):
+            path = entry.relative_to(self.root).as_posix()
+            if entry.name in _SKIPPED or self.ignored & {path, f"{path}/"}:
+                continue
+            if not entry.is_dir():
+                yield os.fsencode(path).decode(errors="replace")
+            elif error := self._link_error(entry):
+                warn(f"a folder is left out: {error}")
+            elif entry.resolve() not in above:
+                yield from self._walk(entry, (*above, entry.resolve()))
+
+    def _git(self, *arguments: str) -> str:
+        """The output of a git command; empty without git, or outside of a repository."""
+        command = ["git", "-c", "core.fsmonitor=", "--no-optional-locks", *arguments]
+        try:
+            done = subprocess.run(command, cwd=self.root, capture_output=True, check=True)
+        except (OSError, subprocess.CalledProcessError):
+            return ""
+        return os.fsdecode(done.stdout)
+
+    def commit(self) -> str:
+        """The commit of the files, with "-dirty" if they differ from it; "" if git has none."""
+        if not self._git("ls-files") or not (head := self._git("rev-parse", "HEAD").strip()):
+            return ""
+        return head + "-dirty" * bool(self._git("status", "--porcelain", "."))
+
+    def _link_error(self, entry: Path) -> str | None:
+        """A plan prints values, so a link in a pull request could show `.git/config`."""
+        root, target = self.root.resolve(), Path(os.path.realpath(entry))
+        if not entry.is_symlink():
+            return None
+        if target.is_relative_to(root):
+            inside = target.relative_to(root)
+            names = {inside.as_posix(), *(f"{each}/" for each in (inside, *inside.parents))}
+            if not (names & self.ignored or any(part.startswith(".") for part in inside.parts)):
+                return None
+        return f"{entry} links to a file outside {self.root}, or to a hidden one: copy that instead"
+
+    def read(self, path: str) -> bytes:
+        file = self.root / path
+        if error := self._link_error(file):
+            raise CommandError(error)
+        with file_fails_as("Error reading a file", str(file)):
+            if file.stat().st_size > _BYTES_MAX or not file.is_file():
+                raise CommandError(f"{file} is no regular file of up to {_BYTES_MAX >> 20} MiB")
+            return file.read_bytes()
+
+    def _digest(self, path: str) -> str:
+        try:
+            return hashlib.sha256(self.read(path)).hexdigest()
+        except CommandError:
+            return ""  # an error only if the servers ask for the file
+
+    def body(self, sent: Iterable[str] = ()) -> dict[str, Any]:
+        """The fields of a request: these files and the manifest, and the digests of the others."""
+        wanted = {MANIFEST, *sent}
+        whole = (path for path in self.paths if path in wanted)
+        return {
+            "Binary": {path: base64.b64encode(self.read(path)).decode() for path in whole},
+            "Digests": {path: self._digest(path) for path in self.paths if path not in wanted},
+        }
 
 
-def _listed(folder: Path) -> list[Path]:
-    visible = (each for each in folder.iterdir() if not each.name.startswith("."))
-    return sorted(each for each in visible if each.suffix not in _DOCUMENTATION or each.is_dir())
-
-
-def _application(root: Path, files: list[Path]) -> dict[str, Any]:
-    by_stem: dict[str, Path] = {}
-    for path in files:
-        if path.is_dir():
-            raise CommandError(f"{path} is a folder: a profile is one file, such as prod.yaml")
-        if path.suffix not in SUFFIXES:
-            raise CommandError(f"{path} is none of {', '.join(SUFFIXES)}: move it or rename it")
-        if path.exists() and not _is_public(path.resolve(), root.resolve()):
-            raise CommandError(
-                f"{path} links to a file outside {root}, or to a hidden one: copy that file instead"
-            )
-        if (other := by_stem.setdefault(path.stem, path)) is not path:
-            raise CommandError(f"{other} and {path} have the same name: keep one")
-    if "default" not in by_stem and (spring := by_stem.get("application")):
-        text = f"{spring} is a profile: the file for all profiles is default{spring.suffix}"
-        print(f"Warning: {plain(text)}", file=sys.stderr)
-    documents = {stem: _document(path) for stem, path in by_stem.items()}
-    fields = {field: documents.pop(stem) for stem, field in _FIELDS.items() if stem in documents}
-    return {**fields, "Profiles": documents}
-
-
-def _is_public(file: Path, root: Path) -> bool:
-    """A plan prints values, so a link in a pull request could show the token in `.git/config`."""
-    return file.is_relative_to(root) and not any(
-        part.startswith(".") for part in file.relative_to(root).parts
-    )
-
-
-def _document(path: Path) -> dict[str, Any]:
-    with file_fails_as("Error reading a file", str(path)):
-        raw = path.read_bytes()
-    try:
-        return read_document(path.suffix, raw)
-    except InvalidDocument as error:
-        raise CommandError(f"{path} cannot be read: {error}") from error
-
-
-def _yaml_text(document: dict[str, Any]) -> str:
-    import yaml  # late: only two commands need it
-
-    class Dumper(yaml.SafeDumper):
-        """Also quotes the texts that only YAML 1.2 reads as numbers, such as 1e3."""
-
-    def text_node(dumper: Dumper, text: str) -> yaml.Node:
-        # Without escapes, YAML would fold the line break U+0085 into a space.
-        return dumper.represent_scalar("tag:yaml.org,2002:str", text, '"' * ("\x85" in text))
-
-    Dumper.add_representer(str, text_node)
-    number = re.compile(r"[-+]?[.0-9][-+.0-9eEo]*$")
-    Dumper.add_implicit_resolver("number", number, list("-+.0123456789"))
-    return yaml.dump(document, Dumper=Dumper, allow_unicode=True, width=1 << 30)
-
-
-def files_of(applications: dict[str, Any]) -> Iterator[tuple[Path, str]]:
-    """Yield the path and the text of each file that `read_directory` reads as `applications`."""
-    for name, application in applications.items():
-        if "Default" in application:
-            yield Path(name, "default.yaml"), _yaml_text(application["Default"])
-        for profile, document in application.get("Profiles", {}).items():
-            yield Path(name, f"{profile}.yaml"), _yaml_text(document)
-        if "Schema" in application:
-            text = json.dumps(application["Schema"], indent=2, ensure_ascii=False)
-            yield Path(name, "schema.json"), text + "\n"
-
-
-def write_directory(root: Path, applications: dict[str, Any]) -> None:
-    """Write the files into a new or empty directory. Raises `CommandError`."""
+def write_directory(root: Path, content: Any) -> None:
+    """Write the files of a release into a new or empty directory. Raises `CommandError`."""
+    files = {path: text.encode() for path, text in content["Files"].items()}
+    files |= {path: base64.b64decode(data) for path, data in content["Binary"].items()}
+    for path in map(Path, files):
+        if path.is_absolute() or {"..", ".git"} & set(map(str.lower, path.parts)):
+            raise CommandError(f"The agent has sent an invalid name: {str(path)!r}")
     with file_fails_as("Error writing the directory", str(root)):
-        if root.exists() and _listed(root):
+        if root.exists() and any(each.name != ".git" for each in root.iterdir()):
             raise CommandError(f"{root} is not empty: export into a new directory")
-        for path, text in files_of(applications):
-            if path.is_absolute() or ".." in path.parts:
-                raise CommandError(f"The agent has sent an invalid name: {path}")
-            (root / path).parent.mkdir(parents=True, exist_ok=True)
+        for name, data in files.items():
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
             # "x": where names ignore case, Prod.yaml must not replace prod.yaml.
-            with (root / path).open("x", encoding="utf-8") as file:
-                file.write(text)
+            with (root / name).open("xb") as file:
+                file.write(data)

@@ -1,9 +1,22 @@
 """The metrics of this feature, for the reference in the manual."""
 
-from registry.values.metric_specs import counter
+from registry.values.metric_specs import counter, gauge
 
 METRICS = (
     counter(
-        "release.canary", "releases", "Canaries `promoted` or `aborted` by this leader.", "result"
+        "release.rollouts", "releases", "Rollouts `promoted` or `aborted` by this leader.", "result"
+    ),
+    gauge("release.running", "releases", "Rollouts that have not ended.", "datacenter"),
+    gauge(
+        "release.held",
+        "releases",
+        "Rollouts that a judge holds, unless they are paused.",
+        "datacenter",
+    ),
+    gauge(
+        "release.last_taken_back",
+        "seconds",
+        "When a rollout last took its release back by itself, since 1970; or 0.",
+        "datacenter",
     ),
 )

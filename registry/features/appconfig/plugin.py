@@ -10,65 +10,57 @@ from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
 from registry.http.extensions import HttpExtension, http_hook
 from registry.plugins.features import former_plugins_hook
+from registry.plugins.migration import Migrate, migration_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
+    from registry.agent.api.actor import Actor
     from registry.agent.facade import AgentFacade
+    from registry.agent.telemetry.server_gauges import StateGauge
+    from registry.plugin_api import Configurations
+    from registry.storage.store import Reader
 
 
 @former_plugins_hook
 def registry_former_plugins() -> dict[str, str]:
-    return {
-        "appconfig": (
-            "it is built in, has no settings, and reads the layers below config/; "
-            "see `registry docs config-reference`"
-        ),
-        "schema": (
-            "write the schema of each PREFIX to the key config/_schemas/PREFIX instead; "
-            "see `registry docs config-reference`"
-        ),
-        "history": (
-            "the servers now keep versions of the keys below config/; "
-            "choose other prefixes and limits with `registry kv versioning`"
-        ),
-    }
+    return {"appconfig": "it is built in, and has no settings; see `registry docs config-server`"}
+
+
+@migration_hook
+def registry_migration() -> Migrate:
+    from registry.features.appconfig.migration import Migration
+
+    return Migration
 
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.appconfig.canaries import commands, evidence
-    from registry.features.appconfig.canaries import queries as canary_queries
-    from registry.features.appconfig.canaries import storage as canary_storage
-    from registry.features.appconfig.layers import needs
-    from registry.features.appconfig.layers import state as layers
-    from registry.features.appconfig.releases import applications, applying, plans, purging, running
-    from registry.features.appconfig.releases import queries as release_queries
-    from registry.features.appconfig.releases import storage as release_storage
-    from registry.features.appconfig.versions import queries, recording, restoring, storage
+    from registry.features.appconfig.releases import applications, applying, purging, queries
+    from registry.features.appconfig.rollouts import commands, confirmations, evidence
+    from registry.features.appconfig.rollouts import queries as rollout_queries
+    from registry.features.appconfig.rollouts import storage as rollout_storage
+    from registry.features.appconfig.serving import instances, query, recording, status
+    from registry.features.appconfig.store import objects, releases, reports, secrets
 
     return [
-        *(layers, needs),
-        *(storage, recording, restoring, queries),
-        *(release_storage, applying, purging, release_queries, plans, running),
-        *(canary_storage, evidence, commands, canary_queries),
-        applications,
+        *(objects, releases, secrets, reports),
+        *(rollout_storage, evidence, commands, confirmations, rollout_queries),
+        *(applying, purging, queries, applications),
+        *(instances, query, recording, status),
     ]
 
 
 @server_hook
 def registry_server(server: ServerParts) -> ServerExtension:
-    from registry.features.appconfig.canaries.leader import CanaryJudge
-    from registry.features.appconfig.layers.guard import LayerGuard
-    from registry.features.appconfig.releases import checking as releases
-    from registry.features.appconfig.versions.leader import tidy
+    from registry.features.appconfig.releases.preparing import steps
+    from registry.features.appconfig.rollouts.leader import run_rollouts
+    from registry.features.appconfig.serving import reserved_keys
 
-    guard = LayerGuard(server.state, server.consensus, server.secret_keys).step()
-    judge = CanaryJudge(server.state, guard, server.recorder)
     return ServerExtension(
-        guards=[guard],
-        preparations=[releases.step(server)],
-        leader_tasks=[judge.run, partial(tidy, server.state)],
+        guards=[reserved_keys.guard(server.state)],
+        preparations=steps(server),
+        leader_tasks=[partial(run_rollouts, server)],
     )
 
 
@@ -76,22 +68,52 @@ def registry_server(server: ServerParts) -> ServerExtension:
 def registry_agent(config: AgentConfig) -> AgentExtension:
     from registry.features.appconfig.metrics import METRICS
 
-    return AgentExtension(metrics=METRICS)
+    return AgentExtension(
+        metrics=METRICS,
+        state_gauges=[_gauges],
+        tasks=[_confirm_checks, _send_reports],
+        configurations=_configurations,
+    )
+
+
+def _gauges(reader: Reader) -> list[StateGauge]:
+    from registry.features.appconfig.rollouts.gauges import rollout_gauges
+
+    return list(rollout_gauges(reader))
+
+
+def _configurations(actor: Actor) -> Configurations:
+    from registry.features.appconfig.serving.for_plugins import AgentConfigurations
+
+    return AgentConfigurations(actor)
+
+
+async def _confirm_checks(agent: AgentFacade) -> None:
+    from registry.features.appconfig.rollouts.attesting import Attester
+
+    await Attester(agent).run()
+
+
+async def _send_reports(agent: AgentFacade) -> None:
+    from registry.features.appconfig.serving.reporting import Outbox
+
+    await agent.part(Outbox).run(agent)
 
 
 @http_hook
 def registry_http(agent: AgentFacade) -> HttpExtension:
-    from registry.features.appconfig.layers import endpoints as layers
-    from registry.features.appconfig.releases import applications, reporting
+    from registry.features.appconfig.releases import applications
     from registry.features.appconfig.releases import endpoints as releases
-    from registry.features.appconfig.versions import endpoints as versions
+    from registry.features.appconfig.rollouts import endpoints as rollouts
+    from registry.features.appconfig.serving import endpoints as serving
+    from registry.features.appconfig.serving import kv_view
 
     return HttpExtension(
         routes=[
-            layers.create_routes(),
-            versions.routes,
             releases.routes,
+            rollouts.routes,
             applications.routes,
-            reporting.create_routes(),
+            serving.routes,
+            kv_view.routes,
         ]
     )

@@ -38,7 +38,7 @@ routes = Routes(is_namespaced=True)
 
 KINDS: Final = (
     *("check", "service", "node", "maintenance", "key", "lock", "release"),
-    *("member", "leader", "acl", "restore", "versions"),
+    *("member", "leader", "acl", "restore", "versions", "note"),
 )
 LIMIT: Final = 100
 
@@ -103,7 +103,7 @@ class CheckHistoryObject(ApiObject, frozen=True, omit_defaults=True):
 _time_text = partial(time_text, digits_min=3)
 
 
-def _parse_id(text: str) -> Position:
+def parse_id(text: str) -> Position:
     if (found := re.fullmatch(_ID, text)) is None:
         raise ValueError("not an ID")
     return int(found[1]), int(found[2])
@@ -141,7 +141,7 @@ def _time_parameter(name: str, about: str) -> Parsed[int]:
 
 def _id_parameter(name: str, about: str) -> Parsed[Position]:
     schema = {"type": "string", "pattern": f"^{_ID}$"}
-    return Parsed(name, about, schema, parse=_parse_id, invalid=_invalid(name, "an entry's ID"))
+    return Parsed(name, about, schema, parse=parse_id, invalid=_invalid(name, "an entry's ID"))
 
 
 _SINCE: Final = _time_parameter("since", "Only changes from then on")

@@ -6,12 +6,16 @@ from functools import partial
 from types import ModuleType
 from typing import TYPE_CHECKING
 
+from registry.agent.extensions import AgentExtension, agent_hook
+from registry.config.values import AgentConfig
 from registry.http.extensions import HttpExtension, http_hook
 from registry.server.extensions import ServerExtension, ServerParts, server_hook
 from registry.state.extensions import state_hook
 
 if TYPE_CHECKING:
+    from registry.agent.api.actor import Actor
     from registry.agent.facade import AgentFacade
+    from registry.plugin_api import Timeline
 
 
 @state_hook
@@ -27,6 +31,17 @@ def registry_server(server: ServerParts) -> ServerExtension:
 
     task = partial(record_events, server.state, server.settings.facts.node_name)
     return ServerExtension(leader_tasks=[task])
+
+
+@agent_hook
+def registry_agent(config: AgentConfig) -> AgentExtension:
+    return AgentExtension(timeline=_timeline)
+
+
+def _timeline(actor: Actor) -> Timeline:
+    from registry.features.timeline.for_plugins import AgentTimeline
+
+    return AgentTimeline(actor)
 
 
 @http_hook

@@ -118,7 +118,7 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         fitting = self._in_order(permissions, reader)
         if self._omits_keys(permissions):
             fitting = (each for each in fitting if _may_list(permissions, each))
-        shown = (_shown(permissions, entry) for entry in fitting)
+        shown = (shown_entry(permissions, entry) for entry in fitting)
         limit = min(max(self.limit, 0), LIMIT_MAX)
         found = list(islice(filter(None, shown), limit + 1))
         entries = found[:limit]
@@ -183,7 +183,7 @@ def _hosted_since(permissions: Permissions, reader: Reader, name: str, node: str
     return min((each.create_index for each in readable), default=LAST[0])
 
 
-def _shown(permissions: Permissions, entry: Entry) -> Entry | None:
+def shown_entry(permissions: Permissions, entry: Entry) -> Entry | None:
     """The entry without the fields that the token may not see, or None if it is hidden."""
     if permissions is ALL_PERMISSIONS:
         return entry

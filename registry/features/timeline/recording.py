@@ -6,23 +6,26 @@ A write that changes nothing, the renewal of a session and a new output of a che
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
+from registry.acl.permissions import Permissions
 from registry.features.timeline.storage import Entry, Source, Writer
 from registry.state.acl.declarations import servers_only
 from registry.state.authors import author_of
 from registry.state.base import Command, Event, Listener, Transaction, WriteOrigin
 from registry.state.catalog.records import fold
 from registry.state.kv import KvEntry
-from registry.state.level import HISTORY_LEVEL, has_level
+from registry.state.level import HISTORY_LEVEL, RELEASE_LEVEL, has_level
 from registry.state.sessions import find_session
+from registry.storage.store import Reader
+from registry.values.bounds import Bound
 from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service, is_maintenance_id
 from registry.values.session import Session
 
 #: Longer outputs and keys are cut, in characters and bytes. Other texts are cut at half of this.
 OUTPUT_MAX: Final = 512
 _KEY_MAX: Final = 512
-_TEXT_MAX: Final = 256
+TEXT_MAX: Final = 256
 
 #: Entries per window from which on a source is busy. Wider sources have higher limits, so that the
 #: narrowest one that covers the noise is busy first.
@@ -45,6 +48,21 @@ class RecordEvent(Command, tag="timeline-event", frozen=True, kw_only=True):
 
     def apply(self, tx: Transaction) -> None:
         tx.events.append(Event(self.kind, self.action, node=self.node))
+
+
+class AddNote(Command, tag="timeline-note", frozen=True, kw_only=True):
+    """Add a plugin's text about a service. Notes have their own kind, so they forge nothing."""
+
+    service: Annotated[str, Bound(max_length=TEXT_MAX)]
+    text: Annotated[str, Bound(max_length=TEXT_MAX)]
+
+    level = RELEASE_LEVEL
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("service", self.service, "write")
+
+    def apply(self, tx: Transaction) -> None:
+        tx.events.append(Event("note", "noted", service=self.service, reason=self.text))
 
 
 @Listener
@@ -74,8 +92,8 @@ def after_command(tx: Transaction) -> None:
 
 def _completed(tx: Transaction, entry: Entry, origin: WriteOrigin) -> Entry:
     entry.index, entry.time_ms = tx.index, tx.now_ms
-    entry.reason = (entry.reason or origin.reason)[:_TEXT_MAX]
-    entry.name = entry.name[:_TEXT_MAX]
+    entry.reason = (entry.reason or origin.reason)[:TEXT_MAX]
+    entry.name = entry.name[:TEXT_MAX]
     entry.author = author_of(tx)
     return entry
 
@@ -123,7 +141,7 @@ def _record_key(
     who = _who(entry.kind, origin) + (b"*" if entry.is_prefix else b"")
     sources = _key_sources(who, entry.key)
     # Most writes of a busy cluster end here, without a lookup of their author.
-    if entry.kind == "key" and writer.grow(tx, sources, entry, origin.reason[:_TEXT_MAX]):
+    if entry.kind == "key" and writer.grow(tx, sources, entry, origin.reason[:TEXT_MAX]):
         return
     held = find_session(tx, new.session) if new and entry.action == "acquired" else None
     if isinstance(held, Session):
@@ -190,9 +208,9 @@ def _check_entry(check: Check, old: Check | None, new: Check | None) -> Entry | 
     elif old is None and check.status == PASSING:
         return None
     else:
-        entry = Entry("check", new.status[:_TEXT_MAX] if new else "deregistered")
+        entry = Entry("check", new.status[:TEXT_MAX] if new else "deregistered")
         entry.check_id, entry.name = check.check_id, check.name
-        entry.previous = old.status[:_TEXT_MAX] if old else ""
+        entry.previous = old.status[:TEXT_MAX] if old else ""
         entry.output = new.output[:OUTPUT_MAX] if new else ""
     entry.node, entry.service, entry.service_id = check.node, check.service_name, check.service_id
     return entry

@@ -83,15 +83,15 @@ class KvEntryObject(TypedDict):
 
 _NO_KEY = ErrorResponse(400, "Missing key name")
 _KEY = argument("key", "The key; it may hold slashes.", _NO_KEY.text)
-_RECURSE = QueryFlag("recurse", "All keys with this prefix.")
-_TREE = msgspec.structs.replace(_RECURSE, is_strict=True)
-_KEYS = QueryFlag("keys", "Only the names of the keys with this prefix.")
+RECURSE = QueryFlag("recurse", "All keys with this prefix.")
+_TREE = msgspec.structs.replace(RECURSE, is_strict=True)
+KEYS = QueryFlag("keys", "Only the names of the keys with this prefix.")
 _SEPARATOR = Parameter(
     "separator", "With `keys`: cut names after this text, if it follows the prefix."
 )
 _MISSPELLED = Parameter("seperator", "The old spelling of `separator`.")
-_LISTING = (*READ, _RECURSE, _KEYS, _SEPARATOR, _MISSPELLED, ErrorResponse(404))
-_RAW = QueryFlag("raw", "Return only the bytes of the value.")
+LISTING = (*READ, RECURSE, KEYS, _SEPARATOR, _MISSPELLED, ErrorResponse(404))
+RAW = QueryFlag("raw", "Return only the bytes of the value.")
 _HIDDEN = ErrorResponse(403, 'Permission denied: key "…" holds a secret, which needs read-secret')
 SECRET_ERRORS = (
     ErrorResponse(500, "secret values need access control: set acl.enabled"),
@@ -123,9 +123,9 @@ _RELEASE = Parameter("release", "Release the lock of this session.", errors=_BAD
 _FLAGS = uint_parameter("flags", "A number stored with the value.")
 #: Parameters of writes. Consistency parameters are validated but have no effect.
 _WRITE = (*READ, CAS, REASON, _CONFLICT)
-_ENTRIES = indexed(list[KvEntryObject], "The entries, values in base64")
-_NAMES = indexed(list[str])  # with `keys`
-_PLAIN = indexed(TEXT, media=TEXT_MEDIA)  # with `raw`
+ENTRIES = indexed(list[KvEntryObject], "The entries, values in base64")
+NAMES = indexed(list[str])  # with `keys`
+PLAIN = indexed(TEXT, media=TEXT_MEDIA)  # with `raw`
 OVER_LIMIT = ErrorResponse(413, "Request body(… bytes) too large, max size: … bytes. See ….")
 _VALUE = Body(BYTES, "The value, any bytes.", BYTES_MEDIA, required=False, errors=(OVER_LIMIT,))
 
@@ -193,12 +193,12 @@ def _key_text(key: bytes) -> str:
         return "".join("\ufffd" if "\udc80" <= char <= "\udcff" else char for char in text)
 
 
-@routes.get("/v1/kv/", _KEY, *_LISTING, _RAW, _HIDDEN, UNDECRYPTABLE, _ENTRIES, _NAMES, _PLAIN)
+@routes.get("/v1/kv/", _KEY, *LISTING, RAW, _HIDDEN, UNDECRYPTABLE, ENTRIES, NAMES, PLAIN)
 @routes.get(
     "/v1/kv/",
-    *_LISTING,
-    _ENTRIES,
-    _NAMES,
+    *LISTING,
+    ENTRIES,
+    NAMES,
     _NO_KEY,
     summary="List all keys, with `recurse` or `keys`",
 )
@@ -206,16 +206,15 @@ async def get(request: ApiRequest) -> ApiResponse:
     """Read a key, or all keys with a prefix."""
     key = _KEY.bytes_of(request)
     raw_path, raw_query = request.raw_target
-    if b"//" in raw_path and not await _exists(request, key):
+    if b"//" in raw_path and not await exists(request, key):
         # Readers that join "app/" and "/port" rely on Consul's redirect.
         moved = location(re.sub(b"//+", b"/", raw_path), raw_query)
         return redirection("GET", request.headers, raw_path, moved)
-    if _KEYS.of(request):
-        separator = (_SEPARATOR if _SEPARATOR.is_in(request) else _MISSPELLED).bytes_of(request)
-        names = KvKeys(prefix=key, separator=separator)
+    if KEYS.of(request):
+        names = KvKeys(prefix=key, separator=separator_of(request))
         return await _list(request, names, _key_text, request.shows_key, found=not key)
     reveals = request.agent.config.acl.enabled
-    if _RECURSE.of(request):
+    if RECURSE.of(request):
         request.declare(subjects.of_key(key, is_prefix=True))
         entries = KvList(prefix=key, reveals=reveals)
         return await _list(request, entries, entry_object)
@@ -225,9 +224,13 @@ async def get(request: ApiRequest) -> ApiResponse:
     return await respond(request, query, render, indexes_errors=False)
 
 
-async def _exists(request: ApiRequest, key: bytes) -> bool:
+def separator_of(request: ApiRequest) -> bytes:
+    return (_SEPARATOR if _SEPARATOR.is_in(request) else _MISSPELLED).bytes_of(request)
+
+
+async def exists(request: ApiRequest, key: bytes) -> bool:
     """Whether this read would find something that the token may see. Does not block."""
-    is_listing = _KEYS.of(request) or _RECURSE.of(request)
+    is_listing = KEYS.of(request) or RECURSE.of(request)
     query = KvKeys(prefix=key, separator=b"/") if is_listing else KvGet(key=key)
     options = msgspec.structs.replace(request.options, min_index=0)
     try:
@@ -240,11 +243,11 @@ async def _entry(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiRespon
     entry: KvEntry | None = meta.value
     if entry is None:
         return empty_response(404, meta)
-    if isinstance(entry.value, SecretValue) and not entry.value.plain and _RAW.of(request):
+    if isinstance(entry.value, SecretValue) and not entry.value.plain and RAW.of(request):
         permissions = await request.agent.permissions()
         decision = permissions.explain(Permission("key", request.argument, "read-secret"))
         raise _HIDDEN.error(key) from PermissionDenied(decision=decision)
-    if _RAW.of(request):
+    if RAW.of(request):
         value = plain_value(entry.value)
         content_type = TEXT_TYPE if value else ""  # an empty value has no content type
         return ApiResponse(200, value, content_type, index_headers(meta) + RAW_HEADERS)

@@ -15,7 +15,16 @@ from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
 from registry.http.bodies import BODY_TOO_LARGE
 from registry.http.errors import accepted
-from registry.http.operations import BYTES, Body, ErrorResponse, Parameter, QueryFlag, indexed
+from registry.http.operations import (
+    BYTES,
+    NOTHING,
+    Body,
+    ErrorResponse,
+    Parameter,
+    QueryFlag,
+    SuccessResponse,
+    indexed,
+)
 from registry.http.params import DATACENTER, STALE, uint_parameter
 from registry.http.reads import ask
 from registry.http.targets import origin_of, validate_datacenter
@@ -25,6 +34,7 @@ from registry.state.backup.restore import SwitchState
 from registry.state.backup.rows import BadRow
 from registry.state.base import Command, ReadOptions, ReadResult
 from registry.state.kv import KvGet
+from registry.state.retired.names import skipped_text
 
 routes = Routes()
 
@@ -40,6 +50,8 @@ _NO_PAIR = ErrorResponse(400, "Bad request: give both key and cas, or neither")
 _KEY = Parameter("key", "The key whose modify index `cas` names.", errors=(_NO_PAIR,))
 _CAS = uint_parameter("cas", "Restore only if `key` has this modify index; 0: if it is missing.")
 _FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, errors=(BODY_TOO_LARGE,))
+_SKIPPED = "X-Registry-Skipped"
+_RESTORED = SuccessResponse(NOTHING, "Restored", headers=(_SKIPPED,))
 
 #: How much of a response is read from disk at a time, and how much of a request is written.
 _BUFFER_BYTES = 1 << 20
@@ -62,9 +74,11 @@ async def _read_parts(file: IO[bytes]) -> AsyncIterator[bytes]:
 
 
 @routes.put(
-    "/v1/snapshot", DATACENTER, _STALE, _KEY, _CAS, _FILE, _BAD_ROW, _CORRUPT, _OVERTAKEN, _CHANGED
+    "/v1/snapshot",
+    *(DATACENTER, _STALE, _KEY, _CAS, _FILE),
+    *(_RESTORED, _BAD_ROW, _CORRUPT, _OVERTAKEN, _CHANGED),
 )
-async def restore(request: ApiRequest) -> None:
+async def restore(request: ApiRequest) -> ApiResponse:
     """Replace the replicated state by a snapshot, which may be one of Consul."""
     validate_datacenter(request)
     if _STALE.of(request):
@@ -75,11 +89,11 @@ async def restore(request: ApiRequest) -> None:
     (await request.agent.permissions()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
     convert = consul_import(request.agent.plugins).converter_of(request.agent)
-    archive = spool()
+    archive, tables = spool(), set[bytes]()
     try:
         await _receive(request, archive)
         state = await file_in_background(
-            lambda throttle: read_archive(archive, throttle, convert), is_urgent=True
+            lambda throttle: read_archive(archive, throttle, convert, tables=tables), is_urgent=True
         )
     except (BadRow, SnapshotRefused) as error:
         raise _BAD_ROW.error(error) from error
@@ -91,6 +105,8 @@ async def restore(request: ApiRequest) -> None:
         accepted(await replace_state(partial(_write_step, request), state))
     finally:
         await close_in_thread(state)
+    skipped = skipped_text(tables)
+    return ApiResponse(200, headers=[(_SKIPPED, skipped)] if skipped else [])
 
 
 async def _write_step(request: ApiRequest, command: Command) -> Any:

@@ -25,6 +25,7 @@ from registry.state.kv import (
     KvEntry,
     KvGet,
     KvPair,
+    SecretsQuery,
     SecretValue,
     holds_secret,
     plain_value,
@@ -81,9 +82,9 @@ class SecretKeeper:
         """Drops all data keys, so that a rotated or removed key takes effect."""
         from registry.server.secrets.encryption import Encryptor  # loads cryptography
 
-        self._encryptor = Encryptor(settings.services, settings.service, settings.key_file)
-        self._prefixes = tuple(prefix.encode() for prefix in settings.prefixes)
-        self.is_needed |= bool(self._prefixes)
+        self.encryptor = Encryptor(settings.services, settings.service, settings.key_file)
+        self.prefixes = tuple(prefix.encode() for prefix in settings.prefixes)
+        self.is_needed |= bool(self.prefixes)
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:
         if SECRETS_TOPIC in topics or ALL in topics:
@@ -94,13 +95,13 @@ class SecretKeeper:
         return {write.key for write in value_writes(command) if self._is_secret(write)}
 
     def has_secret_prefix(self, key: bytes) -> bool:
-        return key.startswith(self._prefixes)
+        return key.startswith(self.prefixes)
 
     def _is_secret(self, write: ValueWrite) -> bool:
         if isinstance(write.value, SecretValue):
             return True
         return bool(write.value) and (
-            write.key.startswith(self._prefixes)
+            write.key.startswith(self.prefixes)
             or write.key in self._pending
             or holds_secret(self._reader, write.key)
         )
@@ -147,7 +148,7 @@ class SecretKeeper:
         async def encrypt(write: Any) -> Any:
             if not (value_writes(write) and write.value and write.key in keys):
                 return write
-            ciphertext = await self._encryptor.encrypt(write.key, plain_value(write.value))
+            ciphertext = await self.encryptor.encrypt(write.key, plain_value(write.value))
             return replace(write, value=SecretValue(sealed=ciphertext))
 
         if isinstance(command, Txn):
@@ -165,6 +166,11 @@ class SecretKeeper:
 
     async def revealed(self, asked: Query, value: Any, permissions: Permissions) -> Any:
         """A result with each secret decrypted or redacted. Raises `SecretUnavailable`."""
+        if isinstance(asked, SecretsQuery):
+            return {
+                name: (key, await self._value(key, secret, permissions))
+                for name, (key, secret) in value.items()
+            }
         if not isinstance(asked, KvGet | KvList | TxnRead) or isinstance(value, Refused):
             return value
         reader = permissions if asked.reveals else None
@@ -209,14 +215,17 @@ class SecretKeeper:
     async def _entry(self, key: bytes, entry: KvEntry, permissions: Permissions | None) -> KvEntry:
         if not isinstance(entry.value, SecretValue) or not entry.value.sealed:
             return entry
+        return replace(entry, value=await self._value(key, entry.value, permissions))
+
+    async def _value(
+        self, key: bytes, secret: SecretValue, permissions: Permissions | None
+    ) -> SecretValue:
         if permissions is None or not _may_read(permissions, key):
-            return replace(entry, value=SecretValue())
+            return SecretValue()
         self._decrypted += 1
         if not self._decrypted % _DECRYPTED_PER_ITERATION:
             await asyncio.sleep(0)
-        return replace(
-            entry, value=SecretValue(await self._encryptor.decrypt(key, entry.value.sealed))
-        )
+        return SecretValue(await self.encryptor.decrypt(key, secret.sealed))
 
 
 def _may_read(permissions: Permissions, key: bytes) -> bool:

@@ -8,19 +8,14 @@ from typing import Any, Final
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state.acl.rechecked import OVERTAKEN
 from registry.state.base import Command
-from registry.state.kv import KeyCommand
 
 #: How often a command is checked and proposed while other writes keep overtaking it.
 _ATTEMPTS: Final = range(3)
 
 
 def retry_step(commands: Iterable[type[Command]]) -> WriteStep:
-    """Covers those of `commands` whose permissions or keys depend on the state."""
-    kinds = tuple(
-        kind
-        for kind in commands
-        if kind.is_contested or (issubclass(kind, KeyCommand) and kind.keys_depend_on_state)
-    )
+    """Covers those of `commands` whose permissions depend on the state."""
+    kinds = tuple(kind for kind in commands if kind.is_contested)
     return WriteStep("retry", kinds, _retry)
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from registry.acl.filtering import team_of
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.errors import NotLeader
 from registry.server.consensus import Consensus
@@ -37,6 +38,11 @@ class Write(msgspec.Struct, frozen=True):
     checked: set[str] | None = None
     #: Each list of key writes that validators have accepted. All attempts share this list.
     validated: list[Sequence[KeyWrite]] = msgspec.field(default_factory=list)
+
+    @property
+    def team(self) -> str:
+        """The queue of this write in `registry.runtime.sandbox`."""
+        return team_of(self.token, self.command.origin.client if self.command.origin else "")
 
 
 #: Runs the later steps, and returns the result of the command or a `Refused`.

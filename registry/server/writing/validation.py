@@ -13,7 +13,6 @@ from typing import Any
 
 from registry.errors import Rejected
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
-from registry.server.long_reads import read_on_snapshot
 from registry.server.writing.missing_validators import MissingValidators
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state import base
@@ -26,8 +25,6 @@ from registry.state.kv import (
 )
 from registry.state.machine import StateMachine
 from registry.state.txn import carries_secret, value_writes
-from registry.storage.store import Reader
-from registry.storage.throttled import step_of
 from registry.values.quote import quote
 
 #: The error kind that carries the status of a refusal to the HTTP layer.
@@ -46,7 +43,6 @@ class Validation:
     missing: MissingValidators
     #: As in `registry.server.extensions.ServerParts`.
     secret_keys: Callable[[Command], Collection[bytes]]
-    has_secret_prefix: Callable[[bytes], bool]
     #: The step that admitted the write. It runs again: the token may lose permissions meanwhile.
     authorize: WriteStep
     #: The steps after this one. Validators see no write that one of them would deny.
@@ -60,9 +56,8 @@ class Validation:
     async def _validate(self, write: Write, proceed: Proceed) -> Any:
         command = write.command
         assert isinstance(command, KeyCommand)
-        if not command.is_validated:
-            return await proceed(write)
-        writes, shown = await self._writes(command, self.secret_keys(command))
+        writes = command.key_writes()
+        shown = public_writes(writes, command.origin, self.secret_keys(command))
         for lacking in self.missing.refusing(self.validators()):
             if any(_concerns(each, lacking.prefix) for each in shown):
                 raise Rejected(
@@ -80,30 +75,14 @@ class Validation:
 
     async def refusal_for_1_0(self, command: Command) -> Refused | None:
         """Validate on a follower: a leader of 1.0 without access control expects that."""
-        if not isinstance(command, KeyCommand) or not command.is_validated:
+        if not isinstance(command, KeyCommand):
             return None
         if carries_secret(command):
             return None  # the leader refuses it
         reader = self.machine.reader
         secret_keys = {each.key for each in value_writes(command) if holds_secret(reader, each.key)}
-        _, shown = await self._writes(command, secret_keys)
+        shown = public_writes(command.key_writes(), command.origin, secret_keys)
         return await plugin_refusal(self.validators(), shown)
-
-    async def _writes(
-        self, command: KeyCommand, secret_keys: Collection[bytes]
-    ) -> tuple[Sequence[KeyWrite], tuple[KvWrite, ...]]:
-        """The writes of a command, and the form in which validators see them."""
-
-        def is_secret(each: KeyWrite) -> bool:
-            return each.key in secret_keys or bool(each.value and self.has_secret_prefix(each.key))
-
-        def read(reader: Reader) -> tuple[Sequence[KeyWrite], tuple[KvWrite, ...]]:
-            writes = command.key_writes(reader)
-            return writes, public_writes(writes, command.origin, is_secret, step_of(reader))
-
-        if command.keys_depend_on_state:
-            return await read_on_snapshot(self.machine.snapshot(), read)
-        return read(self.machine.reader)
 
     async def _later_denial(self, write: Write) -> Refused | None:
         for step in self.later:
@@ -138,26 +117,21 @@ def _refusal_text(validator: KvValidator, writes: Sequence[KvWrite], refusal: Wr
 
 
 def public_writes(
-    writes: Iterable[KeyWrite],
-    origin: base.WriteOrigin | None,
-    is_secret: Callable[[KeyWrite], bool] = lambda each: False,
-    step: Callable[[], None] = lambda: None,
+    writes: Iterable[KeyWrite], origin: base.WriteOrigin | None, secret_keys: Collection[bytes] = ()
 ) -> tuple[KvWrite, ...]:
-    """The writes in the form that plugins receive. `step` is called for each."""
-    sender, shown = public_origin(origin), []
-    for each in writes:
-        step()
-        shown.append(
-            KvWrite(
-                verb=each.verb,
-                key=each.key.decode("utf-8", "surrogateescape"),
-                value=None if each.value is None else plain_value(each.value),
-                flags=each.flags,
-                origin=sender,
-                secret=is_secret(each),
-            )
+    """The writes in the form that plugins receive."""
+    sender = public_origin(origin)
+    return tuple(
+        KvWrite(
+            verb=each.verb,
+            key=each.key.decode("utf-8", "surrogateescape"),
+            value=None if each.value is None else plain_value(each.value),
+            flags=each.flags,
+            origin=sender,
+            secret=each.key in secret_keys,
         )
-    return tuple(shown)
+        for each in writes
+    )
 
 
 def public_origin(origin: base.WriteOrigin | None) -> Origin | None:

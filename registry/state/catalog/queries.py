@@ -267,6 +267,8 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
         return NodeServicesResult(value.node, services)
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        if is_empty and _ID_PREFIX.fullmatch(fold(self.node)) and permissions.hides_some("node"):
+            return True  # it may be the id of any node
         return (
             is_empty
             and self.node != ""

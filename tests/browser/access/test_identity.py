@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode
 from collections.abc import Callable
 from pathlib import Path
@@ -54,11 +55,14 @@ def test_signing_out_leaves_nothing_behind(
         "registry.language"
     ]
     assert not [url for url in urls if MASTER in url]
+    assert "settings.json" not in main.inner_html()
 
     sign_in(page)
     page.keyboard.press("Control+k")
     expect(page.get_by_role("dialog")).to_contain_text("Pages")
-    assert "settings.json" not in page.content() + page.url
+    # Not the main part: there, the timeline of the servers names the key once it is loaded.
+    assert "settings.json" not in re.sub(r"(?s)<main.*</main>", "", page.content()) + page.url
+    expect(page.get_by_role("dialog")).not_to_contain_text("settings.json")
     page.keyboard.press("Escape")
     visit(page, key)
     expect(main).to_contain_text("timeout_ms")

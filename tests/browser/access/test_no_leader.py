@@ -49,6 +49,7 @@ def agents(tmp_path: Path) -> Iterator[list[AgentProcess]]:
         for agent in cluster.agents:
             wait_until(agent.is_ready, agent.log_tail, seconds=START_LIMIT_S)
         shop.fill(client_of(cluster.clients[0]))
+        shop.release(client_of(cluster.clients[0]))
         yield cluster.agents
     finally:
         cluster.kill()

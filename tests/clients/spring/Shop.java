@@ -1,10 +1,14 @@
 package shop;
 
 import java.util.List;
+import java.util.Map;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.boot.context.properties.bind.Bindable;
+import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.cloud.client.discovery.DiscoveryClient;
+import org.springframework.core.env.Environment;
 import org.springframework.web.bind.annotation.GetMapping;
 import org.springframework.web.bind.annotation.RestController;
 
@@ -12,13 +16,17 @@ import org.springframework.web.bind.annotation.RestController;
 @SpringBootApplication
 @RestController
 public class Shop {
+    record Settings(List<String> hosts, int pool, String password, Map<String, String> routes) {}
+
     private final DiscoveryClient discovery;
+    private final Environment environment;
 
     @Value("${greeting}")
     private String greeting;
 
-    Shop(DiscoveryClient discovery) {
+    Shop(DiscoveryClient discovery, Environment environment) {
         this.discovery = discovery;
+        this.environment = environment;
     }
 
     public static void main(String[] arguments) {
@@ -28,6 +36,11 @@ public class Shop {
     @GetMapping("/greeting")
     String greeting() {
         return greeting;
+    }
+
+    @GetMapping("/settings")
+    Settings settings() {
+        return Binder.get(environment).bindOrCreate("db", Bindable.of(Settings.class));
     }
 
     @GetMapping("/services")

@@ -37,6 +37,10 @@
       <groupId>org.springframework.cloud</groupId>
       <artifactId>spring-cloud-starter-consul-config</artifactId>
     </dependency>
+    <dependency>
+      <groupId>org.springframework.cloud</groupId>
+      <artifactId>spring-cloud-starter-config</artifactId>
+    </dependency>
   </dependencies>
   <build>
     <sourceDirectory>${project.basedir}</sourceDirectory>
@@ -44,6 +48,30 @@
       <plugin>
         <groupId>org.springframework.boot</groupId>
         <artifactId>spring-boot-maven-plugin</artifactId>
+        <executions>
+          <!-- Two programs, because Consul Config does not start beside the other client. -->
+          <execution>
+            <id>repackage</id>
+            <configuration>
+              <classifier>consul_config</classifier>
+              <excludes>
+                <exclude>
+                  <groupId>org.springframework.cloud</groupId>
+                  <artifactId>spring-cloud-config-client</artifactId>
+                </exclude>
+              </excludes>
+            </configuration>
+          </execution>
+          <execution>
+            <id>with-starter-config</id>
+            <goals>
+              <goal>repackage</goal>
+            </goals>
+            <configuration>
+              <classifier>starter_config</classifier>
+            </configuration>
+          </execution>
+        </executions>
       </plugin>
     </plugins>
   </build>

@@ -1,9 +1,9 @@
 """Clients of the API. Each one records its answers, and judges them at the end."""
 
 from simulation.workloads.base import Workload
-from simulation.workloads.canaries import Canaries
 from simulation.workloads.inserts import Inserts
 from simulation.workloads.registers import Registers
+from simulation.workloads.releases import Releases
 from simulation.workloads.services import Services
 from simulation.workloads.sessions import SessionLives
 from simulation.workloads.stale_reads import StaleReads
@@ -20,5 +20,5 @@ WORKLOADS: list[type[Workload]] = [
     StaleReads,
     SessionLives,
     Views,
-    Canaries,
+    Releases,
 ]

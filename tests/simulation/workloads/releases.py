@@ -1,6 +1,6 @@
 """No reader sees half a release, and the header of an answer names the release that it has.
 
-Each release has a new tag. The tag decides all its values and which keys it has, in two layers of
+Each release has a new tag. The tag decides all its values and which names it has, in two layers of
 the application and in one of `_shared`. So one value of an answer tells what all others must be.
 """
 
@@ -18,30 +18,29 @@ from simulation.cluster.cluster import Cluster
 from simulation.cluster.http import Reply
 from simulation.workloads.base import Workload
 
-_PATH = "/v1/appconfig/shop?profile=prod&instance=shop"
+_PATH = "/v1/appconfig/shop?profile=prod&instance=shop&report=false"
+_KEYS = "/v1/kv/_appconfig/shop/prod/-/keys/?recurse"
 _HEADER = b"x-registry-release"
 
-#: It is written by hand. No release has it, so the next one deletes it.
+#: A key in the layout of 1.0. No configuration may have it.
 _BY_HAND = "config/shop/default/hand"
 
 
-def _keys(tag: int) -> dict[str, str]:
-    keys = ("_shared/default/shared", "shop/default/tag", f"shop/default/only{tag % 3}")
-    return {f"config/{key}": str(tag) for key in (*keys, "shop/profile/prod/prod")}
-
-
-def _by_name(keys: dict[str, str], prefix: str = "") -> dict[str, str]:
-    return {key.rpartition("/")[2]: keys[key] for key in keys if key.startswith(prefix)}
-
-
-def applications(tag: int) -> dict[str, Any]:
-    def layer(prefix: str) -> dict[str, str]:
-        return _by_name(_keys(tag), f"config/{prefix}")
-
-    return {
-        "_shared": {"Default": layer("_shared/")},
-        "shop": {"Default": layer("shop/default/"), "Profiles": {"prod": layer("shop/profile/")}},
+def _layers(tag: int) -> dict[str, dict[str, str]]:
+    names = {
+        "_shared/default": ["shared"],
+        "shop/default": ["tag", f"only{tag % 3}"],
+        "shop/prod": ["prod"],
     }
+    return {layer: dict.fromkeys(names[layer], str(tag)) for layer in names}
+
+
+def _values(tag: int) -> dict[str, str]:
+    return {name: value for layer in _layers(tag).values() for name, value in layer.items()}
+
+
+def files(tag: int) -> dict[str, str]:
+    return {f"{layer}.json": json.dumps(values) for layer, values in _layers(tag).items()}
 
 
 class Releases(Workload):
@@ -71,7 +70,7 @@ class Releases(Workload):
 
     async def _release(self) -> None:
         tag = next(self.numbers)
-        await self.apply(tag, Applications=applications(tag))
+        await self.apply(tag, Files=files(tag))
 
     async def _roll_back(self) -> None:
         if self._tags:
@@ -109,35 +108,31 @@ class Releases(Workload):
         await read(agent, self.rng.choice(("", "&stale", "&consistent")))
 
     async def configuration(self, agent: Agent, options: str) -> Reply:
-        ip, reply = agent.ip, await self.cluster.http(agent, "GET", _PATH + options)
+        reply = await self.cluster.http(agent, "GET", _PATH + options)
         if reply.status == 200:
             values, source = reply.json(), f"{agent.name} {_PATH}{options}"
-            values.pop("hand", None)
             tag = int(values.get("tag", 0))
-            if values != _by_name(_keys(tag)):
+            if values != _values(tag):
                 self.cluster.fail("half a release", f"{source}: {values}")
             self._name(int(reply.headers.get(_HEADER, 0)), tag, source)
-            if agent.ip == ip:  # otherwise another agent may have answered
-                self.seen(tag, int(reply.headers[b"x-consul-index"]), agent.name)
             self.cluster.note("configurations checked")
         return reply
 
     async def _listing(self, agent: Agent, options: str) -> Reply:
-        reply = await self.cluster.http(agent, "GET", f"/v1/kv/config/?recurse{options}")
-        rows = {row["Key"]: row for row in reply.json()} if reply.status == 200 else {}
-        edit = rows.pop(_BY_HAND, None)
+        reply = await self.cluster.http(agent, "GET", _KEYS + options)
+        rows = (
+            {row["Key"].rpartition("/")[2]: row for row in reply.json()}
+            if reply.status == 200
+            else {}
+        )
         if rows:
             keys = {key: base64.b64decode(row["Value"]).decode() for key, row in rows.items()}
-            (index, *others) = {row["ModifyIndex"] for row in rows.values()}
-            tag = int(keys.get("config/shop/default/tag", 0))
-            if keys != _keys(tag) or others or (edit and edit["ModifyIndex"] < index):
+            indexes = {row["ModifyIndex"] for row in rows.values()}
+            tag = int(keys.get("tag", 0))
+            if keys != _values(tag) or len(indexes) > 1:
                 self.cluster.fail("half a release", f"{agent.name} {options}: {reply.body!r}")
-            self.seen(tag, index, "")
             self.cluster.note("released keys checked")
         return reply
-
-    def seen(self, tag: int, index: int, node: str) -> None:
-        """An answer with this index had the tag. `node` is that of the instance, or ""."""
 
     async def stored(self) -> list[dict[str, Any]]:
         """All releases, the newest first."""

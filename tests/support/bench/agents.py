@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from glob import glob
 from pathlib import Path
 from typing import Any
 
@@ -57,8 +58,21 @@ class Bench:
 
 
 def cpu_seconds(pid: int) -> float:
-    """Return the CPU time of all threads of a process."""
-    return time.clock_gettime(~pid << 3 | 2)  # the clock id of clock_getcpuclockid(3)
+    """Return the CPU time of a process and its descendants, also of those that have ended."""
+    try:
+        own_s = time.clock_gettime(~pid << 3 | 2)  # the clock id of clock_getcpuclockid(3)
+        ticks = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13:15]
+    except OSError:
+        return 0
+    return own_s + sum(map(int, ticks)) / 100 + sum(map(cpu_seconds, _children(pid)))
+
+
+def _children(pid: int) -> list[int]:
+    found: list[int] = []
+    for path in glob(f"/proc/{pid}/task/*/children"):
+        with suppress(OSError):
+            found += map(int, Path(path).read_text().split())
+    return found
 
 
 def poll(what: str, test: Callable[[], object], seconds: float = 60, pause_s: float = 0.05) -> None:
@@ -137,9 +151,7 @@ class Agent:
         """Return the agent and its descendants."""
         found = [self.pid]
         for pid in found:
-            with suppress(OSError):
-                for task in Path(f"/proc/{pid}/task").iterdir():
-                    found += map(int, (task / "children").read_text().split())
+            found += _children(pid)
         return found
 
     def rss_mib(self) -> float:
@@ -173,7 +185,7 @@ class Fleet:
         return [agent for agent in self.agents if agent.is_server]
 
     def pids(self) -> list[int]:
-        return [pid for agent in self.agents for pid in agent.pids()]
+        return [agent.pid for agent in self.agents]
 
     def start(self, config: Config) -> Agent:
         name = f"s{len(self.servers) + 1}" if config.get("server") else f"c{next(self._clients)}"

@@ -14,18 +14,13 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.features.appconfig.canaries.commands import AbortCanary, AdvanceCanary, PromoteCanary
-from registry.features.appconfig.canaries.starting import CanaryRequest
-from registry.features.appconfig.releases.applying import ApplyRelease
+from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.releases.purging import PurgeRelease
-from registry.features.appconfig.releases.running import ReportRunning
-from registry.features.appconfig.releases.trees import Leaf, pack
-from registry.features.appconfig.versions.recording import (
-    PurgeVersions,
-    SetVersioning,
-    TidyVersions,
-)
-from registry.features.appconfig.versions.restoring import RestoreKeys
+from registry.features.appconfig.rollouts import commands as rollouts
+from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
+from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, STARTING, Instance
+from registry.features.appconfig.store.revisions import Override
+from registry.features.appconfig.store.secrets import ReencryptSecrets
 from registry.features.console.state.agent_actions import (
     BEGIN_MAINTENANCE,
     END_MAINTENANCE,
@@ -36,6 +31,12 @@ from registry.features.console.state.agent_actions import (
     ReportSources,
     RequestAction,
 )
+from registry.features.kv.versions.recording import (
+    PurgeVersions,
+    SetVersioning,
+    TidyVersions,
+)
+from registry.features.kv.versions.restoring import RestoreKeys
 from registry.features.mesh.entries import DeleteConfigEntry, SetConfigEntry
 from registry.features.queries.definitions import (
     PREFIX_TEMPLATE,
@@ -44,7 +45,7 @@ from registry.features.queries.definitions import (
     Template,
 )
 from registry.features.queries.state import CreateQuery, DeleteQuery, UpdateQuery
-from registry.features.timeline.recording import RecordEvent
+from registry.features.timeline.recording import AddNote, RecordEvent
 from registry.state.acl.rechecked import Rechecked
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.base import Command
@@ -65,6 +66,7 @@ from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.operator import AutopilotSettings, SetAutopilot
 from registry.state.plugin_store import StoreWrite
+from registry.state.retired.reports import FormerReport
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
 from registry.state.sinks import AdvanceSink
 from registry.state.txn import (
@@ -77,6 +79,7 @@ from registry.state.txn import (
 )
 from registry.values.catalog import Check, Node, Service
 from registry.values.coordinates import Coordinate
+from support.inputs.releases import release_of, report_of
 
 NODE_IDS: Final = (
     "aa000000-0000-4000-8000-000000000001",
@@ -91,6 +94,12 @@ STATUSES: Final = ("passing", "warning", "critical")
 KEYS: Final = (b"a", b"a/b", b"a/b/c", b"a/bc", b"b")
 PREFIXES: Final = (b"", b"a", b"a/", b"a/b", b"a/b/", b"b")
 QUERY_NAMES: Final = ("", "web", "we", "by-")
+SECRET_ID: Final = "secret-1"
+OVERRIDES: Final = (
+    Override(name="a", profile="p", value="5"),
+    Override(name="a", instance="s1", value="6"),
+    Override(name="password", profile="p", secret=SECRET_ID),
+)
 
 #: Time between two commands: none, short, or longer than the lifetime of a tombstone.
 PAUSES_MS: Final = (0, 1, 20_000, 16 * 60 * 1000)
@@ -112,6 +121,7 @@ class RandomCommands:
         self._now_ms = now_ms
         self._sessions = 0
         self._queries = 0
+        self._releases = 0
         self._index = 0
 
     def draw(self, index: int) -> Command:
@@ -230,7 +240,9 @@ class RandomCommands:
         return RaiseLevel(to=FEATURE_LEVEL)
 
     def record_event(self) -> Command:
-        return RecordEvent(kind="leader", action="elected", node=self._one(*NODES))
+        if (node := self._one(*NODES)) == NODES[0]:
+            return AddNote(service="web", text="deployed")
+        return RecordEvent(kind="leader", action="elected", node=node)
 
     def set_versioning(self) -> Command:
         change: Any = {self._one("add", "add", "remove"): (self._one(*PREFIXES),)}
@@ -243,20 +255,47 @@ class RandomCommands:
         return command
 
     def apply_release(self) -> Command:
-        tree = [Leaf(self._one("default/a", "profile/p/a"), self._one("1", "2"))]
-        return ApplyRelease(trees=pack({self._one("web", "_shared"): tree}), allows_deletes=True)
-
-    def start_canary(self) -> Command:
-        request = CanaryRequest(instances=(self._one("n1/s1", "s2"),), services=SERVICES)
-        tree = [Leaf("default/a", self._one("3", "4"))]
-        return ApplyRelease(trees=pack({"web": tree}), allows_deletes=True, canary=request)
-
-    def move_canary(self) -> Command:
-        number = self._one(1, 2, 3)
-        advance = AdvanceCanary(number=number, age_ms=self._index, phase_index=0, phase_ms=0)
-        command: Command = self._one(
-            advance, PromoteCanary(number=number), AbortCanary(number=number)
+        values = self._one({"a": 1}, {"a": 2}, {"a": 2}, None)
+        overrides = self._rng.sample(OVERRIDES, self._one(0, 1, 2))
+        return release_of(
+            {self._one("web", "_shared"): values}, overrides=overrides, aborts=self._numbers()
         )
+
+    def _numbers(self) -> range:
+        """Those of all releases so far. The leader lets a new one abort the rollouts in its way."""
+        self._releases += 1
+        return range(1, self._releases)
+
+    def reencrypt(self) -> Command:
+        return ReencryptSecrets(sealed={SECRET_ID: self._one(b"1", b"2")})
+
+    def start_rollout(self) -> Command:
+        terms = Terms(steps=("1", "all"), services=SERVICES)
+        return release_of({"web": {"a": self._one(3, 4)}}, aborts=self._numbers(), terms=terms)
+
+    def advance_rollout(self) -> Command:
+        node, service_id = self._one(*NODES), self._one(*SERVICE_IDS)
+        service = self._one(*SERVICES)
+        if self._one(False, False, True):
+            asked = tuple((service_id, index) for index in range(self._index)[-60:])
+            return ConfirmChecks(node=node, service=service, instances=asked)
+        follows = self._one(False, True)
+        taken = Instance(
+            app="web", node=node, id=service_id, service=service, follows=follows, is_attested=True
+        )
+        return rollouts.AdvanceRollout(
+            number=self._one(1, 2, self._releases),
+            step=self._one(0, 1),
+            phase=self._one(STARTING, BAKING, CONFIRMING),
+            taken=(taken,),
+        )
+
+    def steer_rollout(self) -> Command:
+        kind = self._one(
+            *(rollouts.AbortRollout, rollouts.PromoteRollout, rollouts.ApproveRollout),
+            *(rollouts.PauseRollout, rollouts.ResumeRollout),
+        )
+        command: Command = kind(number=self._one(1, 2, self._releases))
         return command
 
     def purge_release(self) -> Command:
@@ -264,7 +303,9 @@ class RandomCommands:
 
     def report_running(self) -> Command:
         node, service_id = self._one(*NODES), self._one(*SERVICE_IDS)
-        return ReportRunning(app="web", node=node, service_id=service_id, release=self._one(1, 2))
+        if self._one(False, False, False, True):
+            return FormerReport(app="web", node=node, service_id=service_id)
+        return report_of("web", node, service_id, release=self._one(1, 2))
 
     def lock(self) -> Command:
         kind = self._one(KvLock, KvLock, KvUnlock)
@@ -399,9 +440,11 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.set_versioning: 2,
     RandomCommands.tidy_versions: 2,
     RandomCommands.apply_release: 2,
-    RandomCommands.start_canary: 2,
-    RandomCommands.move_canary: 2,
+    RandomCommands.start_rollout: 2,
+    RandomCommands.advance_rollout: 4,
+    RandomCommands.steer_rollout: 2,
     RandomCommands.purge_release: 1,
+    RandomCommands.reencrypt: 1,
     RandomCommands.report_running: 4,
     RandomCommands.lock: 4,
     RandomCommands.create_session: 4,

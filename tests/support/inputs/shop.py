@@ -89,6 +89,18 @@ def _node(number: int, name: str) -> dict[str, object]:
     }
 
 
+def release(client: Client) -> None:
+    """Release the configuration of two of its applications."""
+    files = {
+        "_shared/default.yaml": "smtp: {host: smtp.example.net}",
+        "api-gateway/default.yaml": "timeout_ms: 5000",
+        "cart/default.yaml": "db: {host: localhost, pool: 5}",
+        "cart/prod.yaml": "db: {pool: 20}",
+    }
+    body = {"Files": files, "Message": "First release", "Now": True}
+    client.put("/v1/release/apply", json_body=body)
+
+
 def _instance(number: int, service: str, copy: int) -> dict[str, object]:
     """Return an instance: the first ones of `payments` and `search` fail, those of `redis` warn."""
     name = f"{service}-{copy + 1}"
@@ -121,7 +133,7 @@ def _instance(number: int, service: str, copy: int) -> dict[str, object]:
 
 
 def _settings() -> dict[str, bytes]:
-    """Return keys in the layout of application configurations: `config/APP/PROFILE/NAME`."""
+    """Return plain keys with settings of some services. They are no releases."""
     found = {}
     for number, service in enumerate(list(SERVICES)[:14]):
         settings = {**SETTINGS, "timeout_ms": 1500 + 100 * number}

@@ -10,6 +10,7 @@ import json
 import re
 import uuid
 from collections.abc import Sequence
+from hashlib import sha256
 from random import Random
 from typing import Any
 
@@ -17,6 +18,7 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from registry.testing.process import wait_until
 from support.access.guarded import GuardedThread
 from support.leaks.cluster import GOSSIP_KEY, new_key
 
@@ -31,8 +33,8 @@ SHOWN_BY = {
     **dict.fromkeys(("key", "value"), "key:<key>:read"),
     "secret_key": "key:<secret_key>:read",
     "secret": "key:<secret_key>:read-secret",
-    "app": "key:config/<app>/default/a:read",
-    "setting": "key:config/<app>/default/a:read",
+    **dict.fromkeys(("app", "setting", "override", "file"), "key:config/<app>/default/a:read"),
+    "password": "key:config/<app>/profile/prod/password:read-secret",
     **dict.fromkeys(("node", "node_check"), f"{_NODE} | {_SESSION}"),
     **dict.fromkeys(("node_id", "node_meta"), _NODE),
     "service": f"{_SERVICE} | {_QUERY} | query:<token_query>:read"
@@ -52,7 +54,7 @@ SHOWN_BY = {
     **dict.fromkeys(("token", "legacy"), "acl::write"),
 }
 #: The names that no log may contain.
-SECRETS = ("secret", "token", "legacy", "value")
+SECRETS = ("secret", "password", "token", "legacy", "value")
 _UUIDS = (
     *("node_id", "session", "query_id", "policy_id", "role_id", "rule"),
     *("accessor", "legacy_accessor", "token", "legacy"),
@@ -77,8 +79,17 @@ SESSION = {"Name": "<session_name>", "Node": "<node>", "NodeChecks": ["<node_che
 LOCAL = {"Name": "<local>", "ID": "<local_id>", "Check": {"CheckID": "<local_check>", "TTL": "9h"}}
 COORDINATE = {"Node": "<node>", "Coord": {"Vec": [0.1] * 8, "Error": 1.5, "Height": 0.01}}
 DEFAULTS = {"Kind": "service-defaults", "Name": "<service>"}
-RELEASE = {"Applications": {"<app>": {"Default": {"a": "<setting>"}}}, "Message": "<setting>"}
-_TRIAL = {**RELEASE, "Canary": {"Instances": ["<instance>"], "Services": ["<service>"]}}
+FILES = {"<app>/default.yaml": "a: <setting>", "<app>/notes.txt": "<file>"}
+OVERRIDE = {"Application": "<app>", "Name": "b", "Value": "<override>"}
+PASSWORD = {
+    **OVERRIDE,
+    "Profile": "prod",
+    "Name": "password",
+    "Value": "<password>",
+    "Secret": True,
+}
+RELEASE = {"Files": FILES, "Set": [OVERRIDE, PASSWORD], "Message": "<setting>", "Retry": True}
+_TRIAL = {**RELEASE, "Rollout": {"Steps": ["all"], "Services": ["<service>"]}}
 ON_NODE = {"Node": "<node>", "SkipNodeUpdate": True}
 
 _REGISTRATION = {
@@ -135,6 +146,7 @@ def new_site(random: Random, prefix: str) -> Site:
         **_CONSTANTS,
         **upper,
         "prefix": prefix,
+        "digest": sha256(fill(FILES["<app>/default.yaml"], names).encode()).hexdigest(),
         "release": "999",
         "trial": "998",
     }
@@ -150,6 +162,8 @@ def plant(site: Site, agents: Sequence[GuardedThread]) -> Site:
     """Create the objects of a site. Ids that the servers choose replace those in `site`."""
     agents[0].ok("PUT /v1/catalog/register", body=fill({**_REGISTRATION, "Checks": []}, site))
     site["trial"] = str(agents[0].ok("PUT /v1/release/apply", body=fill(_TRIAL, site))["Number"])
+    rollout = fill("GET /v1/release/rollout/<trial>", site)
+    wait_until(lambda: agents[0].ok(rollout)["Taken"], "the first step")
     agents[0].ok(fill("PUT /v1/release/abort/<trial>", site))
     for line, body, name in _PLANTING:
         answer = agents[0].ok(fill(line, site), body=fill(body, site))

@@ -31,7 +31,7 @@ def write_keys(path: Path, *keys: str) -> str:
 
 def _plugins_with_routes() -> dict[str, object]:
     found: dict[str, object] = {}
-    for name in ("prometheus-sd",):
+    for name in ("prometheus-sd", "spring-config"):
         sys.path.append(str(Path(__file__).parents[3] / "plugins" / f"registry-{name}"))
         spec = find_spec(import_module(f"registry_{name.replace('-', '_')}").__name__)
         assert spec is not None

@@ -231,11 +231,6 @@ _PLUGINS = [
     *_gets(KEY, "history/<prefix>?recurse", shows="<key>"),
     *_gets("key:<secret_key>:read-secret", "history/<secret_key>?raw"),
     *_gets(KEY, "history-diff/?recurse&limit=1000&from=<index>", shows="<key>"),
-    *_gets(
-        "key:config/<app>/default/a:read",
-        "appconfig/<app> appconfig/<app>?masked",
-        shows="<setting>",
-    ),
     *_gets(INSTANCE, "prometheus/sd", shows="<instance>"),
     AccessRow("PUT /v1/history-rollback/<key>?to=<index>", KEY_W),
     AccessRow("DELETE /v1/history/<key>", KEY_W),
@@ -244,24 +239,89 @@ _PLUGINS = [
 ]
 
 _FOLDER, _DEFAULTS = "key:config/<app>/:read", "key:config/<app>/default/:read"
+_OWNER, _ROLLBACK = "key:config/<app>/:write-tree", "key:config/<app>/rollback:write"
+_APPROVE = "key:config/<app>/approve:write"
+_PROD = f"{_DEFAULTS} key:config/<app>/profile/prod/:read"
+_PASSWORD = f"{_PROD} {canaries.SHOWN_BY['password']}"
+_LAYERS = "key:config/<app>/default/:write-tree key:config/<app>/profile/prod/:write-tree"
+_RELEASER = f"{_FOLDER} {_LAYERS} | {_APPROVE} {_LAYERS}"  # it must also see the release
+_VIEW, _APPLY = "kv/_appconfig/<app>", "PUT /v1/release/apply"
+_CONFIGURATIONS = [
+    *_gets(_DEFAULTS, "appconfig/<app> appconfig/<app>?masked&origins", shows="<setting>"),
+    *_gets(_DEFAULTS, "appconfig/<app>?format=variables", shows="<override>"),
+    *_gets(
+        _DEFAULTS,
+        f"appconfig/<app>?file=notes.txt {_VIEW}/default/-/files/notes.txt?raw",
+        shows="<file>",
+    ),
+    *_gets(_DEFAULTS, f"{_VIEW}/default/-/keys/?recurse {_VIEW}/default/-/keys/?keys"),
+    *_gets(_DEFAULTS, f"{_VIEW}%2Fdefault%2F-%2Fconfig.yaml?raw", shows="<setting>"),
+    AccessRow("GET /spring-config/<app>/default", _DEFAULTS, shows="<setting>"),
+    *_gets(_PROD, "appconfig/<app>?profile=prod&masked", shows="<setting>"),
+    *_gets(
+        _PASSWORD,
+        f"appconfig/<app>?profile=prod {_VIEW}/prod/-/keys/password?raw",
+        shows="<password>",
+    ),
+    *_rows(
+        _PASSWORD,
+        "GET /spring-config/<app>/prod",
+        "GET /spring-config/<app>-prod.yml",
+        shows="<password>",
+    ),
+    AccessRow(
+        "PUT /v1/appconfig/<app>/running",
+        f"{_DEFAULTS} {SERVICE_W}",
+        {"Instance": "<instance>", "Node": "<node>"},
+    ),
+]
 _RELEASES = [
-    *_gets(_FOLDER, "release/list release/info/<release>", shows="<setting>"),
+    *_gets(_FOLDER, "release/overrides/<app>", shows="<override>"),
+    *_gets(f"{_FOLDER} | {_ROLLBACK} | {_APPROVE}", "release/list", shows="<setting>"),
+    *_gets(_FOLDER, "release/info/<release>", shows="<setting>"),
     *_gets(_FOLDER, "release/diff/<release>", shows="<setting>"),
     *_gets(_FOLDER, "release/info/<release>?app=<app>"),
     *_gets(_FOLDER, "timeline?kind=release&limit=1000", shows="<setting>"),
+    *_gets(_FOLDER, "appconfig/<app>?release=<trial>", shows="<setting>"),
     *_gets(_DEFAULTS, "release/status/<app>"),
-    *_gets(f"{_FOLDER} {INSTANCE}", "release/canary/<trial>", shows="<instance>"),
-    *_rows(
-        "key:config/<app>/:write-tree",
-        *("PUT /v1/release/promote/<trial>", "PUT /v1/release/abort/<trial>"),
-        refused=(403, 404),
-        allowed=409,  # it has ended
+    *_gets(
+        f"{_FOLDER} {INSTANCE} | {_ROLLBACK} {INSTANCE} | {_APPROVE} {INSTANCE}",
+        "release/rollout/<trial>",
+        shows="<instance>",
+    ),
+    # It has ended.
+    *(
+        AccessRow(f"PUT /v1/release/{path}", needs, refused=(403, 404), allowed=409)
+        for path, needs in (
+            ("promote/<trial>", f"{_ROLLBACK} {_LAYERS} | {_RELEASER}"),
+            ("abort/<trial>", f"{_ROLLBACK} | {_RELEASER}"),
+            ("pause/<trial>", f"{_ROLLBACK} | {_RELEASER}"),
+            ("resume/<trial>", f"{_ROLLBACK} | {_RELEASER}"),
+            ("approve/<trial>?app=<app>", _APPROVE),
+        )
     ),
     *_gets(_FOLDER, "release/applications release/applications?app=<app>", shows="<setting>"),
-    *_rows("key:config/<app>/:write-tree", "PUT /v1/release/purge/<trial>", refused=(403, 404)),
+    AccessRow("PUT /v1/release/purge/<trial>", _OWNER, refused=(403, 404)),
     AccessRow("PUT /v1/release/plan", _FOLDER, canaries.RELEASE),
-    AccessRow("PUT /v1/release/apply", "key:config/<app>/:write-tree", canaries.RELEASE),
-    AccessRow("PUT /v1/appconfig/<app>/running", _DEFAULTS, {"Instance": "none"}, allowed=404),
+    *(
+        AccessRow("PUT /v1/release/plan", _FOLDER, body, "<setting>")
+        for body in (
+            {"Files": {"<app>/default.yaml": "a: 1"}},
+            {"Digests": {"<app>/other.yaml": "<digest>"}},
+            {"Remove": ["<app>"]},
+        )
+    ),
+    AccessRow("PUT /v1/release/init", "", {"Files": canaries.FILES}, allowed=403),  # no rule at all
+    AccessRow("PUT /v1/release/reencrypt", OPERATOR_W),
+    AccessRow(_APPLY, _OWNER, {"Files": {**canaries.FILES, "<app>/schema.json": "{}"}}),
+    AccessRow(
+        _APPLY, f"{_FOLDER} key:config/<app>/default/:write-tree", {"Set": [canaries.OVERRIDE]}
+    ),
+    AccessRow(
+        _APPLY, f"{_FOLDER} key:config/<app>/profile/prod/:write-tree", {"Set": [canaries.PASSWORD]}
+    ),
+    AccessRow(_APPLY, _OWNER, {"Remove": ["<app>"]}),
+    AccessRow(_APPLY, _ROLLBACK, '{"Rollback": <release>}', refused=(403, 404)),
 ]
 
 _KEYRING = "/v1/operator/keyring"
@@ -292,6 +352,7 @@ _OPERATOR = [
 ROWS = [
     *_OPEN,
     *_KEYS,
+    *_CONFIGURATIONS,
     *_RELEASES,
     *_CATALOG,
     *_SESSIONS_QUERIES_EVENTS,
@@ -341,7 +402,11 @@ _OWN_WRITE = {"KV": {"Verb": "delete", "Key": "own-key"}}
 
 #: Further reads: inside transactions that write, and with names in upper case.
 READ_TRICKS = [
-    *(row._replace(body=[_OWN_WRITE, *row.body]) for row in ROWS if row.body and row.shows),
+    *(
+        row._replace(body=[_OWN_WRITE, *row.body])
+        for row in ROWS
+        if "/txn" in row.line and row.shows
+    ),
     *_gets(NODE, "catalog/node/<node_id> catalog/node/<NODE> health/node/<NODE>", shows="<node>"),
     *_gets(INSTANCE, "catalog/service/<SERVICE> health/service/<SERVICE>", shows="<instance>"),
     *_gets(

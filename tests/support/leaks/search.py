@@ -42,7 +42,7 @@ _EXACT = {
 _STATE = (
     *("kv/?recurse", "internal/ui/nodes", "session/list", "query", "config/service-defaults"),
     *("acl/tokens", "acl/policies", "acl/roles", "acl/auth-methods", "acl/binding-rules"),
-    *("event/list", "operator/autopilot/configuration"),
+    *("event/list", "operator/autopilot/configuration", "release/list"),
 )
 _VARYING = ("date", "age", "x-cache", "x-consul-lastcontact", "content-length")
 
@@ -133,6 +133,8 @@ class LeakSearch(logging.Handler):
                 continue
             exact = site[choice(_EXACT.get(resource, (resource,)))]
             name = choice((exact, "", exact[:3], exact[:6]))
+            if resource == "key" and self.random.random() < 0.4:
+                name = "config/" + choice(("", site["app"][:3], site["app"] + "/"))
             secrets = resource == "key" and level != "deny" and self.random.random() < 0.3
             rules.append(OracleRule(resource, name, name != exact, level, secrets))
         return rules

@@ -10,10 +10,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
-from typing import cast
 
 from grimp import ImportGraph
-from importlinter import Contract, ContractCheck, fields, output
+from importlinter import Contract, ContractCheck, output
 
 
 def _circle(importers: Mapping[str, Iterable[str]]) -> list[str]:
@@ -38,19 +37,16 @@ class NoImportCircles(Contract):
 
 
 class NoFolderCircles(Contract):
-    """The folders in each package have an order, except in the packages `unordered`."""
-
-    unordered = fields.SetField(subfield=fields.StringField(), default=set())
+    """The folders in each package have an order."""
 
     def check(self, graph: ImportGraph, verbose: bool, **kwargs: object) -> ContractCheck:
-        unordered = cast("set[str]", self.unordered)
         folders = {name.rpartition(".")[0] for name in graph.modules}
         imports: dict[str, dict[str, str]] = defaultdict(dict)  # by imported and importing folder
         for importer in sorted(graph.modules):
             for imported in sorted(graph.find_modules_directly_imported_by(importer)):
                 user, used = _siblings(importer, imported)
                 parent = user.rpartition(".")[0]
-                if {user, used} <= folders and parent and parent not in unordered:
+                if {user, used} <= folders and parent:
                     imports[used].setdefault(user, f"{importer} -> {imported}")
         circle = [imports[used][user] for user, used in pairwise(_circle(imports))]
         return ContractCheck(kept=not circle, metadata={"circle": circle})

@@ -56,6 +56,12 @@ def _engine_simulation(scale: float) -> Iterator[str]:
         yield f"simulation --seeds {first}-{first + count - 1} {options}"
 
 
+def _rollouts(scale: float) -> Iterator[str]:
+    for depth, count in (("state", 2000), ("agents", 200)):
+        last = math.ceil(count * scale) - 1
+        yield f"simulation --fleet {depth} --seeds 0-{last} --keep-going --counts"
+
+
 def _on_engines(_scale: float) -> Iterator[str]:
     files = _files_with("ClusterOnChosenEngine", "tests/conformance", "tests/cluster")
     for engine in ("postgres", "etcd"):
@@ -133,6 +139,10 @@ CAMPAIGNS = {
     "engine-simulation": Campaign(
         "2,000 simulated clusters on an engine; each ends with a disaster, such as a lost tail",
         _engine_simulation,
+    ),
+    "rollouts": Campaign(
+        "2,200 simulated fleets get good, fatal and withdrawn releases while servers fail",
+        _rollouts,
     ),
     "engine-size": Campaign(
         "30 minutes of writes each on PostgreSQL and a default etcd; their size stays bounded",

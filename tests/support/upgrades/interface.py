@@ -136,11 +136,24 @@ def next_major_changes() -> str:
 
 def unannounced(gone: list[str], changes: str) -> list[str]:
     """Leave out of `gone` the Python names that a table in `changes` has in its first column,
-    "removed": in backticks, as `Class.member`."""
+    "removed": in backticks, as `Class.member`. Likewise a field or a flag, if the same cell ends
+    with "of `PATH`" or "of `COMMAND`". A path that ends with a slash covers those below it.
+    A whole metric, route or response is named with its kind: "the metric `NAME`"."""
     tables = re.findall(r"^ *\| removed \|.*\n((?: *\|.*\n)+)", changes, re.MULTILINE)
-    listed = "".join(row.split("|")[1] for table in tables for row in table.splitlines())
+    cells = [row.split("|")[1].strip() for table in tables for row in table.splitlines()]
+    scoped = [found for cell in cells if (found := re.fullmatch(r"(.*) of `([^`]+)`", cell))]
+    listed = "".join(set(cells) - {found[0] for found in scoped})
 
     def is_announced(thing: str) -> bool:
+        if part := re.fullmatch(r"(?:command|body \w+|response \w+) (.+): (.+)", thing):
+            return any(
+                f"`{part[2]}`" in names
+                and (part[1] == owner or (owner.endswith("/") and part[1].startswith(owner)))
+                for names, owner in (found.groups() for found in scoped)
+            )
+        if whole := re.fullmatch(r"(metric|route|response) (.+)", thing):
+            kinds = (whole[1], "route") if whole[1] == "response" else (whole[1],)
+            return any(f"the {kind} `{whole[2]}`" in listed for kind in kinds)
         name = re.sub(r"^python (registry\.)?\w+\.", "", thing)
         steps = name.replace(": ", ".").split(".")
         named = (".".join(steps[: count + 1]) for count in range(len(steps)))

@@ -25,9 +25,10 @@ from registry.builtins import register_state
 from registry.calls.base import Call, TokenEnvelope, _answer_type
 from registry.calls.dumps import DumpCall, DumpHandle, DumpOpened
 from registry.calls.state import CommandCall, QueryCall, ReadAnswer, ReadCall, ReadOnCall, WriteCall
-from registry.features.appconfig.releases.trees import Tree
-from registry.features.appconfig.versions.storage import Head, TreeDeletion, Version
+from registry.features.appconfig.store.revisions import Revision
 from registry.features.console.state.times import Last
+from registry.features.kv.versions.shares import Share
+from registry.features.kv.versions.storage import Head, TreeDeletion, Version
 from registry.features.timeline import storage as timeline
 from registry.raft.messages import AnyMessage
 from registry.rpc.stream import AnyFrame
@@ -39,6 +40,7 @@ from registry.state.base import ReadOptions
 from registry.state.indexes import Indexes
 from registry.state.level import FEATURE_LEVEL
 from registry.state.machine import SCHEMA
+from registry.state.retired import names as retired
 from registry.state.tables import PlainRows, Table
 from registry.storage.keys import STATE
 from registry.values.levels import level_of_field
@@ -53,6 +55,7 @@ OTHER_ROOTS: dict[str, Any] = {
     "row of locks to release": kv.LockRelease,
     "row of the newest version": Head,
     "row of a version": Version,
+    "row of a share of versions": Share,
     "row of a deleted tree": TreeDeletion,
     "row of the last time": Last,
     "row of the timeline": timeline.Entry,
@@ -62,7 +65,7 @@ OTHER_ROOTS: dict[str, Any] = {
     "row of a switching restore": restore._Switching,
     "row of restored indexes": Indexes,
     "options of a read": ReadOptions,
-    "bytes of a release": Tree,
+    "bytes of a revision": Revision,
     "bytes of a secret": encryption._Envelope,
     "bytes of a frame": AnyFrame,
     "bytes of consensus": AnyMessage,
@@ -226,7 +229,8 @@ def present() -> Shapes:
     for each in _definitions():
         if isinstance(each, Table):
             roots[_table_root(each.prefix)] = each.decode.__self__.type  # type: ignore[attr-defined]
-        elif isinstance(each, PlainRows):  # their structs are in `OTHER_ROOTS`
+        elif isinstance(each, PlainRows) and each is not retired.PLAIN_ROWS:
+            # Their structs are in `OTHER_ROOTS`.
             roots |= dict.fromkeys(map(_table_root, each.readers), bytes)
         elif each is DumpCall:
             roots[f"call {each.method}"] = each

@@ -15,7 +15,7 @@ import sys
 import tarfile
 import time
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -29,12 +29,13 @@ from registry.agent.local.check_states import boot_id
 from registry.client import Client
 from registry.runtime.private_files import make_private_directory, replace_private_file
 from registry.state.backup.dump import read_dump
-from registry.state.level import FEATURE_LEVEL, LEVEL_KEY
+from registry.state.level import FEATURE_LEVEL, LEVEL_KEY, RELEASE_LEVEL
+from registry.state.retired.names import PREFIXES
 from registry.storage.format import FORMAT_KEY
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch
 from registry.testing.agent_thread import AgentThread, agent_thread
-from registry.testing.process import AgentProcess
+from registry.testing.process import AgentProcess, wait_until
 from support.plugins.packages import REPOSITORY
 
 DIRECTORY = REPOSITORY / "tests/upgrades/testdata"
@@ -42,7 +43,7 @@ DIRECTORY = REPOSITORY / "tests/upgrades/testdata"
 #: The minor version, such as "1.0". It names the recording of a release.
 RELEASE = __version__.rpartition(".")[0]
 
-RUNNING_CANARY = "release/canary/3"
+RUNNING_ROLLOUT = "release/rollout/3"
 
 _MASTER = "00000000-0000-4000-8000-000000000001"
 _READER = "00000000-0000-4000-8000-000000000002"
@@ -63,6 +64,12 @@ class StoredVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def store_format(self) -> int:
         return int(self.store[FORMAT_KEY.decode()])
+
+    @property
+    def kept_answers(self) -> dict[str, Any]:
+        """The answers, without those about the retired releases of 1.0."""
+        retired = ("release/", "appconfig/") if self.level < RELEASE_LEVEL else ()
+        return {path: old for path, old in self.answers.items() if not path.startswith(retired)}
 
     def write_directory(self, data_dir: Path) -> None:
         for name, content in self.files.items():
@@ -125,7 +132,7 @@ def config_for(directory: Path) -> dict[str, object]:
     }
 
 
-def fill(client: Client) -> dict[str, Any]:
+def fill(client: Client, *, with_releases: bool = True) -> dict[str, Any]:
     """Store one thing of each kind. Returns the answers that show them, by path."""
 
     def put(path: str, **body: object) -> Any:
@@ -159,18 +166,27 @@ def fill(client: Client) -> dict[str, Any]:
     for value in (b"1", b"2"):
         client.put("/v1/kv/config/versioned", {"reason": "a test"}, body=value)
     paths += ["history/config/versioned", "operator/versioning"]
-    put("release/apply", Applications={"shop": {"Default": {"pool": 5}}}, Message="a test")
-    paths += ["release/info/1", "release/status/shop"]
-    put("catalog/register", Node="other", Address="192.0.2.2", Service={"Service": "cart"})
-    canary = {"Instances": ["cart"], "Timeout": "24h"}
-    put("release/apply", Applications={"cart": {"Default": {"pool": 1}}}, Canary=canary)
-    assert put("release/promote/2")
-    put("release/apply", Applications={"cart": {"Default": {"pool": 2}}}, Canary=canary)
-    paths += ["release/canary/2", "appconfig/cart", RUNNING_CANARY]
+    paths += _fill_releases(client, put) if with_releases else []
     answers = {path: client.get(f"/v1/{path}").json() for path in paths}
-    del answers[RUNNING_CANARY]["Until"]  # time without a leader postpones it
     assert all(answers.values()), answers
     return answers
+
+
+def _fill_releases(client: Client, put: Callable[..., Any]) -> list[str]:
+    files = {"shop/default.yaml": "pool: 5 # few\nrate: 1.10", "shop/log.xml": "<log/>"}
+    override = {"Application": "shop", "Name": "pool", "Value": "6"}
+    secret = {"Application": "shop", "Name": "password", "Value": "example", "Secret": True}
+    put("release/apply", Files=files, Set=[override, secret], Message="a test")
+    put("catalog/register", Node="other", Address="192.0.2.2", Service={"Service": "cart"})
+    put("appconfig/shop/running", Instance="cart", Node="other", Release=1)
+    put("appconfig/cart/running", Instance="cart", Node="other")
+    terms = {"Timeout": "24h"}
+    put("release/apply", Files={"cart/default.yaml": "pool: 1"}, Rollout=terms)
+    put("release/promote/2")
+    put("release/apply", Files={"cart/default.yaml": "pool: 2"}, Rollout=terms)
+    wait_until(lambda: client.get(f"/v1/{RUNNING_ROLLOUT}").json()["Taken"], "the first instance")
+    paths = ["release/info/1", "release/status/shop", "appconfig/shop"]
+    return [*paths, "release/rollout/2", "appconfig/cart", RUNNING_ROLLOUT]
 
 
 def answers_now(client: Client, recorded: dict[str, Any]) -> dict[str, Any]:
@@ -194,9 +210,17 @@ def snapshot_of(client: Client) -> dict[str, str]:
         return _escaped((each.name, file.read()) for each in tar if (file := tar.extractfile(each)))
 
 
+def _rows_of(client: Client) -> dict[bytes, bytes]:
+    return dict(read_dump([unquote_to_bytes(snapshot_of(client)["state.bin"])]))
+
+
 def level_of_state(client: Client) -> int:
-    rows = dict(read_dump([unquote_to_bytes(snapshot_of(client)["state.bin"])]))
-    return int.from_bytes(rows.get(LEVEL_KEY, b"\1"))
+    return int.from_bytes(_rows_of(client).get(LEVEL_KEY, b"\1"))
+
+
+def retired_tables_in(client: Client) -> list[str]:
+    keys = _rows_of(client)
+    return [name for name, prefix in PREFIXES.items() if any(it.startswith(prefix) for it in keys)]
 
 
 def _escaped(pairs: Iterable[tuple[str | bytes, bytes]]) -> dict[str, str]:

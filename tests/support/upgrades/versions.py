@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
+from registry.client import ApiError
 from registry.state.backup.dump import STATE_STOP
 from registry.state.backup.restore import APPLIED
 from registry.state.level import FEATURE_LEVEL
@@ -25,6 +26,9 @@ from support.plugins.packages import REPOSITORY
 
 #: The commit and the feature level of the last release, 1.0.0.
 RELEASED_COMMIT, RELEASED_LEVEL = "cbd31d57", 3
+
+#: The folder of the Python client, also in the site of the last release.
+CLIENT = "plugins/registry-agent-client"
 
 NEXT_LEVEL = FEATURE_LEVEL + 1
 
@@ -114,7 +118,7 @@ class Version(NamedTuple):
 
 def released_version(site: Path) -> Version:
     """Take the last release from the history of the repository. Skips the test without it."""
-    command = ["git", "-C", str(REPOSITORY), "archive", RELEASED_COMMIT, "registry"]
+    command = ["git", "-C", str(REPOSITORY), "archive", RELEASED_COMMIT, "registry", CLIENT]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
@@ -171,6 +175,21 @@ def cluster_of(
     for agent, version in zip(cluster.agents, versions, strict=True):
         version.install(agent)
     return cluster
+
+
+def make_leader(cluster: AgentCluster, server: AgentProcess) -> None:
+    server_id = server.client.get("/v1/agent/self").json()["Config"]["NodeID"]
+
+    def leads() -> bool:
+        if cluster.leader() is server:
+            return True
+        try:
+            server.client.request("POST", f"/v1/operator/raft/transfer-leader?id={server_id}")
+        except ApiError as error:  # it may not have caught up yet
+            print(error)
+        return False
+
+    wait_until(leads, f"{server.name} as the leader")
 
 
 def assert_equal_stores(servers: Sequence[AgentProcess]) -> None:

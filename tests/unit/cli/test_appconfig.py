@@ -4,30 +4,32 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import signal
 import sys
 import threading
-from base64 import b64encode
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
+from unittest.mock import Mock
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from registry.cli.appconfig import commands, reporting
-from registry.cli.appconfig.commands import Source, follow, variables_of
+from registry.cli.appconfig import options, reporting, sidecar
+from registry.cli.appconfig.source import Source
 from registry.cli.appconfig.supervisor import Changed, Event, Events, Signalled, Supervisor
+from registry.cli.appconfig.variables import VariableRules
 from registry.cli.command import Invocation
-from registry.cli.commands import kv_import
 from registry.cli.main import main
 from registry.cli.table import load
-from registry.client import ApiError, Response
-from registry.testing.command_line import RunCommand
-from registry.testing.process import AgentProcess, wait_until
+from registry.client import ApiError
+from registry.testing.process import wait_until
 from registry.values.goflags import parse_flags
 
 #: Writes its variable and process id to the log, then waits; exits with 7 on SIGTERM.
@@ -64,7 +66,7 @@ class Run:
         self._thread.start()
 
     def _run(self) -> None:
-        self.status = self._supervisor._supervise({"NAME": "one"})
+        self.status = self._supervisor._supervise(Changed({"NAME": "one"}))
 
     def _say(self, text: str) -> None:
         with self._sending:
@@ -111,6 +113,15 @@ def test_a_changed_configuration_restarts_the_program(tmp_path: Path) -> None:
     assert run.said == ["the configuration has changed, restarting the program"]
 
 
+def test_new_files_restart_a_program_that_has_no_reload_signal(tmp_path: Path) -> None:
+    run = Run(tmp_path, OBEYS)
+    run.lines(1)
+    run.events.put(Changed({"NAME": "one"}, has_new_files=True))
+    assert run.lines(2) == ["one", "one"]
+    run.events.put(Signalled(signal.SIGTERM))
+    assert run.end() == 7
+
+
 def test_a_program_that_does_not_end_is_killed(tmp_path: Path) -> None:
     run = Run(tmp_path, STUBBORN, grace_s=0.1)
     run.lines(1)
@@ -149,7 +160,7 @@ def test_signals_reach_the_program(tmp_path: Path) -> None:
     supervisor = Supervisor(
         ["/bin/sh", "-c", OBEYS], Events(), base=base, grace_s=20.0, say=lambda text: None
     )
-    assert supervisor.run({"NAME": "x"}) == 7
+    assert supervisor.run(Changed({"NAME": "x"})) == 7
     assert signal.getsignal(signal.SIGTERM) is before
 
 
@@ -162,12 +173,15 @@ class Answers(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         server: Any = self.server
         server.asked.append((self.path, self.headers.get("If-None-Match")))
-        if not server.answers:
+        if not (answer := server.answers and server.answers.pop(0)):
             self.close_connection = True
             return
-        status, index, etag, text = server.answers.pop(0)
+        status, index, etag, text = answer
         self.send_response(status)
         self.send_header("X-Consul-Index", str(index))
+        self.send_header("X-Registry-Release", str(index if server.sends_release else 1))
+        for header in server.headers.items():
+            self.send_header(*header)
         if etag:
             self.send_header("ETag", etag)
         body = text.encode() if status != 304 else b""
@@ -180,9 +194,16 @@ class Answers(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def server() -> Iterator[Any]:
+def cache(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
+    directory = tmp_path_factory.mktemp("cache")
+    monkeypatch.setenv("REGISTRY_CACHE_DIR", str(directory))
+    return directory
+
+
+@pytest.fixture
+def server(cache: Path) -> Iterator[Any]:
     server: Any = HTTPServer(("127.0.0.1", 0), Answers)
-    server.answers, server.asked = [], []
+    server.answers, server.asked, server.headers, server.sends_release = [], [], {}, False
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})
     thread.start()
     yield server
@@ -211,33 +232,44 @@ def taken(events: SimpleQueue[Any]) -> Mapping[str, str]:
     return event.variables
 
 
+@contextmanager
+def following(server: Any) -> Iterator[tuple[Events, Mock]]:
+    """Follow the variable A after its first value, 1. Yields the changes and the reporter."""
+    call, events, reporter = arguments(server), Events(), Mock(reporting.Reporter)
+    target = options.target_of(call, VariableRules(["A"], "", {}), print, starts_program=True)
+    source = Source(call.client, "web", target.parts)
+    follower = sidecar.Sidecar(source, target, None, reporter, print)
+    assert follower.start(0, survives_rejection=False).variables == {"A": "1"}
+    thread = threading.Thread(target=follower.follow, args=(0.001, events.put), daemon=True)
+    thread.start()
+    try:
+        yield events, reporter
+    finally:
+        follower.ended.set()
+        thread.join(20)
+    assert not thread.is_alive()
+
+
 def test_follow_reports_stable_changes(
     server: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     # longer than the test, so that it does not retry
-    monkeypatch.setattr(commands, "retry_pause_s", lambda *_, **__: 60.0)
-    source = Source(arguments(server, "-profile=prod"), {"format": "env"})
+    monkeypatch.setattr(sidecar, "retry_pause_s", lambda *_, **__: 60.0)
     server.answers = [
-        (200, 5, "a", "A=1\n"),
+        (200, 5, "a", '{"A":"1"}'),
         (304, 6, "a", ""),  # a higher index without a change
-        (200, 7, "b", "A=2\n"),
-        (200, 8, "c", "A='3 4'\n"),  # another change before the configuration was stable
+        (200, 7, "b", '{"A":"2"}'),
+        (200, 8, "c", '{"A":"3 4"}'),  # another change before the configuration was stable
         (304, 8, "c", ""),
         (422, 9, "", "a (c/a) refers to ${b}, which does not exist"),
         (422, 10, "", "a (c/a) refers to ${b}, which does not exist"),
-        (200, 3, "d", "A=5\n"),  # a lower index: the state was replaced
+        (200, 3, "d", '{"A":"5"}'),  # a lower index: the state was replaced
         (304, 3, "d", ""),
     ]
-    assert variables_of(source.get()) == {"A": "1"}
-    events: Events = Events()
-    ended = threading.Event()
-    unusable: list[str] = []
-    given = source, {"A": "1"}, events, 0.001, ended, unusable.append
-    following = threading.Thread(target=follow, args=given, daemon=True)
-    following.start()
-    assert taken(events) == {"A": "3 4"}
-    assert taken(events) == {"A": "5"}
-    wait_until(lambda: len(server.asked) == 10, "a request that fails")
+    with following(server) as (events, reports):
+        assert taken(events) == {"A": "3 4"}
+        assert taken(events) == {"A": "5"}
+        wait_until(lambda: len(server.asked) == 10, "a request that fails")
     asked = [
         (query.get("index"), known)
         for query, known in ((parse_qs(urlsplit(path).query), tag) for path, tag in server.asked)
@@ -254,25 +286,171 @@ def test_follow_reports_stable_changes(
         (None, "d"),
         (["3"], "d"),
     ]
-    assert "which does not exist" in unusable[0]
-    assert "profile=prod" in server.asked[0][0]
-    ended.set()
-    following.join(20)
-    assert not following.is_alive()
-    said = capsys.readouterr().err
+    assert "which does not exist" in reports.rejects.call_args.args[0]
+    said = capsys.readouterr().out
     assert "Remote end" in said
     assert said.count("which does not exist") == 1
 
 
+@pytest.mark.parametrize("is_change", [True, False], ids=["service", "job"])
+def test_an_exit_with_0_rejects_a_canary_after_a_change(is_change: bool) -> None:
+    events: Events = SimpleQueue()
+    canary = Changed({"S": "0"}, release=2, is_canary=True)
+    rejects = Mock(side_effect=lambda *_: events.put(Signalled(signal.SIGTERM)))
+    words = ["sh", "-c", "exec sleep $S"]
+    supervisor = Supervisor(
+        words, events, base=os.environ, grace_s=5, say=print, on_failure=rejects
+    )
+    if is_change:
+        events.put(canary)
+    assert supervisor.run(Changed({"S": "600"}) if is_change else canary) == 0
+    assert rejects.called == is_change
+
+
 def test_a_change_is_not_lost_if_the_agent_fails_while_it_settles(server: Any) -> None:
-    source = Source(arguments(server), {"format": "env"})
-    server.answers = [(200, 5, "a", "A=1\n"), (200, 6, "b", "A=2\n"), (400, 6, "", "")]
-    source.get()
-    with pytest.raises(ApiError):
-        commands._settled(source, source.get(known=True), 0)
-    server.answers = [(200, 6, "b", "A=2\n")]
-    source.get(wait_s=1, known=True)
-    assert ("index" in server.asked[-1][0], server.asked[-1][1]) == (False, None)
+    server.answers = [(200, 5, "a", '{"A":"1"}'), (200, 6, "b", '{"A":"2"}'), (400, 6, "", "")]
+    server.answers += [(304, 6, "b", "")] * 2
+    with following(server) as (events, _):
+        assert taken(events) == {"A": "2"}
+    assert "index" not in server.asked[3][0]
+
+
+def test_all_files_are_of_one_release(server: Any, tmp_path: Path) -> None:
+    server.answers = [(200, 5, "a", "5"), (200, 6, "b", "6"), (200, 6, "c", "6"), (304, 6, "b", "")]
+    server.sends_release = True
+    assert run(server, "render", f"-file=a={tmp_path}/a", f"-file=b={tmp_path}/b") == 0
+    assert [each.read_text() for each in tmp_path.iterdir()] == ["6", "6"]
+
+
+AWAY, DENIED = (500, 0, "", "No cluster leader"), (403, 0, "", "Permission denied")
+SECRETS, CANARY = {"X-Registry-Secrets": "true"}, {"X-Registry-Canary": "true"}
+
+
+def test_it_waits_for_the_agent(server: Any) -> None:
+    server.answers = [None, AWAY, (200, 5, "a", '{"A":"6"}')]
+    assert run(server, "exec", "-once", "-env=A", "sh", "-c", "exit $A") == 6
+
+
+@pytest.mark.parametrize(
+    ("flag", "answer", "headers", "statuses"),
+    [
+        ("-cache=plain", (200, 6, "b", '{"A":"6"}'), {}, [6, 6]),
+        ("-cache=off", (200, 6, "b", '{"A":"6"}'), {}, [6, 1]),
+        ("-cache=plain", (200, 6, "b", '{"A":"6"}'), SECRETS, [6, 1]),
+        ("-cache=secrets", (200, 6, "b", '{"A":"6"}'), SECRETS, [6, 6]),
+        ("-cache=plain", (200, 6, "b", '{"A":"6"}'), CANARY, [6, 5]),
+        ("-check=test $A = 5", (200, 6, "b", '{"A":"6"}'), {}, [5, 5]),
+        ("-cache=plain", (200, 6, "b", r'{"A":"\u0000"}'), {}, [5, 5]),
+        ("-cache=plain", (200, 6, "b", json.dumps({"A": "6" * 2**17})), {}, [5, 5]),
+        ("-cache=plain", DENIED, {}, [1, 1]),
+    ],
+    ids=["newest", "off", "secrets", "asked", "canary", "check", "zero", "long", "denied"],
+)
+def test_what_starts_after_an_answer_and_then_without_the_agent(
+    server: Any, flag: str, answer: object, headers: dict[str, str], statuses: list[int]
+) -> None:
+    start = partial(run, server, "exec", "-once", "-wait=0", "-env=A", flag, "sh", "-c", "exit $A")
+    server.answers = [(200, 5, "a", '{"A":"5"}'), answer]
+    assert start() == 5
+    server.headers = headers
+    assert [start(), start()] == statuses
+
+
+def test_the_last_good_result_is_private(server: Any, cache: Path) -> None:
+    start = partial(run, server, "exec", "-once", "-wait=0")
+    server.answers = [(200, 5, "a", "{}")]
+    assert [start("true"), start("true"), start("-profile=other", "true")] == [0, 0, 1]
+    (file,) = cache.iterdir()
+    assert file.stat().st_mode & 0o777 == 0o600
+    file.chmod(0o666)
+    assert start("true") == 1
+    file.chmod(0o600)
+    file.write_text("{")
+    assert start("true") == 1
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ([], ""),
+        (["-env=DB_*,http_proxy"], "DB_HOST http_proxy"),
+        (["-env=DB_USER", "-env=DB_OPTS"], "DB_OPTS"),
+        (["-env=DB_*", "-env-prefix=X_"], "DB_HOST X_BASH_ENV X_NEW_HOOK X_http_proxy"),
+    ],
+    ids=["none", "patterns", "names", "prefix"],
+)
+def test_the_host_says_which_variables_a_release_sets(
+    server: Any,
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
+    words: list[str],
+    expected: str,
+) -> None:
+    names = ["DB_HOST", "DB_USER", "DB_OPTS", "DB_USER=x", "BASH_ENV", "NEW_HOOK", "http_proxy"]
+    server.answers = [(200, 5, "a", json.dumps(dict.fromkeys(names, "released")))]
+    monkeypatch.delenv("http_proxy", raising=False)
+    monkeypatch.setenv("DB_USER", "host")
+    for name in ("REGISTRY_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "CONSUL_HTTP_AUTH", "CONSUL_TOKEN"):
+        monkeypatch.setenv(name, "user:hunter2")
+    assert run(server, "exec", "-once", "-check=env", *words, "env") == 0
+    out, err = capfd.readouterr()
+    assert re.findall("(?m)^(.*)=released$", out) == expected.split()
+    assert "DB_USER=host" in out
+    assert "hunter2" not in out + err
+    left_out = ", ".join(re.findall(r"left out \(.*\): (.*)", err)).split(", ")
+    assert {*left_out} == {*names} - {*expected.replace("X_", "").split()}
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("exec -env=* true", "use -env-prefix"),
+        ("exec -env=B* true", "such as DB_*"),
+        ("exec -env=*_* true", "such as APP_"),
+        ("exec -env=LD_* true", "can run code"),
+        ("exec -env-prefix=L true", "such as APP_"),
+        ("exec -env-prefix=npm_config_ true", "can run code"),
+        ("exec -reload-signal=HUP true", "needs -out or -file"),
+        ("exec -register true", "needs -port or -health"),
+        ("render -follow", "needs -out or -file"),
+        ("render -follow -file=a", "NAME=PATH"),
+        ("render -out=a -file=b=a", "a path of its own"),
+        ("render -out=a -check=true", "would see the old files"),
+        ("render -out=/no/such/a", "/no/such does not exist"),
+    ],
+)
+def test_wrong_flags(
+    server: Any, capsys: pytest.CaptureFixture[str], line: str, advice: str
+) -> None:
+    assert run(server, *line.split()) == 1
+    assert advice in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("word", "reason"),
+    [
+        ("-check=grep old {}/a", "the check command failed with status 1"),
+        ("-check=sleep 600 # {}", "the check command did not end within 0.01 s"),
+        ("-file=c=sub", "is not a regular file"),
+    ],
+    ids=["fails", "hangs", "cannot write"],
+)
+def test_a_failure_changes_no_file(
+    server: Any,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    word: str,
+    reason: str,
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("sub").mkdir()
+    Path("a").write_text("old")
+    server.answers = [(200, 5, "a", "new")] * 3
+    timeout = "-command-timeout=10ms" if "sleep" in word else "-command-timeout=1h"
+    assert run(server, "render", "-file=a=a", "-file=b=sub/b", timeout, word) == 1
+    assert reason in capsys.readouterr().err
+    assert (sorted(map(str, Path().rglob("*"))), Path("a").read_text()) == (["a", "sub"], "old")
 
 
 @pytest.mark.parametrize(
@@ -298,11 +476,11 @@ def test_options(server: Any, capsys: pytest.CaptureFixture[str]) -> None:
 def test_exec(server: Any, tmp_path: Path) -> None:
     out = tmp_path / "out.json"
     code = "import json, os, sys; json.dump(dict(os.environ), open(sys.argv[1], 'w')); sys.exit(4)"
-    server.answers = [(200, 5, "a", "A='x y'\nB=\n")] * 2
+    server.answers = [(200, 5, "a", '{"A":"x y","B":""}')] * 2
     words = [sys.executable, "-c", code, str(out)]
-    assert run(server, "exec", "-once", "--", *words) == 4
+    assert run(server, "exec", "-once", "-env=A,B", "--", *words) == 4
     assert json.loads(out.read_text()).items() >= {"A": "x y", "B": "", **os.environ}.items()
-    assert run(server, "exec", "-once", "-pristine", "--", *words) == 4
+    assert run(server, "exec", "-once", "-env=A,B", "-pristine", "--", *words) == 4
     alone = json.loads(out.read_text())
     assert {"A", "B"} <= alone.keys()
     assert "HOME" not in alone
@@ -314,15 +492,15 @@ def test_exec(server: Any, tmp_path: Path) -> None:
     ids=["not there", "not a program", "none"],
 )
 def test_programs_that_cannot_be_run(server: Any, words: list[str], status: int) -> None:
-    server.answers = [(200, 5, "a", "")]
+    server.answers = [(200, 5, "a", "{}")]
     assert run(server, "exec", "-once", *words) == status
 
 
 def test_render(server: Any, tmp_path: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     server.answers = [(200, 5, "a", '{"a":"ü"}')] * 2
-    assert run(server, "render", "-flat", "-instance=i", "-masked") == 0
+    assert run(server, "render", "-flat", "-instance=i", "-masked", "-profile=prod") == 0
     assert capfdbinary.readouterr().out == '{"a":"ü"}\n'.encode()
-    assert "flat=&format=json&instance=i&masked=" in server.asked[0][0]
+    assert "flat=&format=json&instance=i&masked=&profile=prod&report=false" in server.asked[0][0]
     file = tmp_path / "web.json"
     file.write_text("old")
     assert run(server, "render", f"-out={file}") == 0
@@ -359,14 +537,9 @@ def test_a_report_is_repeated_also_after_a_refusal(monkeypatch: pytest.MonkeyPat
     sent: list[object] = []
     monkeypatch.setattr(reporting, "REPEAT_S", 0)
     reporter = reporting.Reporter(send, pytest.fail)
-    reporter.runs(7)
+    reporter.runs(Changed({}, 7, "d"))
     reporter.run()
-    assert sent == [(7, "", False), (7, "", True), (7, "", True)]
-
-
-def test_variables_of_any_value() -> None:
-    body = b"A='it'\"'\"'s\ntwo lines'\nB==\n"
-    assert variables_of(Response(200, {}, body)) == {"A": "it's\ntwo lines", "B": "="}
+    assert sent == [((7, "d", "", 0), is_repeated) for is_repeated in (False, True, True)]
 
 
 def test_children_that_ignore_sigterm_end_with_the_program(tmp_path: Path) -> None:
@@ -380,24 +553,3 @@ def test_children_that_ignore_sigterm_end_with_the_program(tmp_path: Path) -> No
     for pid in run.pids():
         with pytest.raises(ProcessLookupError):
             os.kill(pid, 0)
-
-
-def exported(values: Mapping[str, str]) -> str:
-    pairs = sorted(values.items())
-    return json.dumps([{"key": key, "value": b64encode(v.encode()).decode()} for key, v in pairs])
-
-
-def test_an_import_finds_an_order_for_references(
-    registry: RunCommand, agent: AgentProcess, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(kv_import, "_KEYS_MAX", 2)
-    texts = {"a": "${c}", "b": "${d}", "c": "${e}", "d": "${a}", "e": "${kv:imported/x}"}
-    values = {f"config/imported/default/{name}": text for name, text in texts.items()}
-    assert registry("kv", "import", exported(values | {"imported/x": "1"})).status == 0
-    assert agent.client.get("/v1/appconfig/imported").json().items() >= {("b", "1")}
-
-    typo = {"config/imported/default/f": "${typo}", "imported/y": ""}
-    status, _, err = registry("kv", "import", exported(typo))
-    assert (status, "${typo}" in err, "nothing was written" in err) == (1, True, True)
-    status, _, err = registry("kv", "import", exported(typo | {"imported/z": ""}))
-    assert (status, "${typo}" in err, "the 2 printed keys of 3 were" in err) == (1, True, True)

@@ -526,11 +526,11 @@ def test_event(registry: RunCommand, agent: AgentProcess) -> None:
         found: list[dict[str, Any]] = agent.client.get("/v1/event/list", {"name": name}).json()
         return found
 
-    assert registry("event", "-name=deploy", "-node=others").status == 0
-    done = registry("event", "-name=deploy", "-node=cli-.*", "1.2.3")
+    assert registry("event", "-name=announce", "-node=others").status == 0
+    done = registry("event", "-name=announce", "-node=cli-.*", "1.2.3")
     assert (done.status, done.err) == (0, "")
-    wait_until(lambda: bool(seen("deploy")), "the event")
-    [event] = seen("deploy")
+    wait_until(lambda: bool(seen("announce")), "the event")
+    [event] = seen("announce")
     assert done.out == f"Event ID: {event['ID']}\n"
     assert base64.b64decode(event["Payload"]) == b"1.2.3"
 

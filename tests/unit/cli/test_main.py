@@ -53,7 +53,12 @@ CLIENT_FLAGS = {
     "http-addr", "token", "token-file", "ca-file", "ca-path", "client-cert", "client-key",
     "tls-server-name",
 }  # fmt: skip
-CANARY = "bake canary detach grace service timeout"
+TERMS = "bake grace now service steps timeout"
+OF_DIRECTORY = f"allow-deletes app drop-overrides force format profile retry {TERMS}"
+SIDECAR_FLAGS = (
+    "address app cache cache-dir check command-timeout file flat format health health-interval "
+    "instance mode node out port profile register reload settle typed wait"
+)
 SERVER_FLAGS = CLIENT_FLAGS | {"datacenter", "stale", "namespace", "partition"}
 
 #: Command -> its own flags, and the common flags, as existing scripts use them.
@@ -136,9 +141,12 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         SERVER_FLAGS,
     ),
     "acl translate-rules": ("token-accessor token-secret", SERVER_FLAGS),
-    "appconfig exec": ("app grace instance once pristine profile settle stop-signal", SERVER_FLAGS),
+    "appconfig exec": (
+        f"{SIDECAR_FLAGS} env env-prefix grace once pristine reload-signal stop-signal",
+        SERVER_FLAGS,
+    ),
     "appconfig render": (
-        "app flat format instance masked origins out profile typed report",
+        f"{SIDECAR_FLAGS} follow masked origins release report",
         SERVER_FLAGS,
     ),
     "catalog datacenters": ("format", SERVER_FLAGS),
@@ -205,16 +213,25 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "plugins list": ("format", CLIENT_FLAGS),
     "plugins new": ("dir with", set()),
     "release abort": ("format m", SERVER_FLAGS),
-    "release apply": (f"allow-deletes base format m {CANARY}", SERVER_FLAGS),
+    "release apply": (f"base detach m {OF_DIRECTORY}", SERVER_FLAGS),
+    "release approve": ("app format m", SERVER_FLAGS),
     "release diff": ("app format", SERVER_FLAGS),
     "release export": ("app", SERVER_FLAGS),
+    "release init": ("", SERVER_FLAGS),
     "release list": ("app format", SERVER_FLAGS),
-    "release plan": ("allow-deletes format", SERVER_FLAGS),
+    "release migrate": ("app apply detach format", SERVER_FLAGS),
+    "release pause": ("format m", SERVER_FLAGS),
+    "release plan": (OF_DIRECTORY, SERVER_FLAGS),
     "release promote": ("format m", SERVER_FLAGS),
     "release purge": ("m", SERVER_FLAGS),
-    "release rollback": (f"allow-deletes app format m {CANARY}", SERVER_FLAGS),
+    "release reencrypt": ("", SERVER_FLAGS),
+    "release remove": ("detach force format m", SERVER_FLAGS),
+    "release resume": ("format m", SERVER_FLAGS),
+    "release rollback": (f"app force format m retry secrets detach {TERMS}", SERVER_FLAGS),
+    "release set": (f"force format instance m profile secret type detach {TERMS}", SERVER_FLAGS),
     "release show": ("app format", SERVER_FLAGS),
     "release status": ("format", SERVER_FLAGS),
+    "release unset": (f"force format instance m profile detach {TERMS}", SERVER_FLAGS),
     "release wait": ("format", SERVER_FLAGS),
     "reload": ("", CLIENT_FLAGS),
     "rtt": ("partition wan", CLIENT_FLAGS),

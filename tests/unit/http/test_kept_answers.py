@@ -22,6 +22,7 @@ import pytest
 from registry.agent.views.remote import RemoteView
 from registry.server.reading.reads import Reads
 from registry.state.base import Query, ReadOptions, ReadResult
+from support.access.configured import override, release
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
 from support.runs.seeds import seed_from
 from support.timing.waiting import until
@@ -29,8 +30,10 @@ from support.timing.waiting import until
 SEED = seed_from("REGISTRY_CACHE_SEED")
 
 SERVICES, NODES = ("web", "db"), ("n0", "n1", "n2")
+#: The keys whose rules also guard these scopes of the configuration.
 KEYS = ("config/web/default/host", "config/web/profile/prod/host", "config/web/instance/one/host")
-NAME = "names/db"  # the configuration refers to it
+SCOPES = ({}, {"Profile": "prod"}, {"Instance": "one"})
+NAME = "config/_shared/default/name"
 #: The first one is also the token of DNS.
 TOKENS = tuple(str(uuid.UUID(int=number << 120)) for number in (1, 2))
 
@@ -102,7 +105,9 @@ class Scene:
         for node in NODES:
             await self.register(node, "web", "passing")
         await self.change_name()
-        await self.put("config/web/default/name", f"${{kv:{NAME}}}")
+        await release(
+            self.server, {"web/default.yaml": "port: 0", "web/prod.yaml": "port: 1"}, Now=True
+        )
         await self.put("config/web/profile/prod/port", "1")
         await self.server.ok("POST query", body={"Name": "web", "Service": {"Service": "web"}})
 
@@ -141,14 +146,18 @@ class Scene:
             await self.server.ok("PUT catalog/deregister", body={"Node": node})
 
     async def change_layer(self) -> None:
+        key, scope = self.rng.choice(list(zip(KEYS, SCOPES, strict=True)))
         if value := self.rng.choice(("", "x", "y")):
-            await self.put(self.rng.choice(KEYS), value)
-        else:
-            await self.server.ok(f"DELETE kv/{self.rng.choice(KEYS)}")
+            await self.put(key, value)
+            await override(self.server, "host", value, **scope)
+        elif await self.server.status(f"GET kv/{key}") == 200:
+            await self.server.ok(f"DELETE kv/{key}")
+            unset = {"Application": "web", "Name": "host", **scope}
+            await self.server.ok("PUT release/apply", body={"Unset": [unset], "Now": True})
 
     async def change_name(self) -> None:
         self.name = f"name{self.rng.randrange(10**9)}"
-        await self.put(NAME, self.name)
+        await release(self.server, {"_shared/default.yaml": f"name: {self.name}"}, Now=True)
 
     async def change_policies(self) -> None:
         choices = ['node "n0"', 'node "n1"', 'service "web"', f'key "{NAME}"', f'key "{KEYS[1]}"']

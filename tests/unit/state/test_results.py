@@ -9,8 +9,7 @@ import msgspec
 import pytest
 
 from registry.errors import Corrupt
-from registry.features.appconfig.releases.trees import Leaf, pack
-from registry.features.appconfig.versions.storage import Point
+from registry.features.kv.versions.storage import Point
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.features.queries.state import CreateQuery, ExecuteQuery, RunQuery
 from registry.state.acl.replicas import ReplicaKind
@@ -123,12 +122,14 @@ async def test_every_query_returns_its_annotated_type(
         bytes: b"a",
         int: 0,
         bool: False,
-        dict[str, bytes]: pack({"web": [Leaf("default/a", "1")]}),
         Point: Point(),
         PreparedQuery: PreparedQuery(service=ServiceQuery(service="web")),
     }
+    types = typing.get_type_hints(query)  # without their bounds
     arguments = {
-        field.name: () if typing.get_origin(field.type) is tuple else simple[field.type]
+        field.name: ()
+        if typing.get_origin(types[field.name]) is tuple
+        else simple[types[field.name]]
         for field in msgspec.structs.fields(query)
         if field.required
     }

@@ -20,9 +20,11 @@ def test_the_listeners_run_in_the_order_of_the_first_release() -> None:
     """A listener sees the writes of earlier ones, so another order would make replicas differ."""
     assert [each.__module__.removeprefix("registry.") for each in SCHEMA.listeners] == [
         "state.catalog.history",
-        "features.appconfig.versions.recording",
-        "features.appconfig.releases.running",
-        "features.appconfig.canaries.evidence",
+        "state.retired.reports",
+        "features.kv.versions.recording",
+        "features.appconfig.store.reports",
+        "features.appconfig.rollouts.evidence",
+        "features.appconfig.serving.instances",
         "features.console.state.agent_actions",
         "features.console.state.times",
         "features.queries.state",

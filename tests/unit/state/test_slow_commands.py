@@ -4,22 +4,17 @@ from __future__ import annotations
 
 import inspect
 import sys
-import zlib
 
-import msgspec
-
-from registry.features.appconfig.releases.applying import ApplyRelease
-from registry.features.appconfig.releases.trees import Leaf, pack
+from registry.features.appconfig.releases.applying import ApplyRelease, Outcome
 from registry.raft.messages import Entry, EntryKind
 from registry.runtime.background import Unthrottled
-from registry.state.base import Refused
-from registry.state.kv import KvSet
 from registry.state.machine import SCHEMA, encode_command
 from support.agents.state import newest_replica
+from support.inputs.releases import release_of
 
 
 def release(text: str) -> ApplyRelease:
-    return ApplyRelease(trees=pack({"web": [Leaf("default/a", text)]}))
+    return release_of({"web": {"a": text}})
 
 
 def test_no_slow_command_is_wrapped_into_one_that_runs_on_the_loop() -> None:
@@ -36,14 +31,14 @@ def test_a_batch_may_have_more_slow_entries_than_the_stack_has_frames() -> None:
         first, *others = replica.machine.apply(entries)
     finally:
         sys.setrecursionlimit(limit)
-    assert (first.number, others) == (1, [None] * (count - 1))
+    assert (first.release.number, others) == (1, [Outcome()] * (count - 1))
 
 
 def test_a_snapshot_may_overtake_a_slow_entry() -> None:
     leader, follower = newest_replica(), newest_replica()
     leader.apply(release("1"))
     entry = leader.log[-1]
-    leader.apply(KvSet(key=b"config/web/default/a", value=b"later"))
+    leader.apply(release("later"))
     prepare = follower.machine.preparation(entry)
     assert prepare is not None
     follower.machine.restore([leader.dump()])
@@ -51,10 +46,3 @@ def test_a_snapshot_may_overtake_a_slow_entry() -> None:
     assert follower.machine.preparation(entry) is None
     assert follower.machine.apply([entry]) == [None]
     assert follower.checksum() == leader.checksum()
-
-
-def test_the_result_does_not_depend_on_the_depth_of_the_stack() -> None:
-    """One server runs a command in a thread, and another one deep in its recovery."""
-    trees = {"web": zlib.compress(msgspec.msgpack.encode([["default/a", "1", False, [[]]]]))}
-    refused = newest_replica().apply(ApplyRelease(trees=trees))
-    assert refused == Refused("Invalid release: the keys of web are damaged", "bad-request")

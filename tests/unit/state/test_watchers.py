@@ -21,13 +21,16 @@ import msgspec
 import pytest
 
 from registry.features.acl.state import explaining, legacy, login, policies, tokens
-from registry.features.appconfig.canaries.queries import GetCanary
-from registry.features.appconfig.layers.state import ReadLayers
-from registry.features.appconfig.releases.applications import ListApplications
-from registry.features.appconfig.releases.plans import DiffReleases, PlanRelease
+from registry.features.appconfig.releases.applications import ListApplications, ListOverrides
 from registry.features.appconfig.releases.queries import GetRelease, ListReleases
-from registry.features.appconfig.releases.running import LacksReport, ReleaseStatus
-from registry.features.appconfig.versions import queries as versions
+from registry.features.appconfig.rollouts.confirmations import AskedChecks
+from registry.features.appconfig.rollouts.queries import GetRollout
+from registry.features.appconfig.serving.instances import WatchInstances
+from registry.features.appconfig.serving.query import ReadSources, ReadSourcesAsOf
+from registry.features.appconfig.serving.recording import CheckReports
+from registry.features.appconfig.serving.status import ReleaseStatus
+from registry.features.appconfig.store.reports import bucket_of
+from registry.features.appconfig.store.secrets import ReadSecrets
 from registry.features.console.state.agent_actions import ActionsOfNode
 from registry.features.console.state.catalog_search import CatalogSearch
 from registry.features.console.state.health import NodeStates, ServiceStates
@@ -35,6 +38,7 @@ from registry.features.console.state.overview import KvCount, LockWaits
 from registry.features.console.state.search import KvSearch
 from registry.features.console.state.times import ChangeTimes
 from registry.features.dns.names_below import HasNamesBelow
+from registry.features.kv.versions import queries as versions
 from registry.features.mesh.entries import (
     GatewayHealth,
     GatewayServices,
@@ -80,6 +84,7 @@ from registry.state.catalog.summaries import SumUpServices
 from registry.state.cluster import GetOrigin
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet, KvReap
+from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import HeldLocks
 from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.state.operator import GetAutopilot
@@ -96,11 +101,13 @@ from support.inputs.random_commands import (
     KEYS,
     NODE_IDS,
     NODES,
+    OVERRIDES,
     PREFIXES,
     RandomCommands,
     query_id,
     session_id,
 )
+from support.inputs.releases import release_of
 from support.runs.seeds import is_random, seed_from
 
 SEED = seed_from("REGISTRY_WATCHERS_SEED")
@@ -133,11 +140,16 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     KvCount: asked(KvCount),
     # Without keys: the readers of a busy one wake only once a second.
     ReadTimeline: asked(ReadTimeline, kinds=(("check", "lock"), ("service", "leader"))),
-    GetCanary: asked(GetCanary, number=(1, 2, 3)),
+    AskedChecks: asked(AskedChecks, node=NODES),
+    GetRollout: asked(GetRollout, number=(1, 2, 3)),
     ListApplications: asked(ListApplications, app=("", "web")),
     ListReleases: asked(ListReleases, app=("", "web")),
     ReleaseStatus: asked(ReleaseStatus, app=("web", "db")),
-    ReadLayers: asked(ReadLayers, app=(b"web",), instance=(b"", b"s1"), node=("n1",)),
+    ListOverrides: asked(ListOverrides, app=("web",)),
+    ReadSources: asked(
+        ReadSources, app=("web",), instance=("", "s1"), node=("n1",), is_node_guessed=(False, True)
+    ),
+    WatchInstances: asked(WatchInstances, buckets=((bucket_of("s1"),),)),
     HeldLocks: asked(HeldLocks, session=("", *(session_id(number) for number in range(1, 5)))),
     SessionInfo: asked(SessionInfo, id=[session_id(number) for number in range(1, 5)]),
     SessionList: asked(SessionList),
@@ -212,8 +224,6 @@ ACL_QUERIES = (
     login.ListOidcMethods(),
     login.ListBindingRules(),
 )
-#: They need keys below `config/`.
-LAYER_QUERIES = asked(ReadLayers, app=(b"web",), profiles=((), (b"p",)), instance=(b"", b"i"))
 ACL_HISTORY = acl_history(random.Random(SEED), 400)
 
 #: Transactions, `CatalogSearch` and `GetOrigin` do not block.
@@ -231,7 +241,7 @@ NEVER_BLOCKING = {
     NodeStates,
     ServiceStates,
     LockWaits,
-    *(DiffReleases, GetRelease, LacksReport, PlanRelease),
+    *(ReadSourcesAsOf, CheckReports, GetRelease, ReadSecrets),
     *(versions.GetVersioning, versions.ListVersions, versions.FindVersion),
     *(versions.CompareVersions, versions.OldEntry),
 }
@@ -350,19 +360,23 @@ def test_readers_of_access_control_are_woken() -> None:
 
 def test_readers_of_configurations_are_woken() -> None:
     rng = random.Random(SEED)
-    layers = (b"_shared/default", b"web/default", b"web/profile/p", b"web/instance/i")
-    keys = [b"x", b"y", *(b"config/%s/%d" % (layer, n) for layer in layers for n in (1, 2))]
     commands = [
-        *(kv.KvSet(key=key, value=v) for key in keys for v in (b"1", b"${kv:x}", b"${kv:y}")),
-        *(kv.KvDelete(key=key) for key in keys),
-        *(kv.KvDeleteTree(prefix=prefix) for prefix in (b"", b"config/web/", b"config/web/i")),
+        release_of({app: values}, overrides=OVERRIDES[:count])
+        for app in ("_shared", "web", "db")
+        for values in ({"a": 1}, {"a": 2}, None)
+        for count in range(len(OVERRIDES) + 1)
     ]
-    errors = errors_after(rng.choices(commands, k=150), LAYER_QUERIES)
+    queries = [
+        *asked(ReadSources, app=("web",), profiles=((), ("p",)), instance=("", "s1")),
+        *TESTED_QUERIES[ListOverrides],
+        *TESTED_QUERIES[ListApplications],
+    ]
+    errors = errors_after([RaiseLevel(to=FEATURE_LEVEL), *rng.choices(commands, k=150)], queries)
     assert not list(errors), f"REGISTRY_WATCHERS_SEED={SEED}"
 
 
 def test_every_query_is_tested() -> None:
-    apart = set(map(type, (*ACL_QUERIES, *LAYER_QUERIES)))
+    apart = set(map(type, ACL_QUERIES))
     assert set(SCHEMA.queries) == set(TESTED_QUERIES) | apart | NEVER_BLOCKING
 
 

@@ -1,15 +1,16 @@
-"""Releases: the layers of some applications, replaced at one index and kept under a number.
+"""Releases: new revisions of some applications, served from one index and kept under a number.
 
-    trees       the keys of one application in a release: from documents, packed, and back
-    drafts      how a release differs from the keys of the state
-    storage     the stored releases, and the current one of each application
-    applying    the command. Start here
-    checking    what the leader checks before it proposes that command
-    plans       the changes of merged configurations, and between two releases
-    purging     the command that erases the files of a release
-    queries     reads of stored releases
-    running     which instance runs which release
-    endpoints   `/v1/release/…`
+    proposals     what a client asks for, and the plan that it gets. Start here
+    preparing     the leader's step, which turns a proposal into revisions
+    drafts        how each kind of proposal changes revisions, and the permissions for that
+    uploads       in the sandbox: reads the files of a proposal
+    comparing     in the sandbox: merges and validates an application, before and after
+    applying      the command that stores a release
+    purging       the command that erases the files of one
+    queries       reads of stored releases
+    applications  the list of applications, and their overrides
+    schemas       the objects of the API
+    endpoints     `/v1/release/…`
 
 `../DESIGN.md` has the reasons.
 """

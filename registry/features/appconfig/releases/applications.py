@@ -1,43 +1,52 @@
-"""`GET /v1/release/applications`: the applications that a token may read, with their profiles."""
+"""The applications that a token may read, with their profiles, and the overrides of one."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 from functools import cache, partial
-from typing import Final, Self
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.features.appconfig.layers.keys import StateKeys
-from registry.features.appconfig.layers.layout import (
-    ROOT,
-    SHARED,
-    Layer,
-    as_text,
-    folder_of,
-    layer_of,
+from registry.features.appconfig.files.content import SHARED
+from registry.features.appconfig.releases.schemas import OverrideObject, override_object
+from registry.features.appconfig.rollouts.endpoints import subjects_of
+from registry.features.appconfig.store.releases import (
+    TOPIC,
+    Release,
+    current_revision,
+    get_release,
+    released,
+    served_release,
+    served_topics,
 )
-from registry.features.appconfig.releases.queries import ListReleases, may_read_folder
-from registry.features.appconfig.releases.storage import TOPIC, Release, get_release, served_release
-from registry.http import subjects
+from registry.features.appconfig.store.revisions import EMPTY, Override, Scope
+from registry.features.appconfig.store.rights import (
+    folder_of,
+    may_read,
+    may_read_folder,
+    prefix_of,
+    shown_revision,
+    validate_folder,
+)
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.long_responses import set_list
-from registry.http.operations import Parameter
+from registry.http.operations import Parameter, argument
 from registry.http.params import READ
-from registry.http.reads import ask, read_response
+from registry.http.reads import JsonList, ask, read_response, respond
 from registry.http.schemas.objects import ApiObject
-from registry.state.acl.declarations import any_token, has_permission, unfiltered
+from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing
-from registry.state.kv import list_entries, table_index
-from registry.state.subjects import subject_index
-from registry.state.topics import kv_prefix_topic
+from registry.state.level import RELEASE_LEVEL
+from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.times import time_text
 
 routes = Routes(is_namespaced=True)
 
+_APPLICATION: Final = argument("app", "The application.", "Missing application name")
 _ONLY: Final = Parameter("app", "Only this application.")
 
 
@@ -46,30 +55,27 @@ class Application(msgspec.Struct, frozen=True):
     profiles: list[str]
     has_default: bool
     release: int = 0
-    canary: int = 0
+    rollout: int = 0
     time_ms: int = 0  # of that release, if it is still stored
     message: str = ""
 
 
-class ListApplications(Listing, tag="release-applications", frozen=True, kw_only=True):
+class ListApplications(Listing, tag="config-release-applications", frozen=True, kw_only=True):
     """The applications and `_shared`, by name; with `app`, only that one.
 
-    A token sees a layer if it may read one of its keys, as in a listing of keys.
+    A token sees the profiles that it may read.
     """
 
     app: str = ""
-    #: Whether a layer also needs the permission `list`.
-    needs_list: bool = False
 
-    waits_for = (kv_prefix_topic(ROOT), TOPIC)
+    level = RELEASE_LEVEL
+    waits_for = (TOPIC,)
+    uses_subject_index = True
     is_slow = True
     rest_factor = 5
     filtered_by = ("key",)
     authorize = any_token
     visible = unfiltered
-
-    def under_key_list_policy(self) -> Self:
-        return replace(self, needs_list=True)
 
     def rows(self, reader: Reader) -> Generator[Application, None, int]:
         return self.rows_as(ALL_PERMISSIONS, reader)
@@ -77,40 +83,49 @@ class ListApplications(Listing, tag="release-applications", frozen=True, kw_only
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[Application, None, int]:
-        shared = set(self._profiles(permissions, reader, SHARED))
+        shared = _profiles(permissions, reader, SHARED) - {""}
         stored = cache(partial(get_release, reader))  # one release may have all applications
-        for name in [self.app] if self.app else sorted(_folders(reader, ROOT)):
-            has_default = self._shows(permissions, reader, Layer(name))
-            profiles = set(self._profiles(permissions, reader, name))
-            if has_default or profiles:
+        for name in [self.app] if self.app else [each.owner for each in released(reader)]:
+            if own := _profiles(permissions, reader, name):
                 # A profile of `_shared` needs one layer of the application to complete it.
-                found = Application(
-                    name, sorted(profiles | shared if has_default else profiles), has_default
-                )
+                profiles = sorted((own | shared) - {""} if "" in own else own)
+                found = Application(name, profiles, "" in own)
                 yield _with_release(permissions, reader, stored, found)
-        return max(table_index(reader), subject_index(reader, ListReleases()) or 0)
-
-    def _profiles(self, permissions: Permissions, reader: Reader, owner: str) -> Iterator[str]:
-        names = _folders(reader, folder_of(owner) + b"profile/")
-        return (name for name in names if self._shows(permissions, reader, Layer(owner, name)))
-
-    def _shows(self, permissions: Permissions, reader: Reader, layer: Layer) -> bool:
-        prefix = layer.prefix
-        if layer_of(prefix) != layer or permissions.hides_all("key", prefix):
-            return False
-        needs_list = self.needs_list and not permissions.observes
-        if needs_list and not has_permission(permissions, "key", as_text(prefix), "list"):
-            return False
-        return any(
-            permissions.allows("key", key, "read") for key, _ in list_entries(reader, prefix)
-        )
+        return 0
 
 
-def _folders(reader: Reader, prefix: bytes) -> Iterator[str]:
-    """Without the names that are not UTF-8: no configuration can be read from them."""
-    for name in StateKeys(reader).folders(prefix):
-        if name and (text := name.decode(errors="replace")).encode() == name:
-            yield text
+def _profiles(permissions: Permissions, reader: Reader, owner: str) -> set[str]:
+    """Those that the token may read; "" stands for the default layer."""
+    if permissions.hides_all("key", folder_of(owner)):
+        return set()
+    if (revision := current_revision(reader, owner)) == EMPTY:
+        return set()
+    has_default = revision.select((), "") or not revision.profiles
+    names = ["", *revision.profiles] if has_default else revision.profiles
+    return {name for name in names if may_read(permissions, prefix_of(Scope(owner, name)))}
+
+
+class ListOverrides(Listing, tag="config-overrides", frozen=True, kw_only=True):
+    """The overrides and secrets that an application is served, the oldest first."""
+
+    app: str
+
+    level = RELEASE_LEVEL
+    uses_subject_index = True
+    visible = unfiltered
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        validate_folder(permissions, self.app)
+
+    def rows(self, reader: Reader) -> Generator[Override, None, int]:
+        return self.rows_as(ALL_PERMISSIONS, reader)
+
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Override, None, int]:
+        yield from shown_revision(permissions, current_revision(reader, self.app)).overrides
+        return 0
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return served_topics(self.app)
 
 
 def _with_release(
@@ -122,7 +137,10 @@ def _with_release(
     if not may_read_folder(permissions, app.name):
         return app
     served = served_release(reader, app.name)
-    app, release = replace(app, release=served.number, canary=served.canary), stored(served.number)
+    app, release = (
+        replace(app, release=served.number, rollout=served.rollout),
+        stored(served.number),
+    )
     # As in the list of releases. One of `_shared` alone need not be readable.
     if release is None or not (
         may_read_folder(permissions, SHARED) or app.name in release.applications
@@ -134,7 +152,7 @@ def _with_release(
 class ApplicationObject(ApiObject, frozen=True, omit_defaults=True):
     """Without `HasDefault`, it can only be read with one of its `Profiles`.
 
-    `Release` is the one that it is served, with its `Time` and `Message`. `Canary` is the number
+    `Release` is the one that it is served, with its `Time` and `Message`. `Rollout` is the number
     of a running one.
     """
 
@@ -142,7 +160,7 @@ class ApplicationObject(ApiObject, frozen=True, omit_defaults=True):
     profiles: list[str]
     has_default: bool
     release: int = 0
-    canary: int = 0
+    rollout: int = 0
     time: str = ""
     message: str = ""
 
@@ -152,23 +170,32 @@ def _object(app: Application) -> ApplicationObject:
     return ApplicationObject.of(app, time=time)
 
 
-def _subjects(app: str) -> list[subjects.Subject]:
-    return list(subjects.of_key(folder_of(app), is_prefix=True))
-
-
 @routes.get("/v1/release/applications", *READ, _ONLY)
 async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObject]]:
-    """List the applications that have a layer, and `_shared`, with their profiles.
+    """List the applications that have a release, and `_shared`, with their profiles.
 
-    A token sees the layers of which it may read a key. `Release` needs read on all of
-    `config/APP/`.
+    A token sees the profiles that it may read. `Release` needs read on all of `config/APP/`.
     """
     query = ListApplications(app=_ONLY.of(request))
-    request.declare(_subjects(query.app) if query.app else [])
+    request.declare(subjects_of([query.app]) if query.app else [])
     meta = await ask(request, query)
     paths = request.subjects
     response = read_response(query, meta, list[ApplicationObject]())
     await set_list(
-        response, meta.value, _object, lambda each: not paths or paths.allows(_subjects(each.name))
+        response,
+        meta.value,
+        _object,
+        lambda each: not paths or paths.allows(subjects_of([each.name])),
     )
     return response
+
+
+@routes.get("/v1/release/overrides/", _APPLICATION, *READ)
+async def overrides(request: ApiRequest) -> ReadResponse[list[OverrideObject]]:
+    """List the values of an application that are not in its files: overrides and secrets.
+
+    It needs read on all of `config/APP/`.
+    """
+    query = ListOverrides(app=_APPLICATION.of(request))
+    request.declare(subjects_of([query.app]))
+    return await respond(request, query, JsonList(partial(override_object, query.app)))

@@ -4,114 +4,147 @@ from __future__ import annotations
 
 from typing import Annotated, Final
 
+import msgspec
+from msgspec.structs import replace
+
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.canaries.starting import CanaryRequest, obstacle, start_canary
-from registry.features.appconfig.canaries.storage import abort_canary, forget_canary, running_scopes
-from registry.features.appconfig.layers.layout import SHARED, folder_of
-from registry.features.appconfig.releases.drafts import Draft, draft_of
-from registry.features.appconfig.releases.storage import (
-    APPLIED,
-    CANARY,
-    Release,
-    last_number,
-    make_current,
-    note_release,
-    store_release,
+from registry.features.appconfig.files.content import SHARED
+from registry.features.appconfig.releases.proposals import Plan, Proposal
+from registry.features.appconfig.rollouts.records import Rollout
+from registry.features.appconfig.rollouts.storage import (
+    begin_rollout,
+    end_rollout,
+    forget_rollout,
+    running_rollout,
+    running_rollouts,
 )
+from registry.features.appconfig.store.objects import Stored, retain
+from registry.features.appconfig.store.releases import (
+    ABORTED,
+    APPLIED,
+    MESSAGE_CHARACTERS_MAX,
+    RELEASES,
+    RUNNING,
+    Release,
+    current_release,
+    last_number,
+    make_room,
+    note_release,
+    publish,
+    put_release,
+    shown_release,
+)
+from registry.features.appconfig.store.rights import validate_any
 from registry.state.authors import author_of
-from registry.state.base import Refused, Transaction
-from registry.state.kv import KeyCommand, KeyWrite, delete_key, set_key
-from registry.state.level import CONFIG_LEVEL, has_level
+from registry.state.base import Command, NeededStep, Refused, Transaction
+from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 from registry.values.bounds import Bound, Unsigned
 
-MESSAGE_CHARACTERS_MAX: Final = 1024
-
-#: The leader raises the level of the state some seconds after all servers have it.
-_NOT_YET: Final = Refused(
-    f"releases begin within 30 s after all servers have feature level {CONFIG_LEVEL}: try again",
+MOVED: Final = Refused(
+    "the configuration has changed since the plan; nothing was released: look at a new plan",
     "conflict",
 )
 
 
-class ApplyRelease(KeyCommand, tag="release-apply", frozen=True, kw_only=True):
-    """Replace the layers of some applications, and store them as the next release.
+class Prepared(msgspec.Struct, frozen=True):
+    """What the leader has made of a proposal."""
 
-    Returns the release, or None if it would change nothing. With the `base` of a plan, it is
-    refused if the keys have changed since. With `canary`, it writes no keys yet.
+    revisions: dict[str, str]  # the id for each application
+    objects: dict[str, Stored]  # those that were not stored
+    expected: dict[str, int]  # the `Current.modify_index` of each application that it has judged
+    aborts: tuple[int, ...]  # running rollouts
+    size_bytes: int
+    changes: dict[str, tuple[int, ...]] = {}  # for `Release.changes`
+    repeated: tuple[tuple[int, str], ...] = ()  # withdrawn changes that it has again
+    rollout: Rollout | None = None
+
+
+class Outcome(msgspec.Struct, frozen=True):
+    release: Release | None = None  # None if nothing differs
+    plan: Plan | None = None  # of a dry run
+
+
+class ApplyRelease(Command, tag="config-release", frozen=True, kw_only=True):
+    """Store new revisions as the next release, and serve them or begin their rollout.
+
+    A client sends a `proposal`. The leader checks the permissions, and replaces it by `prepared`.
+    A dry run returns the plan, and needs only read access.
     """
 
-    trees: dict[str, bytes]  # packed, by application
+    proposal: Proposal | None = None
+    prepared: Prepared | None = None
     message: Annotated[str, Bound(max_length=MESSAGE_CHARACTERS_MAX)] = ""
-    base: str = ""
-    allows_deletes: bool = False
+    commit: Annotated[str, Bound(max_length=128)] = ""
     rollback_of: Unsigned = 0
-    canary: CanaryRequest | None = None
 
-    level = CONFIG_LEVEL
+    level = RELEASE_LEVEL
     takes_s = 60.0
-    is_slow = keys_depend_on_state = has_dry_run = True
+    is_slow = has_dry_run = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        for app in self.trees:
-            permissions.validate("key", folder_of(app), "write-tree")
-        for service in self.canary.services if self.canary else ():
-            permissions.validate("service", service, "read")  # the verdict shows its health
+        validate_any(permissions)  # only the files say which applications they are for
 
-    def draft(self, reader: Reader) -> Draft | Refused:
-        """What `apply` would do to this state."""
-        draft = draft_of(reader, self.trees, allows_deletes=self.allows_deletes)
-        if isinstance(draft, Refused):
-            return draft
-        if text := obstacle(reader, draft.changed, is_canary=self.canary is not None):
-            return Refused(text, "conflict")
-        return draft.refusal(self.base) or draft
+    def visible(self, permissions: Permissions, value: Outcome | Refused) -> Outcome | Refused:
+        if isinstance(value, Refused) or value.release is None:
+            return value
+        return Outcome(shown_release(permissions, value.release))
 
-    def key_writes(self, reader: Reader) -> list[KeyWrite]:
-        draft = self.draft(reader)
-        return [] if isinstance(draft, Refused) else draft.key_writes()
+    def apply(self, tx: Transaction) -> Outcome | Refused:
+        if (prepared := self.prepared) is None or any(
+            current_release(tx, app).modify_index != index
+            for app, index in prepared.expected.items()
+        ):
+            return MOVED
+        for number in prepared.aborts:
+            if (rollout := running_rollout(tx, number)) is not None:
+                end_rollout(tx, rollout, ABORTED, "another configuration was applied meanwhile")
+        release = self._release(tx, prepared)
+        if not release.changed:
+            return Outcome()
+        if any(SHARED in (*release.changed, *each.owners) for each in running_rollouts(tx)):
+            return MOVED
+        self._note_withdrawals(tx, prepared)
+        if not all(retain(tx, each, prepared.objects) for each in release.revisions.values()):
+            return MOVED  # the last release with one of its files was removed meanwhile
+        for number in make_room(tx, release):
+            forget_rollout(tx, number)
+        put_release(tx, release)
+        note_release(tx, release, release.message)
+        if prepared.rollout is not None:
+            return begin_rollout(tx, release, prepared.rollout) or Outcome(release)
+        publish(tx, release)
+        return Outcome(release)
 
-    def apply(self, tx: Transaction) -> Release | Refused | None:
-        if not has_level(tx, CONFIG_LEVEL):
-            return _NOT_YET
-        if isinstance(draft := self.draft(tx), Refused):
-            return draft
-        if not draft.changed:
-            return None
-        release = Release(
+    def _note_withdrawals(self, tx: Transaction, prepared: Prepared) -> None:
+        """A rollback withdraws what came after its release. What is released again no longer is."""
+        repeated = set(prepared.repeated)
+        for old in list(RELEASES.scan(tx)) if repeated or self.rollback_of else ():
+            apps = set(old.withdrawn)
+            if 0 < self.rollback_of < old.number and old.is_published and not old.rollback_of:
+                apps |= old.changes.keys() & prepared.changes.keys()
+            withdrawn = tuple(sorted(app for app in apps if (old.number, app) not in repeated))
+            if withdrawn != old.withdrawn:
+                put_release(tx, replace(old, withdrawn=withdrawn))
+
+    def _release(self, tx: Transaction, prepared: Prepared) -> Release:
+        revisions = prepared.revisions
+        return Release(
             number=last_number(tx) + 1,
             modify_index=tx.index,
             time_ms=tx.now_ms,
             author=author_of(tx),
             message=self.message,
-            applications=tuple(draft.trees),
-            changed=tuple(draft.changed),
-            written=draft.written,
-            deleted=draft.deleted,
+            commit=self.commit,
+            revisions=revisions,
+            changed=tuple(
+                it for it in revisions if current_release(tx, it).revision != revisions[it]
+            ),
+            changes=prepared.changes,
             rollback_of=self.rollback_of,
-            size_bytes=sum(len(app) + len(packed) for app, packed in self.trees.items()),
-            state=APPLIED if self.canary is None else CANARY,
+            size_bytes=prepared.size_bytes,
+            state=APPLIED if prepared.rollout is None else RUNNING,
         )
-        for number in store_release(tx, release, self.trees):
-            forget_canary(tx, number)
-        note_release(tx, release, release.message)
-        if self.canary is not None:
-            return start_canary(tx, release, self.canary, draft.changes) or release
-        for scope in running_scopes(tx):
-            if SHARED in (*release.changed, *scope.applications):
-                reason = f"release {release.number} has changed the same configuration"
-                abort_canary(tx, scope.number, reason)
-        publish(tx, release, draft)
-        return release
 
 
-def publish(tx: Transaction, release: Release, draft: Draft) -> None:
-    """Write the keys of a stored release, and make it the current one."""
-    for key, new in sorted(draft.changes.keys.items()):
-        if new is None:
-            delete_key(tx, key)
-        else:
-            written = set_key(tx, key, new.value, new.flags)
-            assert type(written) is not Refused, "a draft refuses to replace a secret"
-    for app in release.changed:
-        make_current(tx, release.number, app, draft.trees[app])
+PREPARE: Final = NeededStep("prepare release", "appconfig", (ApplyRelease,))

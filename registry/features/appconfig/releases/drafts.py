@@ -1,159 +1,253 @@
-"""Compares a release with the keys of the state. Plans, the leader and `apply` all use this.
-
-A release owns the default layer, the profiles and the schema of each of its applications. It leaves
-the layers of instances, the secrets, and the keys of other programs as they are.
-"""
+"""A draft: the revisions that a proposal wants, beside those of one state. It runs no parser."""
 
 from __future__ import annotations
 
 import hashlib
-from collections import Counter
-from collections.abc import Iterator, Mapping
+import zlib
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from registry.features.appconfig.layers.keys import Changes, Stored
-from registry.features.appconfig.layers.layout import (
-    SHARED,
-    Layer,
-    as_text,
+from msgspec.structs import replace
+
+from registry.acl.permissions import Permissions
+from registry.errors import InvalidInput
+from registry.features.appconfig.files.content import SHARED, Content
+from registry.features.appconfig.files.policy import is_looser
+from registry.features.appconfig.releases.applying import Prepared
+from registry.features.appconfig.releases.comparing import Case, needed_objects
+from registry.features.appconfig.releases.proposals import Drift, FileChange, Plan
+from registry.features.appconfig.releases.uploads import BYTES_MAX, too_large, validate_packed_size
+from registry.features.appconfig.store.objects import (
+    Stored,
+    encode_revision,
+    get_revision,
+    is_stored,
+    packed_object,
+)
+from registry.features.appconfig.store.releases import current_release, current_revision, released
+from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, Scope
+from registry.features.appconfig.store.rights import (
     folder_of,
-    layer_of,
-    schema_key,
+    may_read_folder,
+    prefix_of,
 )
-from registry.features.appconfig.layers.merging import Step
-from registry.features.appconfig.releases.storage import current_release, digest_of
-from registry.features.appconfig.releases.trees import KEYS_MAX, InvalidRelease, Tree, unpack
-from registry.state.base import Refused
-from registry.state.kv import KeyWrite, KvEntry, SecretValue, get_entry, list_entries
+from registry.features.appconfig.store.secrets import SECRETS_MAX
+from registry.state.acl.declarations import has_permission
 from registry.storage.store import Reader
-from registry.storage.throttled import step_of
 
-#: Deleting fewer keys of a layer is no reason to refuse, unless they are all that it has.
-_MANY_DELETED: Final = 3
-
-MOVED: Final = Refused(
-    "the keys have changed since the plan; nothing was written: look at a new plan", "conflict"
-)
+#: Each read of a configuration decodes two revisions on the event loop.
+REVISION_BYTES_MAX: Final = 512 << 10
+#: `apply` counts the uses of each part of the old and the new revisions, while all writes wait.
+PARTS_MAX: Final = 70_000
 
 
 @dataclass(slots=True)
 class Draft:
-    """What a release would do."""
+    """Each method that takes a reader runs in the background, and all get the same snapshot."""
 
-    trees: dict[str, Tree]
-    #: Identifies the keys that a plan is based on: those of its applications, and of `_shared`.
-    base: str = ""
-    #: The keys that differ.
-    changes: Changes = field(default_factory=Changes)
-    #: The applications with such a key, or whose current release has other content.
-    changed: list[str] = field(default_factory=list)
-    #: The reasons to refuse it. `layers` finds further ones.
-    errors: list[str] = field(default_factory=list)
+    #: The applications of the proposal. `old` also has `_shared`.
+    old: dict[str, Revision] = field(default_factory=dict)
+    new: dict[str, Revision] = field(default_factory=dict)
+    #: The objects of `new` that may not be stored yet.
+    objects: dict[str, Stored] = field(default_factory=dict)
+    #: The values of new secrets, by id.
+    secrets: dict[str, str] = field(default_factory=dict, repr=False)
+    #: The applications that have lost overrides because their files now have the values.
+    contained: set[str] = field(default_factory=set)
+    #: Whether it returns to revisions that all instances once had.
+    was_published: bool = False
+    #: The applications that it returns to a time with a looser policy of approval.
+    were_unguarded: set[str] = field(default_factory=set)
+    #: How each file was understood.
+    meanings: dict[str, str] = field(default_factory=dict)
 
     @property
-    def deleted(self) -> int:
-        return sum(new is None for new in self.changes.keys.values())
+    def changed(self) -> list[str]:
+        return sorted(app for app, revision in self.new.items() if revision != self.old[app])
 
-    @property
-    def written(self) -> int:
-        return len(self.changes.keys) - self.deleted
+    def load(self, apps: Iterable[str], reader: Reader) -> None:
+        """Add these applications, with their current revisions."""
+        added = {app: current_revision(reader, app) for app in sorted(apps) if app not in self.new}
+        self.new |= added
+        self.old = {SHARED: current_revision(reader, SHARED)} | self.old | added
 
-    def key_writes(self) -> list[KeyWrite]:
-        return [
-            KeyWrite("delete", key) if new is None else KeyWrite("set", key, new.value, new.flags)
-            for key, new in self.changes.keys.items()
-        ]
-
-    def refusal(self, base: str) -> Refused | None:
-        """`base` is that of an earlier plan, or "" for any."""
-        if base not in ("", self.base):
-            return MOVED
-        return Refused(self.errors[0], "conflict") if self.errors else None
-
-
-def draft_of(
-    reader: Reader, packed: Mapping[str, bytes], *, allows_deletes: bool
-) -> Draft | Refused:
-    """Return the draft of a release with these trees; `Refused` if they are invalid."""
-    step = step_of(reader)
-    try:
-        trees = unpack(packed, step)
-    except InvalidRelease as error:
-        return Refused(f"Invalid release: {error}", "bad-request")
-    draft, base = Draft(trees), hashlib.sha256()
-    for app in sorted({*trees, SHARED}):
-        owned = dict(_owned(reader, app))
-        for key, entry in owned.items():
-            # Not the values: a token that may not read `_shared` could guess them from the hash.
-            base.update(b"%d %d %b" % (entry.modify_index, len(key), key))
-        if app in trees:
-            changes = _changes(app, trees[app], owned, draft.errors, step)
-            if not allows_deletes and None in changes.values():
-                draft.errors += _emptied_layers(owned, changes, step)
-            draft.changes.keys.update(changes)
-            if changes or current_release(reader, app).digest != digest_of(trees[app]):
-                draft.changed.append(app)
-    if draft.deleted > KEYS_MAX:
-        draft.errors.append(f"a release deletes at most {KEYS_MAX} keys: use kv delete -recurse")
-    draft.base = base.hexdigest()[:16]
-    return draft
-
-
-def _owned(reader: Reader, app: str) -> Iterator[tuple[bytes, KvEntry]]:
-    yield from list_entries(reader, Layer(app).prefix)
-    profiles = list_entries(reader, folder_of(app) + b"profile/")
-    yield from ((key, entry) for key, entry in profiles if layer_of(key))
-    if (schema := get_entry(reader, schema_key(app))) is not None:
-        yield schema_key(app), schema
-
-
-def _changes(
-    app: str, tree: Tree, owned: Mapping[bytes, KvEntry], errors: list[str], step: Step
-) -> dict[bytes, Stored | None]:
-    changes: dict[bytes, Stored | None] = {
-        key: None for key, entry in owned.items() if not isinstance(entry.value, SecretValue)
-    }
-    folder = folder_of(app)
-    for leaf in tree:
-        step()
-        key, new = folder + leaf.path.encode(), leaf.stored
-        if (old := owned.get(key)) is None:
-            changes[key] = new
-        elif isinstance(old.value, SecretValue):
-            errors.append(f"{as_text(key)} holds a secret: remove this name from the file")
-        elif (old.value, old.flags) == (new.value, new.flags):
-            del changes[key]
-        else:
-            changes[key] = new
-    return changes
-
-
-def _is_profile(layer: Layer | None, key: bytes) -> bool:
-    return layer is not None and bool(layer.profile) and key == layer.prefix
-
-
-def _emptied_layers(
-    owned: Mapping[bytes, KvEntry], changes: Mapping[bytes, Stored | None], step: Step
-) -> Iterator[str]:
-    """A file that is missing, cut off or in the wrong folder must not take an application down."""
-    before, deleted, added = Counter[Layer | None](), Counter[Layer | None](), set[Layer | None]()
-    for key in {**owned, **changes}:
-        step()
-        layer = layer_of(key)
-        # A folder has no value, but its deletion may be that of an empty profile.
-        if key.endswith(b"/") and not (_is_profile(layer, key) and key in owned and key in changes):
-            continue
-        if key in owned:
-            before[layer] += 1
-            deleted[layer] += key in changes and changes[key] is None
-        else:
-            added.add(layer)
-    for layer, count in deleted.items():
-        is_emptied = count == before[layer] and layer not in added
-        if layer and (is_emptied or (count >= _MANY_DELETED and 2 * count > before[layer])):
-            where = layer.prefix.decode(errors="replace")
-            yield (
-                f"it would delete {count} of {before[layer]} keys under {where}: "
-                "if that is intended, use -allow-deletes"
+    def return_to(self, formers: Mapping[str, Revision], *, restores_secrets: bool) -> list[str]:
+        """Want earlier revisions. Returns the applications that keep other secrets than those."""
+        for app, former in formers.items():
+            old, overrides = self.old[app], former.overrides
+            secrets = {each.target: each for each in old.overrides if each.secret}
+            if not restores_secrets and old != EMPTY:
+                same = (it for it in overrides if not it.secret or it.target in secrets)
+                overrides = tuple(({it.target: it for it in same} | secrets).values())
+            self.new[app] = Revision(
+                replace(former.content, approval=old.content.approval), overrides
             )
+            if is_looser(former.content.approval, old.content.approval):
+                self.were_unguarded.add(app)
+        return [app for app, it in formers.items() if it.overrides != self.new[app].overrides]
+
+    def shows(self, permissions: Permissions, app: str) -> bool:
+        """Whether the token may see the merged values of an application."""
+        has_shared = {self.old[SHARED], self.new.get(SHARED, EMPTY)} != {EMPTY}
+        return all(may_read_folder(permissions, each) for each in (app, SHARED)[: 1 + has_shared])
+
+    def validate_writer(self, permissions: Permissions, reader: Reader) -> None:
+        """Raise `PermissionDenied` unless the token may change each part that differs."""
+        for prefix in self.changed_prefixes():
+            permissions.validate("key", prefix, "write-tree")
+
+    def changed_prefixes(self) -> list[bytes]:
+        own = (_changed_prefixes(app, self.old[app], self.new[app]) for app in self.changed)
+        return sorted(prefix for each in own for prefix in each)
+
+    def dependents(self, reader: Reader) -> list[str]:
+        """The unchanged applications whose configuration changes with `_shared`."""
+        if SHARED not in (changed := set(self.changed)):
+            return []
+        return [each.owner for each in released(reader) if each.owner not in changed]
+
+    def judged(self, permissions: Permissions, dependents: list[str], reader: Reader) -> list[str]:
+        """A schema of `_shared` could test hidden values, so only its writers hear of those."""
+        prefixes = _changed_prefixes(SHARED, self.old[SHARED], self.new.get(SHARED, EMPTY))
+        is_writer = self.was_published or all(
+            has_permission(permissions, "key", each.decode(), "write-tree") for each in prefixes
+        )
+        return [app for app in dependents if is_writer or may_read_folder(permissions, app)]
+
+    def case(self, app: str, reader: Reader) -> Case:
+        old = {SHARED: self.old[SHARED], app: self.old.get(app) or current_revision(reader, app)}
+        new = {owner: self.new.get(owner, revision) for owner, revision in old.items()}
+        objects = {
+            each: self.objects[each].packed if each in self.objects else packed_object(reader, each)
+            for each in needed_objects(*old.values(), *new.values())
+        }
+        # The schema of another team must not be able to test a new secret of `_shared`.
+        return Case(app, old, new, objects, self.secrets if app in self.new else {})
+
+    def describe(self, plan: Plan, permissions: Permissions, reader: Reader) -> None:
+        """Fill in all of a plan that needs no merge."""
+        indexes = [(app, current_release(reader, app).modify_index) for app in self.old]
+        plan.base = hashlib.sha256(repr(indexes).encode()).hexdigest()[:16]
+        plan.applications, plan.changed = list(self.new), self.changed
+        shown = [app for app in self.new if may_read_folder(permissions, app)]
+        plan.files = file_changes([(self.old[it], self.new[it]) for it in shown], self.meanings)
+        plan.overrides = [each for app in shown for each in self._drift(app)]
+
+    def _drift(self, app: str) -> Iterator[Drift]:
+        def row(each: Override, action: str) -> Drift:
+            return Drift(app, each.scope(app).label, each.name, each.value, action)
+
+        old = {each.target: each for each in self.old[app].overrides}
+        for each in self.new[app].overrides:
+            if old.pop(each.target, None) != each:
+                yield row(each, "set")
+            elif not each.secret:
+                yield row(each, "kept")
+        for each in old.values():
+            yield row(each, "contained" if app in self.contained else "dropped")
+
+    def prepared(self, judged: Iterable[str], aborts: list[int], reader: Reader) -> Prepared:
+        """What the log gets. Raises `InvalidInput` if that is too large."""
+        if (
+            sum(len(it[app].parts) for app in self.changed for it in (self.old, self.new))
+            > PARTS_MAX
+        ):
+            raise too_large(f"{PARTS_MAX} files and documents, with those that it replaces")
+        objects, revisions = dict(self.objects), {}
+        for app, revision in self.new.items():
+            revisions[app], raw = encode_revision(revision)
+            _validate_size(app, revision, len(raw))
+            objects[revisions[app]] = Stored(zlib.compress(raw))
+        used = {part for each in self.new.values() for part in each.parts}
+        used |= set(filter(None, revisions.values()))
+        new = {each: objects[each] for each in sorted(used) if not is_stored(reader, each)}
+        validate_packed_size(sum(len(each) + len(it.packed) for each, it in new.items()))
+        sizes = (len(new[it].packed if it in new else packed_object(reader, it)) for it in used)
+        expected = {app: current_release(reader, app).modify_index for app in (*self.old, *judged)}
+        return Prepared(revisions, new, expected, tuple(aborts), sum(sizes))
+
+
+def _validate_size(app: str, revision: Revision, size_bytes: int) -> None:
+    secrets = sum(bool(each.secret) for each in revision.overrides)
+    if max(secrets, len(revision.overrides) - secrets) > SECRETS_MAX:
+        raise InvalidInput(
+            f"{app} can have {SECRETS_MAX} overrides, and as many secrets: drop some"
+        )
+    if size_bytes > REVISION_BYTES_MAX:
+        limit = f"{REVISION_BYTES_MAX >> 10} KiB"
+        raise InvalidInput(f"the overrides of {app} take over {limit}: move them into its files")
+
+
+def _changed_prefixes(app: str, old: Revision, new: Revision) -> set[bytes]:
+    before, after = _by_prefix(app, old), _by_prefix(app, new)
+    found = {prefix for prefix in before | after if before.get(prefix) != after.get(prefix)}
+    return found or {prefix_of(Scope(app))}  # only comments or the order differ
+
+
+def _by_prefix(app: str, revision: Revision) -> dict[bytes, list[object]]:
+    """The parts of a revision, by the prefix on which changing them needs write."""
+    content, folder = revision.content, folder_of(app)
+    parts: dict[bytes, list[object]] = {folder: [replace(content, files=(), layers=())]}
+    with_profile = {each.path for each in content.layers if each.profile}
+    for file in content.files:
+        is_general = file.role in ("schema", "manifest")
+        prefix = folder if is_general else prefix_of(Scope(app, file.profile))
+        # A file with values may have those of several profiles. Its layers tell which differ.
+        is_split = file.path in with_profile and not file.profile
+        parts.setdefault(prefix, []).append((file.path, file.name) if is_split else file)
+    for layer in content.layers:
+        parts.setdefault(prefix_of(Scope(app, layer.profile)), []).append(layer)
+    for override in revision.overrides:
+        parts.setdefault(prefix_of(override.scope(app)), []).append(override)
+    return parts
+
+
+def with_profiles(old: Content, new: Content, profiles: Collection[str]) -> Content:
+    """`old` with the files that `new` has for these profiles. Raises `InvalidInput`."""
+    differing = set(old.layers) ^ set(new.layers)
+    paths = {each.path for each in (*old.files, *new.files) if each.profile in profiles}
+    paths |= {each.path for each in differing if each.profile in profiles}
+    if mixed := {it.path for it in differing if it.path in paths and it.profile not in profiles}:
+        raise InvalidInput(f"{min(mixed)} also changes other profiles: name those too")
+    # The order is that of `new`, so that a later release of all files finds no difference.
+    order = {each.path: at for at, each in enumerate(new.files)}
+    files = [it for it in old.files if it.path not in paths] + [
+        it for it in new.files if it.path in paths
+    ]
+    layers = [it for it in old.layers if it.path not in paths] + [
+        it for it in new.layers if it.path in paths
+    ]
+    files.sort(key=lambda each: order.get(each.path, -1))
+    layers.sort(key=lambda each: order.get(each.path, -1))
+    return replace(old, files=tuple(files), layers=tuple(layers))
+
+
+def file_changes(
+    pairs: Iterable[tuple[Revision, Revision]], meanings: Mapping[str, str]
+) -> list[FileChange]:
+    """The files that differ between old and new revisions, and those with a meaning, by path."""
+    actions = dict.fromkeys(meanings, "")
+    for pair in pairs:
+        old, new = ({it.path: it.digest for it in each.content.files} for each in pair)
+        for path in old | new:
+            if old.get(path) != new.get(path):
+                actions[path] = (
+                    "added" if path not in old else "changed" if path in new else "removed"
+                )
+    return [FileChange(path, actions[path], meanings.get(path, "")) for path in sorted(actions)]
+
+
+def stored_files(permissions: Permissions, digests: set[str], reader: Reader) -> dict[str, bytes]:
+    """Those of these files that an application has which the token may read, compressed.
+
+    Others do not count: a digest must not fetch a file, nor confirm a guess of one.
+    """
+    sizes: dict[str, int] = {}
+    for current in released(reader):
+        if len(sizes) < len(digests) and may_read_folder(permissions, current.owner):
+            files = get_revision(reader, current.revision).content.files
+            sizes |= {each.digest: each.size_bytes for each in files if each.digest in digests}
+    if sum(sizes.values()) > BYTES_MAX:
+        raise too_large(f"{BYTES_MAX >> 20} MiB")
+    return {each: packed_object(reader, each) for each in sizes}

@@ -1,58 +1,40 @@
-"""Reads of stored releases. A token sees the applications whose whole folder it may read."""
+"""Reads of stored releases. A token sees the files of the applications that it may read whole."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
-from functools import cache
-from typing import Self
+from collections.abc import Generator
 
 import msgspec
-from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.errors import PermissionDenied
-from registry.features.appconfig.layers.layout import folder_of
-from registry.features.appconfig.releases.storage import (
+from registry.features.appconfig.store.objects import SECRET, get_revision, packed_object
+from registry.features.appconfig.store.releases import (
     RELEASES,
     TOPIC,
     Release,
     get_release,
-    packed_tree,
+    shown_release,
+    unknown_release,
 )
-from registry.state.acl.declarations import any_token, has_permission, unfiltered
-from registry.state.authors import shown_author
+from registry.features.appconfig.store.revisions import Revision
+from registry.features.appconfig.store.rights import (
+    may_list,
+    may_read_folder,
+    shown_revision,
+    validate_folder,
+)
+from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query, Refused
+from registry.state.level import RELEASE_LEVEL
 from registry.storage.store import Reader
 
 
-def may_read_folder(permissions: Permissions, app: str) -> bool:
-    folder = folder_of(app)
-    return permissions.allows("key", folder, "read") and not permissions.hides_some("key", folder)
-
-
-def validate_folder(permissions: Permissions, app: str) -> None:
-    """Raise `PermissionDenied` unless the token may read all keys of an application."""
-    permissions.validate("key", folder_of(app), "read")
-    if not may_read_folder(permissions, app):
-        raise PermissionDenied(f"Permission denied: the token may not read all keys of {app}")
-
-
-def _shown(
-    permissions: Permissions, release: Release, may_read: Callable[[str], bool]
-) -> Release | None:
-    """The release with the applications that the token may read. None if there is none."""
-    if not (applications := tuple(filter(may_read, release.applications))):
-        return None
-    changed = tuple(filter(may_read, release.changed))
-    author = shown_author(permissions, release.author)
-    return replace(release, applications=applications, changed=changed, author=author)
-
-
-class ListReleases(Listing, tag="release-list", frozen=True, kw_only=True):
+class ListReleases(Listing, tag="config-release-list", frozen=True, kw_only=True):
     """The stored releases, the newest first; with `app`, those that have this application."""
 
     app: str = ""
 
+    level = RELEASE_LEVEL
     waits_for = (TOPIC,)
     uses_subject_index = True
     filtered_by = ("key",)
@@ -60,38 +42,38 @@ class ListReleases(Listing, tag="release-list", frozen=True, kw_only=True):
     visible = unfiltered
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
-        return bool(self.app) and not may_read_folder(permissions, self.app)
+        return bool(self.app) and not may_list(permissions, self.app)
 
     def rows(self, reader: Reader) -> Generator[Release, None, int]:
         return self.rows_as(ALL_PERMISSIONS, reader)
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Release, None, int]:
-        may_read = cache(lambda app: may_read_folder(permissions, app))
-        found = (_shown(permissions, each, may_read) for each in RELEASES.scan(reader))
-        yield from reversed([each for each in found if each and self._has_app(each)])
+        found = (shown_release(permissions, each) for each in RELEASES.scan(reader))
+        yield from reversed([each for each in found if self._has_app(each)])
         return 0
 
     def _has_app(self, release: Release) -> bool:
-        return not self.app or self.app in release.applications
+        return self.app in release.revisions if self.app else bool(release.revisions)
 
 
 class StoredRelease(msgspec.Struct, frozen=True):
     release: Release
-    trees: dict[str, bytes]  # packed, by application
+    revisions: dict[str, Revision]
+    earlier: dict[str, Revision]  # of the same applications, if they were asked for
+    objects: dict[str, bytes]  # the files and documents of both, compressed
     is_partial: bool  # whether the token may not read some of the wanted applications
 
 
-class ReleaseQuery(Query, frozen=True, kw_only=True):
-    """A read of the content of one release; with `app`, of that application only.
-
-    It does not block, because the files of a stored release never change.
-    """
+class GetRelease(Query, tag="config-release-get", frozen=True, kw_only=True):
+    """The content of one release; with `app`, of that application only. It does not block."""
 
     number: int
     app: str = ""
-    #: Whether an application also needs the permission `list`.
-    needs_list: bool = False
+    #: The release to compare with. For an application that it lacks, and with 0, the last one
+    #: before counts that all instances got.
+    first: int | None = None
 
+    level = RELEASE_LEVEL
     is_slow = True
     filtered_by = ("key",)
     visible = unfiltered
@@ -100,40 +82,46 @@ class ReleaseQuery(Query, frozen=True, kw_only=True):
         if self.app:
             validate_folder(permissions, self.app)
 
-    def under_key_list_policy(self) -> Self:
-        return replace(self, needs_list=True)
-
-    def find_release(self, permissions: Permissions, reader: Reader) -> StoredRelease | Refused:
-        def may_read(app: str) -> bool:
-            may_list = not self.needs_list or has_permission(
-                permissions, "key", folder_of(app).decode(), "list"
-            )
-            return may_read_folder(permissions, app) and (may_list or permissions.observes)
-
-        release = get_release(reader, self.number)
-        if release is None or (shown := _shown(permissions, release, may_read)) is None:
-            return unknown_release(self.number)
-        if release.is_purged:
-            return Refused(f"release {self.number} was purged: its files are gone", "not-found")
-        wanted = (self.app,) if self.app else release.applications
-        packed = {app: packed_tree(reader, self.number, app) for app in filter(may_read, wanted)}
-        if not (trees := {app: tree for app, tree in packed.items() if tree is not None}):
-            return Refused(f"release {self.number} has no application {self.app}", "not-found")
-        return StoredRelease(shown, trees, is_partial=len(trees) < len(wanted))
-
-
-def unknown_release(number: int) -> Refused:
-    text = f"release {number} is not stored, or the token may not read it: see the list of releases"
-    return Refused(text, "not-found")
-
-
-class GetRelease(ReleaseQuery, tag="release-get", frozen=True, kw_only=True):
-    """A release with its trees."""
-
     def run(self, reader: Reader) -> tuple[int, StoredRelease | Refused]:
         return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, StoredRelease | Refused]:
-        return 0, self.find_release(permissions, reader)
+        if isinstance(release := _readable(permissions, reader, self.number), Refused):
+            return 0, release
+        if self.first and isinstance(first := _readable(permissions, reader, self.first), Refused):
+            return 0, first
+        if self.app and self.app not in release.revisions:
+            return 0, Refused(f"release {self.number} has no application {self.app}", "not-found")
+        wanted = (self.app,) if self.app else release.applications
+        apps = [app for app in wanted if may_read_folder(permissions, app)]
+        new, old = (
+            {it: shown_revision(permissions, get_revision(reader, ids.get(it, ""))) for it in apps}
+            for ids in (release.revisions, self._earlier(reader))
+        )
+        parts = {part for each in (*new.values(), *old.values()) for part in each.parts}
+        objects = {
+            it: packed_object(reader, it) for it in sorted(parts) if not it.startswith(SECRET)
+        }
+        shown = shown_release(permissions, release)
+        return 0, StoredRelease(shown, new, old, objects, len(apps) < len(wanted))
+
+    def _earlier(self, reader: Reader) -> dict[str, str]:
+        until = self.first or self.number - 1
+        return {
+            app: revision
+            for each in (() if self.first is None else RELEASES.scan(reader))
+            if each.number <= until and not each.is_purged
+            if each.is_published or each.number == self.first
+            for app, revision in each.revisions.items()
+        }
+
+
+def _readable(permissions: Permissions, reader: Reader, number: int) -> Release | Refused:
+    release = get_release(reader, number)
+    if release is None or not any(may_read_folder(permissions, it) for it in release.revisions):
+        return unknown_release(number)
+    if release.is_purged:
+        return Refused(f"release {number} was purged: its files are gone", "not-found")
+    return release

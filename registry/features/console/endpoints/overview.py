@@ -40,7 +40,7 @@ routes = Routes(is_namespaced=True)
 
 EXPIRIES_MAX = 100
 
-_KEY_PLUGINS = {"appconfig"}
+_KEY_PLUGINS = {"appconfig", "kv"}
 
 _SESSION = Parameter("session", "The ID of the session.")
 

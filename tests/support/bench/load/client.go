@@ -24,6 +24,7 @@ type client struct {
 	index      string
 	etag       string // of the last response, like index and release
 	release    string
+	digest     string
 	known      string // sent as If-None-Match
 	timeout    time.Duration
 }
@@ -88,6 +89,7 @@ func (c *client) do(method, path, token string, body []byte) (status int, err er
 	nBytes.Add(int64(c.body.Len()))
 	c.zipped, c.index = resp.Header.Get("Content-Encoding") == "gzip", resp.Header.Get("X-Consul-Index")
 	c.etag, c.release = resp.Header.Get("Etag"), resp.Header.Get("X-Registry-Release")
+	c.digest = resp.Header.Get("X-Registry-Digest")
 	return resp.StatusCode, nil
 }
 

@@ -45,13 +45,13 @@ func follow() {
 					fail("%s: not the whole new configuration: %q", p, head(text))
 				}
 			}
-			go func(release string) {
+			go func(release, digest string) {
 				if job.Report != "" {
-					report := fmt.Appendf(nil, `{"Instance":"i-%d","Release":%s,"Error":""}`, w, release)
+					report := fmt.Appendf(nil, `{"Instance":"i-%d","Release":%s,"Digest":"%s","Error":""}`, w, release, digest)
 					newClient(job.Addr).ok("PUT", job.Report, token(w), report)
 				}
 				finished.Done()
-			}(c.release)
+			}(c.release, c.digest)
 			next()
 			needless.Add(1)
 		}()

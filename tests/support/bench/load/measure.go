@@ -1,7 +1,12 @@
 package main
 
 import (
+	"fmt"
+	"os"
+	"path/filepath"
 	"sort"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -9,12 +14,38 @@ import (
 	"unsafe"
 )
 
-// cpu returns the seconds that each agent has computed, all threads together.
+// cpu returns the seconds that each agent has computed.
 func cpu() (all []float64) {
 	for _, pid := range job.Pids {
-		var ts syscall.Timespec
-		syscall.Syscall(syscall.SYS_CLOCK_GETTIME, uintptr(^pid<<3|2), uintptr(unsafe.Pointer(&ts)), 0)
-		all = append(all, float64(ts.Nano())/1e9)
+		all = append(all, cpuOf(pid))
+	}
+	return
+}
+
+// cpuOf returns the seconds of a process and its descendants, also of those that have ended.
+func cpuOf(pid int) float64 {
+	var ts syscall.Timespec
+	syscall.Syscall(syscall.SYS_CLOCK_GETTIME, uintptr(^pid<<3|2), uintptr(unsafe.Pointer(&ts)), 0)
+	seconds := float64(ts.Nano()) / 1e9
+	if stat := numbersIn(fmt.Sprintf("/proc/%d/stat", pid)); len(stat) > 14 {
+		seconds += float64(stat[13]+stat[14]) / 100 // cutime and cstime
+	}
+	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
+	for _, list := range lists {
+		for _, child := range numbersIn(list) {
+			seconds += cpuOf(child)
+		}
+	}
+	return seconds
+}
+
+// numbersIn returns the fields of a file in /proc that follow the name of the process, if it has one.
+func numbersIn(path string) (all []int) {
+	raw, _ := os.ReadFile(path)
+	text := string(raw)
+	for _, field := range strings.Fields(text[strings.LastIndex(text, ")")+1:]) {
+		number, _ := strconv.Atoi(field)
+		all = append(all, number)
 	}
 	return
 }

@@ -108,7 +108,7 @@ _WATCHES = {
     "watch_1x2000": watches.one_large_service(),
 }
 
-_CONFIG = {"release_5000": config.release(5000)}
+_CONFIG = {"release_5000": config.release(5000), "release_values_10000": config.values(10_000)}
 
 _LARGE_CATALOG = {
     "big_register": large_catalog.register(),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import uuid
 from typing import Final
 
 from support.bench import data
@@ -33,7 +34,7 @@ def release(clients: int) -> Row:
             expect="setting",
             times=len(_SETTINGS) - 1,
             drain=30,
-            **(_releases() if _has_releases(side) else _keys()),
+            **(_releases(side) if _has_releases(side) else _keys()),
         )
 
     def prepare(side: Side) -> None:
@@ -41,11 +42,48 @@ def release(clients: int) -> Row:
         side.back.put("/v1/acl/token", {"SecretID": _TOKEN, "Policies": [{"Name": "web"}]})
         if _has_releases(side):
             _register(side, clients)
-        first = _releases() if _has_releases(side) else _keys()
+        first = _releases(side) if _has_releases(side) else _keys()
         content = first["body"].replace("REV", "none").encode()
         poll("the first configuration", lambda: side.back.put(first["writepath"], content))
 
     return Row(measure, prepare)
+
+
+def values(count: int) -> Row:
+    """A release changes all values of an application, and a client reads them."""
+
+    def measure(side: Side) -> Figures:
+        mark = uuid.uuid4().hex[:12]
+        settings = {f"setting{n}": f"{mark} is value {n}" for n in range(count)}
+        if _has_releases(side):
+            write, read, shown = "/v1/release/apply", "/v1/appconfig/large", mark
+            bodies = [_release_body(side, "large", settings)]
+        else:
+            write, read, shown = "/v1/txn", "/v1/kv/config/large/?recurse", _encoded(mark)
+            sets = _sets("large", {name: _encoded(text) for name, text in settings.items()})
+            bodies = [json.dumps(sets[at : at + 64]) for at in range(0, count, 64)]
+
+        def write_and_read() -> None:
+            for body in bodies:
+                side.back.put(write, body.encode())
+            if side.front.get_bytes(read).count(shown.encode()) != count:
+                raise RuntimeError("not the whole new configuration")
+
+        return side.timed(write_and_read)
+
+    return Row(measure, measure)
+
+
+def _takes_files(side: Side) -> bool:
+    """The peer may be version 1.0, which takes values."""
+    return b"X-Registry-Digest" in side.back.get_bytes("/v1/openapi.json")
+
+
+def _release_body(side: Side, app: str, settings: dict[str, str]) -> str:
+    if not _takes_files(side):
+        return json.dumps({"Applications": {app: {"Default": settings}}})
+    text = "".join(f"{name}: {value}\n" for name, value in settings.items())
+    return json.dumps({"Files": {f"{app}/default.yaml": text}, "Now": True})
 
 
 def _has_releases(side: Side) -> bool:
@@ -60,21 +98,29 @@ def _register(side: Side, count: int) -> None:
     poll("the instances", lambda: len(side.back.get(path)) == count, 300, pause_s=2)
 
 
-def _releases() -> Job:
+def _releases(side: Side) -> Job:
     return {
-        "path": "/v1/appconfig/web?instance=i-<<i>>",
+        "path": "/v1/appconfig/web?instance=i-<<i>>" + "&report=false" * _takes_files(side),
         "report": "/v1/appconfig/web/running",
         "writepath": "/v1/release/apply",
-        "body": json.dumps({"Applications": {"web": {"Default": _SETTINGS}}}),
+        "body": _release_body(side, "web", _SETTINGS),
     }
 
 
-def _keys() -> Job:
-    values = {name: base64.b64encode(text.encode()).decode() for name, text in _SETTINGS.items()}
-    operations = [
-        {"KV": {"Verb": "set", "Key": f"config/web/default/{name}", "Value": value}}
-        for name, value in (values | {"rev": "REV"}).items()
+def _encoded(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+def _sets(app: str, encoded: dict[str, str]) -> list[object]:
+    return [
+        {"KV": {"Verb": "set", "Key": f"config/{app}/default/{name}", "Value": value}}
+        for name, value in encoded.items()
     ]
+
+
+def _keys() -> Job:
+    encoded = {name: _encoded(text) for name, text in _SETTINGS.items()}
+    operations = _sets("web", encoded | {"rev": "REV"})
     return {
         "path": "/v1/kv/config/web/?recurse",
         "writepath": "/v1/txn",

@@ -17,7 +17,7 @@ def idle(*, servers: bool) -> Row:
 
     def measure(side: Side) -> Figures:
         agents = [agent for agent in side.fleet.agents if agent.is_server == servers]
-        pids = [pid for agent in agents for pid in agent.pids()]
+        pids = [agent.pid for agent in agents]
         span_s, before = side.bench.seconds * 2, sum(map(cpu_seconds, pids))
         time.sleep(span_s)
         cpu_us = (sum(map(cpu_seconds, pids)) - before) / span_s * 1e6

@@ -66,7 +66,7 @@ async def test_a_plugin_is_closed_by_default() -> None:
 
 async def test_appconfig_and_prometheus_read_with_the_token_of_the_request(load: Load) -> None:
     async with guarded_agent(load("prometheus-sd"), tokens={}) as agent:
-        await agent.ok("PUT /v1/kv/config/shop/default/port", body=8080)
+        await agent.ok("PUT /v1/release/apply", body={"Files": {"shop/default.yaml": "port: 8080"}})
         token = await agent.token(key=":read", service=":read", node=":read")
         shown = {"/v1/appconfig/shop": "8080", "/v1/prometheus/sd?service=consul": "test-node"}
         for is_allowed in (True, False):

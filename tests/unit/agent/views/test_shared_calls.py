@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from registry.agent.reading import read
-from registry.features.appconfig.layers.state import ReadLayers
+from registry.features.appconfig.serving.query import ReadSources
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.testing.consensus import InstantBackend
 from registry.testing.serving import make_facade
@@ -23,6 +23,6 @@ async def test_each_datacenter_gets_one_call() -> None:
     backends = {name: Counting() for name in ("dc1", "dc2", "dc3")}
     home = make_facade(backend=backends["dc1"])
     of_requests = [home.through(*each) for each in backends.items() for _ in range(5)]
-    query = ReadLayers(app=b"web")
+    query = ReadSources(app="web")
     await asyncio.gather(*(read(agent, query, ReadOptions()) for agent in of_requests))
     assert [each.reads for each in backends.values()] == [1, 1, 1]

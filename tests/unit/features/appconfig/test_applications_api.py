@@ -14,10 +14,11 @@ from support.leaks.cluster import new_key, write_keys
 
 RELEASE = {
     "Message": "first",
-    "Applications": {
-        "_shared": {"Profiles": {"eu": {"zone": "fra"}}},
-        "web": {"Default": {"port": 80}, "Profiles": {"prod": {"port": 443}}},
-        "web-jobs": {"Profiles": {"night": {"workers": 2}}},
+    "Files": {
+        "_shared/eu.yaml": "zone: fra",
+        "web/default.yaml": "port: 80",
+        "web/prod.yaml": "port: 443",
+        "web-jobs/night.yaml": "workers: 2",
     },
 }
 
@@ -35,7 +36,7 @@ def profiles(listed: list[dict[str, Any]]) -> dict[str, list[str]]:
 
 
 async def test_a_token_sees_the_layers_that_it_may_read(agent: Guarded) -> None:
-    for key in ("spring/application/name", "_schemas/default/a"):
+    for key in ("spring/application/name", "db/default/a"):
         await agent.ok(f"PUT kv/config/{key}", body=True)
     shared, web, jobs = listed = await agent.ok("GET release/applications")
     assert profiles(listed) == {"_shared": ["eu"], "web": ["eu", "prod"], "web-jobs": ["night"]}
@@ -51,7 +52,7 @@ async def test_a_token_sees_the_layers_that_it_may_read(agent: Guarded) -> None:
     bare = {"Name": "web", "Profiles": [], "HasDefault": True}
     assert await agent.ok("GET release/applications", partly) == [bare]
 
-    hidden = {"Message": "private", "Applications": {"_shared": {"Default": {"a": 1}}}}
+    hidden = {"Message": "private", "Files": {"_shared/default.yaml": "a: 1"}}
     await agent.ok("PUT release/apply", body=hidden | {"AllowDeletes": True})
     (web,) = await agent.ok("GET release/applications", own)
     assert web == bare | {"Profiles": ["prod"], "Release": 2}
@@ -61,18 +62,24 @@ async def test_a_blocking_read_returns_for_a_new_application(agent: Guarded) -> 
     index = (await agent.send("GET release/applications")).headers["X-Consul-Index"]
     async with asyncio.TaskGroup() as group:
         blocked = group.create_task(agent.ok(f"GET release/applications?index={index}"))
-        await agent.ok("PUT kv/config/db/default/port", body=5432)
+        await agent.ok("PUT release/apply", body={"Files": {"db/default.yaml": "port: 5432"}})
     assert profiles(blocked.result())["db"] == ["eu"]
 
 
 async def test_masked_secrets_are_not_read(agent: Guarded) -> None:
-    await agent.ok("PUT kv/config/web/default/password?secret", body=271828)
-    await agent.ok("PUT kv/config/web/default/url", body="pg://web:${password}@db")
+    files = {
+        "registry.yaml": "references: true",
+        "web/default.yaml": "port: 80\nurl: pg://web:${password}@db",
+    }
+    secret = {"Application": "web", "Name": "password", "Value": "271828", "Secret": True}
+    await agent.ok(
+        "PUT release/apply", body={"Files": files, "Set": [secret], "AllowDeletes": True}
+    )
     reader = await agent.token(key="config/:read")
     assert (await agent.send("GET appconfig/web", reader)).status_code == 403
     masked = {"password": "<hidden>", "port": 80, "url": "<hidden>"}
     assert await agent.ok("GET appconfig/web?masked", reader) == masked
     assert (await agent.ok("GET appconfig/web"))["password"] == "271828"
     found = await agent.ok("GET appconfig/web?masked&origins")
-    assert found["url"] == {"Value": "<hidden>", "Key": "config/web/default/url", "Masked": True}
-    assert found["port"] == {"Value": 80, "Key": "config/web/default/port"}
+    assert found["url"] == {"Value": "<hidden>", "Key": "web/default.yaml", "Masked": True}
+    assert found["port"] == {"Value": 80, "Key": "web/default.yaml"}

@@ -1,130 +1,148 @@
-"""Releases in the replicated state: their keys, their refusals, and their bounds."""
+"""Releases in the replicated state: their objects, their refusals, and their bounds."""
 
 from __future__ import annotations
 
-import zlib
+import random
+from collections import Counter
 from typing import Any
 
-import msgspec
 import pytest
+from msgspec.structs import replace
 
-from registry.features.appconfig.layers.keys import JSON_FLAGS
-from registry.features.appconfig.releases import storage, trees
-from registry.features.appconfig.releases.applying import ApplyRelease
-from registry.features.appconfig.releases.drafts import MOVED
-from registry.features.appconfig.releases.plans import DiffReleases, PlanRelease
+from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Outcome
 from registry.features.appconfig.releases.purging import PurgeRelease
 from registry.features.appconfig.releases.queries import GetRelease, ListReleases
-from registry.features.appconfig.releases.running import (
-    APPLICATIONS_MAX,
-    REPORTERS,
-    REPORTS,
-    ReleaseStatus,
-    ReportRunning,
-)
-from registry.features.appconfig.releases.trees import (
-    Documents,
-    InvalidRelease,
-    Leaf,
-    documents_from,
-    pack,
-    tree_from,
-)
+from registry.features.appconfig.rollouts.commands import AbortRollout, PromoteRollout
+from registry.features.appconfig.rollouts.storage import running_numbers
+from registry.features.appconfig.serving.query import ReadSources
+from registry.features.appconfig.serving.recording import APPLICATIONS_MAX
+from registry.features.appconfig.serving.status import ReleaseStatus
+from registry.features.appconfig.store import releases
+from registry.features.appconfig.store.objects import OBJECTS, USES, get_revision
+from registry.features.appconfig.store.reports import REPORTERS, REPORTS
 from registry.raft.messages import Entry, EntryKind
 from registry.runtime.background import ComputationCancelled, Throttle, Unthrottled
-from registry.state.base import Refused
+from registry.state.base import Command, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.kv import KvDelete, KvSet, SecretValue, list_entries
-from registry.state.level import CONFIG_LEVEL, state_level
+from registry.state.kv import KvSet, list_entries
+from registry.state.level import RELEASE_LEVEL, state_level
 from registry.state.machine import encode_command
 from registry.storage.store import Reader
 from registry.values.catalog import Service
 from support.agents.servers import cluster_of
 from support.agents.state import Replica, newest_replica
+from support.inputs.random_commands import OVERRIDES
+from support.inputs.releases import release_of, report_of, values_of
 from support.timing.waiting import until
 
-
-def no_step() -> None:
-    pass
-
-
-def packed(**apps: dict[str, Any] | Documents) -> dict[str, bytes]:
-    """A dictionary is the default layer."""
-    given = {app: Documents(each) if isinstance(each, dict) else each for app, each in apps.items()}
-    return pack({app: tree_from(app, each, no_step) for app, each in given.items()})
+#: The room that a small release takes.
+RELEASE_BYTES = 66 << 10
 
 
-def release(replica: Replica, **apps: dict[str, Any] | Documents) -> Any:
-    return replica.apply(ApplyRelease(trees=packed(**apps)))
+def release(replica: Replica, **apps: dict[str, Any] | None) -> Any:
+    return replica.apply(release_of(apps)).release
 
 
-def values(reader: Reader, prefix: bytes = b"config/web/") -> dict[bytes, Any]:
-    return {key.removeprefix(prefix): entry.value for key, entry in list_entries(reader, prefix)}
+def values(reader: Reader, app: str = "web") -> dict[str, Any]:
+    return values_of(ReadSources(app=app).run(reader)[1])
 
 
 def numbered(count: int, value: int = 0) -> dict[str, Any]:
     return {f"k{number}": value for number in range(count)}
 
 
-def test_a_purge_erases_the_trees_and_keeps_the_number() -> None:
+def object_count(replica: Replica) -> int:
+    return len(list(OBJECTS.scan(replica.machine.reader)))
+
+
+def assert_exactly_the_used_objects(replica: Replica) -> None:
+    reader = replica.machine.reader
+    kept = (each for each in releases.RELEASES.scan(reader) if not each.is_purged)
+    uses = Counter(it for each in kept for it in each.revisions.values() if it)
+    uses.update(each.revision for each in releases.released(reader))
+    uses.update([part for each in uses for part in get_revision(reader, each).parts])
+    assert {each: it.count for each in uses if (it := USES.get(reader, each))} == uses
+    assert all(OBJECTS.get(reader, each) for each in uses)
+    assert object_count(replica) == len(list(USES.scan(reader))) == len(uses)
+
+
+def test_an_object_is_stored_once() -> None:
+    replica = newest_replica()
+    release(replica, web={"a": 1})
+    assert object_count(replica) == 3  # the file, its document, and the revision
+    release(replica, db={"a": 1})
+    assert object_count(replica) == 4
+    for value in (2, 1, 2, 1):
+        release(replica, web={"a": value})
+        assert object_count(replica) == 7
+
+
+def test_a_purge_erases_the_files_and_keeps_the_number() -> None:
     replica = newest_replica()
     release(replica, web={"password": "hunter2"}, db={"a": 1})
-    replica.apply(PurgeRelease(number=1))
-    assert list(storage.TREES.scan(replica.machine.reader)) == []
-    assert release(replica, web={"password": ""}).number == 2
+    assert "still served" in replica.apply(PurgeRelease(number=1)).reason
+    release(replica, web=None)
+    assert replica.apply(PurgeRelease(number=1)).is_purged
+    assert (object_count(replica), values(replica.machine.reader, "db")) == (3, {"a": 1})
+    assert "purged" in replica.ask(GetRelease(number=1)).reason
+    assert release(replica, web={"password": ""}).number == 3
 
 
-def test_a_release_is_ordinary_keys_at_one_index() -> None:
+def random_command(rng: random.Random, reader: Reader) -> Command:
+    last, aborts = releases.last_number(reader), running_numbers(reader)
+    apps = rng.sample(("web", "db", "_shared"), rng.randint(1, 2))
+    defaults = {app: rng.choice((None, {"a": 1}, {"a": 2}, {"a": last})) for app in apps}
+    commands = (
+        release_of(defaults, overrides=rng.sample(OVERRIDES, rng.randint(0, 1)), aborts=aborts),
+        release_of({"web": {"a": last % 4}}, aborts=aborts, terms=Terms()),
+        PurgeRelease(number=rng.randint(max(0, last - 4), last)),
+        PromoteRollout(number=last),
+        AbortRollout(number=last),
+    )
+    return rng.choices(commands, (3, 2, 2, 2, 1))[0]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_object_is_left_or_lost(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(releases, "STORED_BYTES_MAX", 5 * RELEASE_BYTES)
+    replica, rng, seen = newest_replica(), random.Random(seed), set[str]()
+    replica.apply(Register(node="n", address="10.0.0.1", service=Service(id="w1", name="web")))
+    for _ in range(120):
+        replica.apply(random_command(rng, replica.machine.reader))
+        assert_exactly_the_used_objects(replica)
+        seen.update("purged" if it.is_purged else it.state for it in replica.ask(ListReleases()))
+    assert seen == {"applied", "running", "promoted", "aborted", "purged"}
+    assert len(replica.ask(ListReleases())) < releases.last_number(replica.machine.reader)
+
+
+def test_a_release_whose_object_was_erased_meanwhile_stores_nothing() -> None:
+    replica, command = newest_replica(), release_of({"web": {"a": 1}, "db": {"a": 2}})
+    assert command.prepared is not None
+    for lost in command.prepared.objects:
+        rest = {each: it for each, it in command.prepared.objects.items() if each != lost}
+        prepared = replace(command.prepared, objects=rest)
+        assert replica.apply(replace(command, prepared=prepared)) == MOVED
+        assert replica.ask(ListReleases()) == []
+        assert_exactly_the_used_objects(replica)
+
+
+def test_a_release_has_one_index_and_leaves_keys_alone() -> None:
     replica = newest_replica()
-    default = {"db": {"host": "h", "port": 5432}, "log.level": "info", "hosts": {"a.example": []}}
-    made = release(replica, web=Documents(default, {"prod": {}}, {"type": "object"}))
-
-    entries = dict(list_entries(replica.machine.reader, b"config/"))
-    assert {key: (each.value, each.flags) for key, each in entries.items()} == {
-        b"config/web/default/db/host": (b"h", 0),
-        b"config/web/default/db/port": (b"5432", JSON_FLAGS),
-        b"config/web/default/hosts": (b'{"a.example":[]}', JSON_FLAGS),
-        b"config/web/default/log/level": (b"info", 0),
-        b"config/web/profile/prod/": (b"", 0),
-        b"config/web/schema.json": (b'{"type":"object"}', JSON_FLAGS),
-    }
-    assert {each.modify_index for each in entries.values()} == {made.modify_index}
-    assert (made.number, made.written, made.deleted) == (1, 6, 0)
-
-
-@pytest.mark.parametrize(
-    "documents",
-    [
-        Documents({"a": {"b": [1, {"c": None}], "d": {}, "e": "1"}, "f": {"/x": 1.5, "": True}}),
-        Documents({"log": None, "log.level": "info"}),
-        Documents(None, {"prod": {}, "eu": {"a": ""}}, {}),
-    ],
-    ids=["types and odd names", "a value with names below", "no default"],
-)
-def test_documents_come_back_as_they_were(documents: Documents) -> None:
-    assert documents_from(tree_from("web", documents, no_step), no_step) == documents
-
-
-def test_a_release_owns_only_the_layers_of_its_applications() -> None:
-    replica = newest_replica()
-    others = (b"web/instance/w1/a", b"web/data", b"web/profile/note", b"db/default/a")
-    for key in (*others, b"web/default/by-hand", b"web/default/a"):
-        replica.apply(KvSet(key=b"config/" + key, value=b"x"))
-    replica.apply(KvSet(key=b"config/web/default/password", value=SecretValue(sealed=b"s")))
-
-    assert release(replica, web={"a": "x", "b": "y"}).deleted == 1
-    kept = {b"web/default/a", b"web/default/b", b"web/default/password", *others}
-    assert values(replica.machine.reader, b"config/").keys() == kept
-    assert "holds a secret" in release(replica, web={"a": "x", "password": "p"}).reason
+    replica.apply(KvSet(key=b"config/web/default/by-hand", value=b"x"))
+    keys = list(list_entries(replica.machine.reader, b""))
+    default = {"a": {"b": [1, {"c": None}], "d": {}, "e": "1"}, "f": {"/x": 1.5, "": True}}
+    made = release(replica, web=default, db={"a": 1})
+    assert {replica.index_of(ReadSources(app=app)) for app in made.changed} == {made.modify_index}
+    assert values(replica.machine.reader) == default
+    assert list(list_entries(replica.machine.reader, b"")) == keys
 
 
 def test_only_a_difference_makes_a_release() -> None:
     replica = newest_replica()
-    replica.apply(KvSet(key=b"config/web/default/a", value=b"x"))
     assert release(replica, web={"a": "x"}, db={"a": 1}).changed == ("db", "web")
     assert release(replica, web={"a": "x"}, db={"a": 1}) is None
-    replica.apply(KvSet(key=b"config/web/default/a", value=b"by hand"))
-    assert release(replica, web={"a": "x"}, db={"a": 1}).changed == ("web",)
+    assert release(replica, web={"a": "y"}, db={"a": 1}).changed == ("web",)
 
     def served() -> list[int]:
         return [replica.ask(ReleaseStatus(app=app)).release for app in ("db", "web")]
@@ -137,77 +155,47 @@ def test_only_a_difference_makes_a_release() -> None:
 @pytest.mark.parametrize(
     ("meanwhile", "has_moved"),
     [
-        (KvSet(key=b"config/web/profile/prod/a"), True),
-        (KvDelete(key=b"config/web/default/a"), True),
-        (KvSet(key=b"config/_shared/default/a"), True),
-        (KvSet(key=b"config/db/default/a"), False),
-        (KvSet(key=b"config/web/instance/w1/a"), False),
+        ({"web": {"a": 3}}, True),
+        ({"web": None}, True),
+        ({"_shared": {"a": 1}}, True),
+        ({"web": {"a": 1}, "db": {"a": 1}}, False),
     ],
 )
-def test_a_moved_base_is_refused(meanwhile: KvSet | KvDelete, has_moved: bool) -> None:
-    replica, new = newest_replica(), packed(web={"a": 2})
-    release(replica, web={"a": 1})
-    base = replica.ask(PlanRelease(trees=new)).base
-    replica.apply(meanwhile)
-    assert (replica.apply(ApplyRelease(trees=new, base=base)) == MOVED) is has_moved
+def test_a_moved_base_is_refused(meanwhile: dict[str, Any], has_moved: bool) -> None:
+    replica = newest_replica()
+    expected = {"web": release(replica, web={"a": 1}).modify_index, "_shared": 0}
+    release(replica, **meanwhile)
+    assert (replica.apply(release_of({"web": {"a": 2}}, expected=expected)) == MOVED) is has_moved
 
 
 @pytest.mark.parametrize(
-    ("new", "error"),
-    [
-        (Documents(numbered(3), {"prod": {"renamed": 1}}), ""),
-        (Documents(numbered(2), {"prod": {"a": 1}}), "4 of 6 keys under config/web/default/"),
-        (Documents(numbered(6), {"prod": {}}), "1 of 1 keys under config/web/profile/prod/"),
-        (Documents(numbered(6)), "1 of 1 keys under config/web/profile/prod/"),
-    ],
-    ids=["half", "most", "an empty file", "a missing file"],
+    ("token", "name"),
+    [("quiet", "busy"), ("busy", "busy{}"), ("login{}", "quick{}")],
+    ids=["one token", "new names", "new tokens too"],
 )
-def test_deleting_most_of_a_layer_needs_consent(new: Documents, error: str) -> None:
+def test_a_busy_team_pushes_out_only_its_own_releases(
+    monkeypatch: pytest.MonkeyPatch, token: str, name: str
+) -> None:
+    monkeypatch.setattr(releases, "STORED_BYTES_MAX", 6 * RELEASE_BYTES)
     replica = newest_replica()
-    release(replica, web=Documents(numbered(6), {"prod": {"a": 1}}))
-    result = release(replica, web=new)
-    if error:
-        assert error in result.reason
-        result = replica.apply(ApplyRelease(trees=packed(web=new), allows_deletes=True))
-    assert result.number == 2
-
-
-def raw_tree(*paths: str) -> bytes:
-    return zlib.compress(msgspec.msgpack.encode([Leaf(path, "") for path in paths]))
-
-
-@pytest.mark.parametrize(
-    ("given", "error"),
-    [
-        ({}, "at least one application"),
-        ({"web/instance": raw_tree()}, "no name for an application"),
-        ({"_schemas": raw_tree()}, "no name for an application"),
-        ({"web": raw_tree("instance/w1/a")}, "no key of a layer"),
-        ({"web": raw_tree("default/a", "default/a")}, "no key of a layer"),
-        ({"web": b"junk"}, "damaged"),
-        ({"web": zlib.compress(bytes(trees.BYTES_MAX + 1), 1)}, "at most 8 MiB"),
-        ({"web": raw_tree(*[""] * (trees.KEYS_MAX + 1))}, "at most 10000 keys"),
-    ],
-    ids=lambda each: each if isinstance(each, str) else "",
-)
-def test_trees_of_a_hostile_agent_are_refused(given: dict[str, bytes], error: str) -> None:
-    assert error in newest_replica().apply(ApplyRelease(trees=given)).reason
-
-
-def test_a_name_with_and_without_dots_is_refused() -> None:
-    with pytest.raises(InvalidRelease, match="web/default/a/b is set twice"):
-        packed(web={"a": {"b": 1}, "a.b": 2})
-
-
-def test_a_busy_team_pushes_out_only_its_own_releases(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(storage, "STORED_BYTES_MAX", 6 * (65 << 10))
-    replica = newest_replica()
-    for app, count in (("quiet", 2), ("busy", 10)):
+    for accessor, app, count in (("quiet", "quiet", 2), (token, name, 10)):
         for value in range(count):
-            release(replica, **{app: {"a": value}})
-    assert [each.number for each in replica.ask(ListReleases())] == [12, 11, 10, 9, 2, 1]
-    assert len(list(storage.TREES.scan(replica.machine.reader))) == 6
-    assert replica.ask(GetRelease(number=3)).kind == "not-found"
+            origin = WriteOrigin(accessor=accessor.format(value))
+            replica.apply(release_of({app.format(value): {"a": value}}, origin=origin))
+    numbers = [each.number for each in replica.ask(ListReleases())]
+    assert (numbers[0], numbers[4:]) == (12, [2, 1])
+    assert replica.ask(GetRelease(number=min({*range(1, 12)} - {*numbers}))).kind == "not-found"
+    assert_exactly_the_used_objects(replica)
+
+
+def test_the_oldest_release_goes_and_is_still_served(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(releases, "STORED_BYTES_MAX", 3 * RELEASE_BYTES)
+    replica = newest_replica()
+    for value in range(5):
+        release(replica, web={"a": 1}, db={"a": value})
+    assert [each.number for each in replica.ask(ListReleases())] == [5, 4, 3]
+    served = replica.ask(ReadSources(app="web"))
+    assert (served.release, values_of(served)) == (1, {"a": 1})
 
 
 def test_a_diff_finds_the_last_release_of_each_application() -> None:
@@ -215,13 +203,8 @@ def test_a_diff_finds_the_last_release_of_each_application() -> None:
     release(replica, web={"a": 1, "b": 1})
     release(replica, db={"a": 1})
     release(replica, web={"a": "1", "c": 1})
-    changes = replica.ask(DiffReleases(number=3)).changes
-    assert [(each.name, each.old, each.new) for each in changes] == [
-        ("a", b"1", b'"1"'),
-        ("b", b"1", None),
-        ("c", None, b"1"),
-    ]
-    assert replica.ask(DiffReleases(number=1, first=3)).changes[0].new == b"1"
+    forth, back = (replica.ask(GetRelease(number=n, first=at)) for n, at in ((3, 0), (1, 3)))
+    assert forth.earlier == back.revisions != back.earlier == forth.revisions
 
 
 def test_a_prepared_release_is_invisible_and_has_the_same_bytes() -> None:
@@ -236,31 +219,43 @@ def test_a_prepared_release_is_invisible_and_has_the_same_bytes() -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.delattr(ApplyRelease, "apply")  # it has run already
-        assert prepared.machine.apply([entry]) == [made]
+        assert prepared.machine.apply([entry]) == [Outcome(made)]
     assert prepared.checksum() == direct.checksum()
 
 
 def test_a_cancelled_preparation_does_not_refuse_the_release() -> None:
     replica, throttle = newest_replica(), Throttle()
-    command = encode_command(ApplyRelease(trees=packed(web={"a": 1})))
+    command = encode_command(release_of({"web": {"a": 1}}))
     entry = Entry(replica.index + 1, 1, EntryKind.COMMAND, command)
     prepare, throttle.is_given_up = replica.machine.preparation(entry), True
     assert prepare is not None
     throttle.begin()
     with pytest.raises(ComputationCancelled):
         prepare(throttle)
-    assert replica.machine.apply([entry])[0].number == 1
+    assert replica.machine.apply([entry])[0].release.number == 1
 
 
-def test_a_restore_brings_back_keys_and_releases_together() -> None:
+def test_a_restored_rollout_is_served_to_nobody() -> None:
+    replica, as_canary = newest_replica(), ReadSources(app="web", rollout=2)
+    release(replica, web={"a": 1})
+    replica.apply(release_of({"web": {"a": 2}}, terms=Terms()))
+    assert values_of(replica.ask(as_canary)) == {"a": 2}
+    assert replica.restore(replica.dump()) is None
+    served = replica.ask(as_canary)
+    assert (values_of(served), served.release, served.is_canary) == ({"a": 1}, 1, False)
+
+
+def test_a_restore_brings_back_objects_and_releases_together() -> None:
     replica = newest_replica()
     release(replica, web=numbered(5, 1))
-    dump = replica.dump()
+    dump, stored = replica.dump(), replica.ask(GetRelease(number=1))
     release(replica, web=numbered(5, 2))
+    assert replica.apply(PurgeRelease(number=1)).is_purged
     assert replica.restore(dump) is None
-    assert set(values(replica.machine.reader).values()) == {b"1"}
+    assert set(values(replica.machine.reader).values()) == {1}
     assert replica.ask(ReleaseStatus(app="web")).release == 1
-    assert replica.ask(GetRelease(number=1)).trees == packed(web=numbered(5, 1))
+    assert replica.ask(GetRelease(number=1)) == stored
+    assert_exactly_the_used_objects(replica)
 
 
 @pytest.mark.slow
@@ -269,22 +264,22 @@ async def test_no_server_shows_half_a_release_when_its_leader_dies() -> None:
     async with cluster_of(3) as cluster:
         leader = await cluster.leader()
         machines = [each.server.machine for each in cluster.members]
-        await until(lambda: all(state_level(each.reader) >= CONFIG_LEVEL for each in machines))
+        await until(lambda: all(state_level(each.reader) >= RELEASE_LEVEL for each in machines))
         for machine in machines:
             machine.topics.listen(lambda _, at=machine.reader: seen.add(len(values(at))))  # type: ignore[misc]
-        command = ApplyRelease(trees=packed(web=numbered(count)))
+        command = encode_command(release_of({"web": numbered(count - 1), "_shared": {"a": 1}}))
         leader = await cluster.leader()
         others = [each for each in cluster.members if each is not leader]
-        leader.driver.submit(encode_command(command)).cancel()
+        leader.driver.submit(command).cancel()
 
         def has_entry(store: Reader) -> bool:
-            return any(command.trees["web"] in value for _, value in store.scan(b""))
+            return any(command in value for _, value in store.scan(b""))
 
         await until(lambda: any(has_entry(each.store) for each in others))
         await cluster.kill(leader)
-        await until(lambda: all(storage.last_number(each.store) == 1 for each in others))
+        await until(lambda: all(releases.last_number(each.store) == 1 for each in others))
         cluster.restart(leader)
-        await until(lambda: all(storage.last_number(each.store) == 1 for each in cluster.members))
+        await until(lambda: all(releases.last_number(each.store) == 1 for each in cluster.members))
         assert [len(values(each.store)) for each in cluster.members] == [count] * 3
     assert seen <= {0, count}
 
@@ -302,12 +297,10 @@ def test_reports_are_bounded_and_end_with_their_instance(end: Deregister | Regis
     replica = newest_replica()
 
     def report(app: str) -> Refused | None:
-        result: Refused | None = replica.apply(ReportRunning(app=app, node="N", service_id="W1"))
+        result: Refused | None = replica.apply(report_of(app, "N", "W1"))
         return result
 
-    assert report("web") == Refused(
-        "node N has no service instance W1: register it first", "not-found"
-    )
+    assert report("web") == Refused("node N has no instance W1", "not-found")
     replica.apply(Register(node="n", address="10.0.0.1", service=Service(id="w1", name="web")))
     *accepted, last = (report(f"app{number}") for number in range(APPLICATIONS_MAX + 1))
     assert not any(accepted)

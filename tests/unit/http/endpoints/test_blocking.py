@@ -37,7 +37,10 @@ ITERATIONS = 20
 
 #: URLs for each endpoint with `?index=`. A new endpoint needs a line here.
 URLS: dict[str, tuple[str, ...]] = {
-    "/v1/appconfig/{app}": ("/v1/appconfig/web",),
+    "/v1/appconfig/{app}": (
+        "/v1/appconfig/web?masked",
+        "/v1/appconfig/web?instance=s1&node=n1&masked",
+    ),
     "/v1/catalog/connect/{service}": ("/v1/catalog/connect/web",),
     "/v1/catalog/gateway-services/{gateway}": ("/v1/catalog/gateway-services/gateway",),
     "/v1/catalog/node-services/{node}": ("/v1/catalog/node-services/n1",),
@@ -75,6 +78,7 @@ URLS: dict[str, tuple[str, ...]] = {
     "/v1/internal/ui/instances": ("/v1/internal/ui/instances",),
     "/v1/internal/ui/services": ("/v1/internal/ui/services",),
     "/v1/kv/": ("/v1/kv/?recurse", "/v1/kv/?keys"),
+    "/v1/kv/_appconfig/{path}": ("/v1/kv/_appconfig/web/default/-/keys/?recurse",),
     "/v1/kv/{key}": (
         "/v1/kv/a",
         "/v1/kv/a?raw",
@@ -84,9 +88,10 @@ URLS: dict[str, tuple[str, ...]] = {
     "/v1/operator/usage": ("/v1/operator/usage",),
     "/v1/query": ("/v1/query",),
     "/v1/query/{id}": (f"/v1/query/{query_id(1)}",),
-    "/v1/release/canary/{number}": ("/v1/release/canary/1", "/v1/release/canary/2"),
+    "/v1/release/rollout/{number}": ("/v1/release/rollout/1", "/v1/release/rollout/2"),
     "/v1/release/applications": ("/v1/release/applications",),
     "/v1/release/list": ("/v1/release/list",),
+    "/v1/release/overrides/{app}": ("/v1/release/overrides/web",),
     "/v1/release/status/{app}": ("/v1/release/status/web",),
     "/v1/session/info/{session}": (f"/v1/session/info/{session_id(1)}",),
     "/v1/session/list": ("/v1/session/list",),

@@ -9,8 +9,6 @@ import msgspec
 import pytest
 
 from registry.calls.cluster import TransferCall
-from registry.features.appconfig.releases.applying import ApplyRelease
-from registry.features.appconfig.releases.trees import Leaf, pack
 from registry.hooks import KvValidator, KvWrite, WriteRefused
 from registry.server.host import ServerPlugins
 from registry.server.writing import validation
@@ -94,9 +92,8 @@ async def test_the_receiving_server_validates_for_a_leader_of_1_0(
 ) -> None:
     follower, validators = await follower_of_1_0(cluster, monkeypatch), Validators(cluster)
     validators.refusing = [follower]
-    for command in (KvSet(key=b"a"), ApplyRelease(trees=pack({"web": [Leaf("default/a", "1")]}))):
-        refused = await follower.server.write(command)
-        assert refused == Refused(f"{follower.name} objects", "bad-request")
+    refused = await follower.server.write(KvSet(key=b"a"))
+    assert refused == Refused(f"{follower.name} objects", "bad-request")
     assert (await follower.server.read(KvGet(key=b"a"), ReadOptions())).value is None
     validators.refusing = []
     assert await follower.server.write(KvSet(key=b"a")) is True

@@ -22,7 +22,6 @@ import pytest
 
 import registry
 from registry.errors import PermissionDenied
-from registry.features.appconfig.layers import guard
 from registry.hooks import KeyService, KvValidator, KvWrite, WriteRefused, hookimpl
 from registry.http.endpoints.kv import put
 from registry.plugin_api import Rule
@@ -96,10 +95,6 @@ def operation(key: str, value: str) -> dict[str, Any]:
     return {"KV": {"Verb": "set", "Key": key, "Value": b64encode(value.encode()).decode()}}
 
 
-def release(**values: Any) -> dict[str, Any]:
-    return {"Applications": {"web": {"Default": values}}}
-
-
 async def test_no_plugin_sees_a_denied_write(agent: Guarded, witness: Witness) -> None:
     key, session = VAULT + "a", (await agent.ok("PUT session/create"))["ID"]
     await agent.ok("PUT kv/config/web/default/b", body="first")
@@ -113,13 +108,11 @@ async def test_no_plugin_sees_a_denied_write(agent: Guarded, witness: Witness) -
         *((f"DELETE kv/{key}{form}", None) for form in ("", "?cas=1", "?recurse")),
         ("PUT txn", [operation("open/a", TEXT), operation(key, TEXT)]),
         ("PUT txn?dry-run", [operation("open/a", TEXT), operation(key, TEXT)]),
-        ("PUT release/apply", release(b=TEXT)),
         (f"PUT history-rollback/config/web/default/b?to={first}", None),
         (f"PUT history-rollback/config/web/default/b?to={first}&dry-run", None),
     ):
         answer = await agent.send(line, token, body)
         assert "Permission denied" in answer.text, line
-    await agent.ok("PUT release/plan", token, release(b=TEXT))
     assert (witness.seen, witness.wrapped) == ([], 0)
 
 
@@ -129,7 +122,7 @@ async def test_no_validator_sees_a_write_that_a_later_step_denies(
     await agent.ok("PUT kv/open/secret?secret", body=TEXT)
     await agent.ok("PUT kv/config/_schemas/kept/", body=True)
     session = (await agent.ok("PUT session/create"))["ID"]
-    token = await agent.token(key="open/:write config/web/:write config/_schemas/:write")
+    token = await agent.token(key="open/:write config/_schemas/:write")
     schema = operation("config/_schemas/closed/", "true")
     witness.seen.clear()
     for line, body in (
@@ -139,37 +132,9 @@ async def test_no_validator_sees_a_write_that_a_later_step_denies(
         ("PUT txn", [operation("config/_schemas/open/", "{not json"), schema]),
         ("DELETE kv/config/_schemas/kept/", None),
         ("DELETE kv/config/_schemas/?recurse", None),
-        ("PUT kv/config/web/schema.json", True),
-        ("PUT kv/config/web/default/a", "${kv:closed/a}"),
-        ("PUT kv/config/web/default/a", "${kv:open/secret}"),
-        ("PUT release/apply", release(a="${kv:closed/a}")),
     ):
         answer = await agent.send(line, token, body)
         assert (answer.status_code, witness.seen) == (403, []), (line, body)
-
-
-async def test_one_token_cannot_fill_the_background_threads_with_judgements(
-    agent: Guarded, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """All long reads share those threads."""
-    token = await agent.token(key="config/web/:write")
-    step, count = guard.LayerGuard._refusal, 8
-    running, most = 0, 0
-
-    async def counted(*arguments: Any) -> Any:
-        nonlocal running, most
-        running += 1
-        most = max(most, running)
-        try:
-            await asyncio.sleep(0.05)  # a long judgement
-            return await step(*arguments)
-        finally:
-            running -= 1
-
-    monkeypatch.setattr(guard.LayerGuard, "_refusal", counted)
-    lines = [f"PUT kv/config/web/default/k{number}" for number in range(count)]
-    await asyncio.gather(*(agent.ok(line, token, "a") for line in lines))
-    assert 1 <= most <= 2, "one before the validators, and one after them"
 
 
 async def test_without_access_control_a_value_for_a_secret_goes_nowhere(
@@ -232,40 +197,6 @@ async def test_the_writes_of_a_plugin_take_the_same_steps(
     assert not [entry for entry in log if TEXT.encode() in entry]
 
 
-@pytest.mark.parametrize("bake", ["20ms", "1h"], ids=["by the leader", "by hand"])
-async def test_validators_see_a_canary_once_and_its_promotion_has_no_values(
-    agent: Guarded, witness: Witness, log: list[bytes], bake: str
-) -> None:
-    await agent.ok("PUT release/apply", body=release(a="first"))
-    service = {"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}
-    await agent.ok("PUT agent/service/register", body=service)
-    await agent.ok("PUT appconfig/web/running", body={"Instance": "web", "Release": 1})
-    witness.seen.clear()
-    canary = {"Count": 1, "Bake": bake, "Grace": "0s", "Timeout": "3h"}
-    await agent.ok("PUT release/apply", body=release(a=TEXT) | {"Canary": canary})
-    await agent.ok("PUT appconfig/web/running", body={"Instance": "web", "Release": 2})
-    if bake == "1h":
-        await agent.ok("PUT release/promote/2")
-
-    async def is_promoted() -> bool:
-        return (await agent.send("GET kv/config/web/default/a?raw")).text == TEXT
-
-    await until(is_promoted)
-    assert [each.value for (each,) in witness.seen] == [TEXT.encode()]
-    (promotion,) = [entry for entry in log if b"canary-promote" in entry]
-    assert TEXT.encode() not in promotion
-
-
-async def test_a_release_with_a_secret_does_not_reach_the_log(
-    agent: Guarded, witness: Witness, log: list[bytes]
-) -> None:
-    given = release(vault={"a": TEXT})
-    assert "secrets.prefixes" in str((await agent.ok("PUT release/plan", body=given))["Errors"])
-    assert (await agent.send("PUT release/apply", body=given)).status_code == 409
-    assert not [entry for entry in log if b"release-apply" in entry]  # its values are compressed
-    assert all(each.secret for writes in witness.seen for each in writes)
-
-
 @pytest.mark.parametrize(("overtaken", "status"), [(2, 200), (3, 409)])
 async def test_an_overtaken_write_is_encrypted_in_each_attempt_and_validated_once(
     agent: Guarded,
@@ -322,29 +253,12 @@ async def test_a_token_that_ends_while_a_validator_works_writes_nothing(
 
 async def test_a_slow_validator_holds_up_no_other_write(agent: Guarded, witness: Witness) -> None:
     async with asyncio.TaskGroup() as group:
-        waiting = group.create_task(agent.ok("PUT kv/config/web/default/a", body="slow"))
+        waiting = group.create_task(agent.ok("PUT kv/config/_schemas/a", body={"title": "slow"}))
         await until(lambda: bool(witness.seen))
-        await agent.ok("PUT kv/config/db/default/a", body="quick")
+        await agent.ok("PUT kv/config/_schemas/b", body=True)
         await agent.ok("PUT session/create")
         assert not waiting.done()
         witness.may_answer.set()
-
-
-async def test_validators_see_a_release_again_if_its_keys_change_while_they_work(
-    agent: Guarded, witness: Witness
-) -> None:
-    await agent.ok("PUT release/apply", body=release(a="first", b="kept"))
-    witness.seen.clear()
-    async with asyncio.TaskGroup() as group:
-        group.create_task(agent.ok("PUT release/apply", body=release(a="slow", b="kept")))
-        await until(lambda: bool(witness.seen))
-        await agent.ok("PUT kv/config/web/default/b", body="by hand")  # it need not wait
-        witness.may_answer.set()
-    assert [[each.key[-1] for each in writes] for writes in witness.seen] == [
-        ["a"],
-        ["b"],
-        ["a", "b"],
-    ]
 
 
 async def test_the_life_of_a_write_names_each_object_on_the_way(

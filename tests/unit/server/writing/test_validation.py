@@ -16,7 +16,6 @@ from registry.state.base import Command, Refused
 from registry.state.kv import KeyCommand, KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvReap, KvSet
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.txn import KvOperation, NodeOperation, Txn
-from registry.storage.memory import MemoryStore
 from registry.values.catalog import Node
 
 OPERATIONS = (
@@ -28,8 +27,8 @@ OPERATIONS = (
 
 
 def kv_writes(command: Command, secret_keys: Sequence[bytes] = ()) -> Sequence[KvWrite]:
-    writes = command.key_writes(MemoryStore()) if isinstance(command, KeyCommand) else ()
-    return public_writes(writes, command.origin, lambda each: each.key in secret_keys)
+    writes = command.key_writes() if isinstance(command, KeyCommand) else ()
+    return public_writes(writes, command.origin, secret_keys)
 
 
 @pytest.mark.parametrize(

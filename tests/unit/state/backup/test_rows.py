@@ -13,11 +13,9 @@ from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.login import SetAuthMethod, SetBindingRule
 from registry.features.acl.state.policies import SetRole
 from registry.features.acl.state.tokens import LIFETIME_NS_MIN, CreateToken
-from registry.features.appconfig.canaries.starting import CanaryRequest
-from registry.features.appconfig.releases.applying import ApplyRelease
-from registry.features.appconfig.releases.running import ReportRunning
-from registry.features.appconfig.releases.trees import Leaf, pack
-from registry.features.appconfig.versions.recording import PIECE
+from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.rollouts.commands import AdvanceRollout
+from registry.features.appconfig.rollouts.records import STARTING, Instance
 from registry.features.console.state.agent_actions import (
     BEGIN_MAINTENANCE,
     FILE,
@@ -25,6 +23,7 @@ from registry.features.console.state.agent_actions import (
     ReportSources,
     RequestAction,
 )
+from registry.features.kv.versions.recording import PIECE, SetVersioning, TidyVersions
 from registry.features.mesh.entries import SetConfigEntry
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery, Template
 from registry.features.queries.state import CreateQuery, ExecuteQuery, ListQueries
@@ -50,11 +49,12 @@ from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import RELEASED_MAX, KvDelete, KvDeleteTree, KvReap, KvRelease, KvSet
-from registry.state.level import FEATURE_LEVEL, RaiseLevel
+from registry.state.level import CONFIG_LEVEL, FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.machine import SCHEMA, encode_command
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
 from registry.state.plugin_store import StoreWrite
+from registry.state.retired import names as retired
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionsOfNode
 from registry.state.sinks import AdvanceSink
 from registry.state.tables import Table
@@ -66,6 +66,7 @@ from registry.values.coordinates import Coordinate
 from registry.values.levels import NO_NEED, Need, Since
 from support.agents.state import Replica
 from support.inputs.random_commands import RandomCommands
+from support.inputs.releases import release_of, report_of
 
 NODE_ID = "11111111-2222-3333-4444-555555555555"
 ADDRESS = "10.0.0.1"
@@ -93,7 +94,12 @@ def full() -> Replica:
     commands: list[Command] = [
         AdvanceSink(name="sink", cursor=Cursor(1, 1)),
         StoreWrite(plugin="p", key="a", value=b"1"),
+        RaiseLevel(to=CONFIG_LEVEL),
+        KvSet(key=b"config/large", value=bytes(50_000)),
+        KvDelete(key=b"config/large"),
         RaiseLevel(to=FEATURE_LEVEL),
+        TidyVersions(),
+        SetVersioning(bytes_max=40_000),
         *(Register(node="n", skip_node_update=True, checks=(each,)) for each in flaps * 6),
         CreateIdentity(),
         SessionDestroy(id=many),
@@ -120,9 +126,16 @@ def full() -> Replica:
         SetConfigEntry(kind="service-defaults", name="web", settings={"Protocol": "http"}),
         SetAutopilot(settings=AutopilotSettings()),
         Register(node="n", skip_node_update=True, checks=(flaps[0],)),
-        ReportRunning(app="web", node="n", service_id="web-1"),
-        ApplyRelease(trees=pack({"web": [Leaf("default/a", "1")]})),
-        ApplyRelease(trees=pack({"web": [Leaf("default/a", "2")]}), canary=CanaryRequest(count=1)),
+        report_of("web", "n", "web-1"),
+        release_of({"web": {"a": 1}}),
+        release_of({"web": {"a": 2}}, terms=Terms()),
+        release_of({"web": {"a": 3}}, terms=Terms(), aborts=(2,)),
+        AdvanceRollout(
+            number=3,
+            step=0,
+            phase=STARTING,
+            taken=(Instance(app="web", node="n", id="web-1", service="web"),),
+        ),
         RequestAction(node="n", service_id="web-1", kind=BEGIN_MAINTENANCE),
         ReportSources(node="n", services={"web-1": RegistrationSource(FILE, "web.json")}),
         UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=Coordinate()),)),
@@ -157,7 +170,8 @@ def test_rows_of_all_tables_are_valid() -> None:
     missing = {
         key
         for key in reader._tables
-        if key not in held | {*OBSOLETE_TABLES} and b"restore" not in key
+        if key not in held | {*OBSOLETE_TABLES, *retired.PREFIXES.values()}
+        and b"restore" not in key
     }
     assert not missing, "the replica has no rows in these tables"
 
@@ -184,7 +198,7 @@ def test_a_damaged_row_is_rejected_with_its_name() -> None:
         if name in _NOT_READ:
             continue
         damaged = [*pairs[:at], (key, b"\xc1"), *pairs[at + 1 :]]
-        with pytest.raises(BadRow, match=f'table "{name}", row "[^"]+": '):
+        with pytest.raises(BadRow, match=f'table "{name}", row "(?s:.+)": '):
             list(RowReader(SCHEMA.modules).validate_rows(damaged))
 
 

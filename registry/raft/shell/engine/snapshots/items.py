@@ -41,6 +41,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     meta: SnapshotMeta
     epoch: int  # of the leader that wrote it
     pieces: int
+    #: Entries after a snapshot of version 1.0 may have commands that a blank server cannot apply.
+    is_of_1_0: bool = True
 
     @property
     def position(self) -> int:
@@ -126,7 +128,7 @@ async def write_pieces(
     finally:
         parts.executor.submit(view.close)  # after the piece that the thread may still be reading
     meta = msgspec.structs.replace(meta, size=size, checksum=digest.hexdigest())
-    return Manifest(cluster_id=cluster_id, meta=meta, epoch=epoch, pieces=count)
+    return Manifest(cluster_id=cluster_id, meta=meta, epoch=epoch, pieces=count, is_of_1_0=False)
 
 
 def _cut(chunks: Iterable[bytes]) -> Iterator[bytes]:

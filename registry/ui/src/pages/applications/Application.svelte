@@ -5,19 +5,19 @@
   import { Latest } from "../../lib/connection.svelte";
   import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
-  import { follow } from "../../lib/stream.svelte";
   import Denied from "../../parts/access/Denied.svelte";
   import Ago from "../../parts/Ago.svelte";
   import Favourite from "../../parts/Favourite.svelte";
   import Icon from "../../parts/Icon.svelte";
   import Notice from "../../parts/Notice.svelte";
   import { nameOf } from "../timeline/entries";
-  import Canary from "./Canary.svelte";
   import Configuration from "./Configuration.svelte";
   import Instances from "./Instances.svelte";
-  import { applications, denialOf, folderOf, ownerOf, releaseAddress, releasesOf, SHARED, isRestorable, type Status, type Target } from "./releases";
+  import Overrides from "./Overrides.svelte";
+  import { applications, rollbackDenial, overridesOf, ownerOf, releaseAddress, releasesOf, SHARED, isRestorable, type Status, type Target } from "./releases";
   import Releases from "./Releases.svelte";
   import Rollback from "./Rollback.svelte";
+  import Rollout from "./Rollout.svelte";
   import Tabs from "./Tabs.svelte";
   import { t } from "./words";
 
@@ -26,24 +26,19 @@
   const name = untrack(() => props.name);
 
   const PAUSE_MS = 500;
-  const tabs = name === SHARED ? (["configuration", "releases"] as const) : (["configuration", "releases", "instances"] as const);
+  const tabs = name === SHARED ? (["configuration", "overrides", "releases"] as const) : (["configuration", "overrides", "releases", "instances"] as const);
   const tab = $derived(tabs.find((each) => each === router.place.query.get("tab")) ?? tabs[0]);
 
   const found = new Reloaded(() => applications({ app: name }));
   const releases = new Reloaded(() => releasesOf(name));
-  // The reports of instances have no topic in the stream.
+  // Releases and the reports of instances have no topic in the stream.
   const status = new Latest<Answer<Status>>((signal, last) => get(path("/v1/release/status", name), { index: last?.index }, { signal }), PAUSE_MS);
-
-  /** Rises when a key of the application or of `_shared` may have changed. */
-  let changes = $state(0);
-  const changed = () => void (changes += 1);
-  follow(Object.fromEntries([name, SHARED].map((each) => [each, `names:${folderOf(each)}`])), { index: "now", onConnect: changed, onReset: changed, onChange: changed });
 
   const app = $derived(found.value?.[0]);
   const served = $derived(status.value?.value.Release ?? app?.Release ?? 0);
   const reports = $derived(status.value?.value.Instances ?? []);
-  const canary = $derived(status.value?.value.Canary);
-  const version = $derived(`${changes} ${served} ${canary?.Release}`);
+  const rollout = $derived(status.value?.value.Rollout);
+  const version = $derived(`${served} ${rollout?.Release}`);
 
   $effect(() => {
     void version;
@@ -51,11 +46,20 @@
     releases.reload();
   });
 
+  // Only a token that may read all of the application sees its `Release`, and its overrides.
+  const isReadable = $derived(Boolean(app?.Release));
+  const overrides = new Reloaded(async () => (untrack(() => isReadable) ? overridesOf(name) : { value: undefined }));
+  $effect(() => {
+    void version;
+    if (isReadable) overrides.reload();
+  });
+  const drift = $derived(overrides.value?.filter((each) => !each.Secret).length);
+
   const newest = $derived(releases.value?.[0]);
   const current = $derived(releases.value?.find((each) => each.Number === served));
   /** What undoes the current release. After a rollback, that would be the bad one again. */
   const previous = $derived.by((): Target | undefined => {
-    if (!current || current.RollbackOf || canary) return undefined;
+    if (!current || current.RollbackOf || rollout) return undefined;
     const owner = ownerOf(current, name);
     const release = releases.value?.find((each) => each.Number < served && isRestorable(each) && each.Changed.includes(owner));
     return release && { release, app: owner };
@@ -68,9 +72,8 @@
   <Favourite address={router.to("applications", name)} title={name} />
   <span class="row push">
     {#if reports.some((each) => each.Service === name)}<a class="button bare" href={router.to("services", name)}><Icon name="services" size={16} />{t("service")}</a>{/if}
-    <a class="button bare" href={router.to("kv", folderOf(name))}><Icon name="kv" size={16} />{t("keys")}</a>
     {#if previous}
-      <button class="button" {@attach guard(denialOf([previous.app]))} onclick={() => (target = previous)}>
+      <button class="button" {@attach guard(rollbackDenial([previous.app]))} onclick={() => (target = previous)}>
         <Icon name="history" size={16} />{t("rollBackTo", { number: String(previous.release.Number) })}
       </button>
     {/if}
@@ -82,10 +85,11 @@
     <p class="row current">
       <a href={releaseAddress(name, served)}><strong>{t("numbered", { number: String(served) })}</strong></a>
       {#if current}<span>{current.Message}</span><span class="faint">{nameOf(current.Author)}</span><span class="faint"><Ago at={new Date(current.Time)} /></span>{/if}
+      {#if drift}<a class="pill warn" href={router.to("applications", name, { tab: "overrides" })}>{t("drift", { n: drift })}</a>{/if}
     </p>
   {/if}
-  {#if canary}
-    {#key canary.Release}<Canary app={name} {canary} {reports} message={releases.value?.find((each) => each.Number === canary.Release)?.Message ?? ""} />{/key}
+  {#if rollout}
+    {#key rollout.Release}<Rollout app={name} {rollout} message={releases.value?.find((each) => each.Number === rollout.Release)?.Message ?? ""} />{/key}
   {:else if newest?.State === "aborted"}
     <Notice kind="warn" title={t("abortDone", { number: String(newest.Number) })}>{newest.Reason}</Notice>
   {/if}
@@ -94,10 +98,12 @@
     <Releases app={name} {releases} served={[served]} />
   {:else if tab === "instances"}
     {#if status.value}<Instances app={name} status={status.value.value} />{:else if found.value && !app?.HasDefault}<Notice icon="services" title={t("noInstances")}>{t("noInstancesAbout", { app: name })}</Notice>{/if}
+  {:else if app && tab === "overrides"}
+    {#if !isReadable}<Denied reason={t("overridesDenied", { name })} />{:else if overrides.problem}<Notice kind="bad" title={t("failed")}>{overrides.problem}</Notice>{:else if overrides.value}<Overrides overrides={overrides.value} />{/if}
   {:else if app}
     <Configuration {app} {version} />
   {:else if found.value}
-    <Notice icon="applications" title={t("unknown", { name })}>{t("unknownAbout", { folder: folderOf(name) })}</Notice>
+    <Notice icon="applications" title={t("unknown", { name })}>{t("unknownAbout")}</Notice>
   {:else if found.problem}
     <Notice kind="bad" title={t("failed")}>{found.problem}</Notice>
   {/if}

@@ -4,7 +4,7 @@
   import { textOf, type Change, type Difference } from "./releases";
   import { t } from "./words";
 
-  /** The changed names, by application and profile. */
+  /** The changed files, and the changed names by application and profile. */
   const { difference }: { difference: Difference } = $props();
 
   const STEP = 100;
@@ -17,6 +17,8 @@
   const shownValue = (value: unknown) => (value === undefined ? t("secret") : textOf(value));
   const placeOf = ({ Application, Profile }: Change) => `${Application} · ${Profile}`;
   const fitting = $derived(difference.Changes.filter((each) => searchable([placeOf(each), each.Name]).includes(wanted.toLowerCase())));
+  const files = $derived(difference.Files.filter((each) => each.Action && searchable([each.Path]).includes(wanted.toLowerCase())));
+  const left = $derived(Math.max(0, fitting.length - limit) + Math.max(0, files.length - limit));
 </script>
 
 {#if difference.Changes.length >= SEARCH_MIN}
@@ -39,7 +41,15 @@
     </ul>
   </section>
 {/each}
-{#if fitting.length > limit}<p><button class="button" onclick={() => (limit += STEP)}>{t("showMore", { n: fitting.length - limit })}</button></p>{/if}
+{#if files.length}
+  <section class="card">
+    <header><h3>{t("files")}</h3></header>
+    <ul class="mono">
+      {#each files.slice(0, limit) as { Path, Action }}<li><span>{Path}</span><span class="faint">{Action && t(Action)}</span></li>{/each}
+    </ul>
+  </section>
+{/if}
+{#if left}<p><button class="button" onclick={() => (limit += STEP)}>{t("showMore", { n: left })}</button></p>{/if}
 {#if difference.More}<p class="faint">{t("incomplete")}</p>{:else if !difference.Changes.length}<p class="faint">{t("same")}</p>{/if}
 
 <style>

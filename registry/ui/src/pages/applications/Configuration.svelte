@@ -10,7 +10,7 @@
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
-  import { exactly, SHARED, textOf, type Application } from "./releases";
+  import { exactly, textOf, type Application } from "./releases";
   import { t } from "./words";
 
   /** The merged configuration. It loads again when `version` changes. Secrets stay on the servers. */
@@ -30,9 +30,9 @@
     refusal?: ApiError;
   }
 
-  const FORMATS = new Map([["yaml", "YAML"], ["json", "JSON"], ["env", "Shell"], ["properties", "Java"]]);
-  const LAYER = /^config\/([^/]+)\/(?:default|(profile|instance)\/([^/]+))\/(.*)/s;
-  const KEY = /(config\/[^\s()]*[^\s():,])/;
+  const FORMATS = new Map([["yaml", "YAML"], ["json", "JSON"], ["toml", "TOML"], ["env", "Shell"], ["properties", "Java"]]);
+  /** Any other origin is the path of a file, or a secret. */
+  const OVERRIDE = /^override of \S+ \(.*\)$/s;
   /** A row is one line. */
   const SHOWN_MAX = 300;
 
@@ -43,11 +43,8 @@
   const choice = $derived([profile, instance, format].join("/"));
 
   function rowOf([name, setting]: [string, Setting]) {
-    const [, owner, kind, of, rest] = LAYER.exec(setting.Key) ?? [];
-    const layer = [owner !== app.Name && SHARED, kind === "instance" && t("instance"), of ?? (owner === app.Name && "default")];
     const text = setting.Masked ? "" : textOf(setting.Value);
-    const label = layer.filter(Boolean).join(" ");
-    return { name, ...setting, text, label, rest, overrides: Boolean(kind), searched: searchable([name, text, setting.Key]) };
+    return { name, ...setting, text, isOverride: OVERRIDE.test(setting.Key), searched: searchable([name, text, setting.Key]) };
   }
 
   async function load(): Promise<{ value: Merged }> {
@@ -102,7 +99,7 @@
   <Denied reason="{refusal.message}. {t('deniedAbout')}" />
 {:else if refusal}
   <Notice kind={refusal.status === 422 ? "bad" : "warn"} title={t(refusal.status === 422 ? "broken" : "missing")}>
-    <p>{#each refusal.message.split(KEY) as part, at}{#if at % 2}<a class="key" href={router.to("kv", part)}>{part}</a>{:else}{part}{/if}{/each}</p>
+    <p>{refusal.message}</p>
     {#if refusal.status === 422 && !format}<p>{t("brokenAbout")}</p>{/if}
   </Notice>
 {:else if text !== undefined}
@@ -117,14 +114,14 @@
             <strong class="cut">{row.name}</strong>
             {#if row.Masked}<span class="faint secret"><Icon name="sessions" size={14} />{t("secret")}</span>{:else}<span class="cut">{row.text.slice(0, SHOWN_MAX)}</span>{/if}
           </button>
-          <a class="origin" href={router.to("kv", row.Key)} title={row.Key}><span class={["pill cut", row.overrides && "accent"]}>{row.label}</span><span class="cut small wide">{row.rest}</span></a>
+          <span class="origin" title={row.Key}><span class={["cut", row.isOverride ? "pill warn" : "small"]}>{row.Key}</span></span>
         </div>
       {/snippet}
       {#snippet inside(row)}
         {@const whole = typeof row.Value === "string" ? row.Value : textOf(row.Value, 2)}
         <div class="whole">
           <div>
-            <p class="faint small"><code>{row.name}</code> {t("setBy")} <a class="key" href={router.to("kv", row.Key)}>{row.Key}</a></p>
+            <p class="faint small"><code>{row.name}</code> {t("setBy")} <code>{row.Key}</code></p>
             {#if row.Masked}<p>{t("secretAbout")}</p>{:else}<pre>{whole}</pre>{/if}
           </div>
           {#if !row.Masked}<Copy text={whole} />{/if}
@@ -142,15 +139,14 @@
   select { margin-left: 0.3rem; max-width: 14rem; }
   .line { display: grid; grid-template-columns: minmax(0, 1fr) minmax(0, 1.4fr) minmax(0, 1fr); gap: 1rem; align-items: center; width: 100%; height: 100%; padding: 0 1rem; }
   .setting { grid-column: span 2; display: grid; grid-template-columns: subgrid; align-content: center; height: 100%; padding: 0; border: 0; background: none; font-family: var(--mono); font-size: 0.92em; text-align: left; cursor: pointer; }
+  p { overflow-wrap: anywhere; }
   strong { font-weight: 600; }
   .secret, .origin { display: flex; align-items: center; gap: 0.5rem; min-width: 0; }
   .origin { min-height: 1.75rem; color: var(--faint); }
-  .origin .pill { flex: none; max-width: 100%; }
-  .key { color: inherit; text-decoration: underline; overflow-wrap: anywhere; }
   .whole { display: grid; grid-template-columns: minmax(0, 1fr) auto; align-items: start; gap: 0.5rem; padding: 0.75rem 1rem; }
   .titles { height: auto; padding-block: 0.5rem; border-bottom: 1px solid var(--line); color: var(--faint); font-size: 0.88em; font-weight: 600; }
   @media (max-width: 52rem) {
-    .line { grid-template-columns: minmax(0, 1fr) 6.5rem; gap: 0.6rem; padding-inline: 0.75rem; }
+    .line { grid-template-columns: minmax(0, 1fr) 8rem; gap: 0.6rem; padding-inline: 0.75rem; }
     .setting { grid-column: auto; line-height: 1.35; }
     .wide { display: none; }
   }

@@ -33,7 +33,7 @@
   const shown = $derived.by(() => {
     const fits = textFilter();
     const fitting = all.filter((each) => fits(searchable([each.Name, ...each.Profiles, each.Message])));
-    return fitting.sort((a, b) => (b.Canary ?? 0) - (a.Canary ?? 0));
+    return fitting.sort((a, b) => (b.Rollout ?? 0) - (a.Rollout ?? 0));
   });
 </script>
 
@@ -53,7 +53,7 @@
       <LongList items={shown} id={(each) => each.Name} label={t("title")}>
         {#snippet row(app)}
           <a class="line" href={router.to("applications", app.Name)}>
-            <span class="part"><strong class="cut">{app.Name}</strong>{#if app.Canary}<span class="pill accent">{t("canary")} #{app.Canary}</span>{/if}{#if app.Name === SHARED}<span class="faint small cut wide">{t("forAll")}</span>{/if}</span>
+            <span class="part"><strong class="cut">{app.Name}</strong>{#if app.Rollout}<span class="pill accent">{t("running")} #{app.Rollout}</span>{/if}{#if app.Name === SHARED}<span class="faint small cut wide">{t("forAll")}</span>{/if}</span>
             <span class="cut faint wide">{app.Profiles.join(" · ")}</span>
             <span class="part">
               {#if app.Release}<span class="pill">#{app.Release}</span><span class="cut">{app.Message}</span>{:else}<span class="faint cut">{t("unreleased")}</span>{/if}

@@ -33,7 +33,7 @@
   );
   const shown = $derived.by(() => {
     const fits = textFilter();
-    return rows.filter((row) => fits(searchable([row.id, `#${row.Release}`, t(row.state), row.Error])));
+    return rows.filter((row) => fits(searchable([row.id, `#${row.Release}`, t(row.state), row.Error, ...(row.Profiles ?? [])])));
   });
 </script>
 
@@ -47,13 +47,13 @@
       <LongList items={shown} id={(row) => row.id} label={t("instances")} rowPx={56} isOpen={(row) => Boolean(row.Error)}>
         {#snippet row(row)}
           <div class="line">
-            <a class="what" href={router.to("services", row.Service, { instance: row.id, open: row.id })}><strong class="cut">{row.Instance}</strong><span class="cut faint small">{row.Node}</span></a>
+            <a class="what" href={router.to("services", row.Service, { instance: row.id, open: row.id })}><strong class="cut">{row.Instance}</strong><span class="cut faint small">{[row.Node, row.Profiles?.join(", "), (row.State === "fetched" || row.State === "applied") && t(row.State)].filter(Boolean).join(" · ")}</span></a>
             <span class="wide">{#if worst([row.Health]) !== "none"}<HealthBadge health={worst([row.Health])} />{/if}</span>
             <span>{#if row.Release}<a href={releaseAddress(app, row.Release)}>#{row.Release}</a>{/if}</span>
             <span><span class={["pill", TONES[row.state]]}>{t(row.state)}</span></span>
             <span class="wide faint">{#if row.Time}<Ago at={new Date(row.Time)} />{/if}</span>
-            <!-- Only its own agent serves the configuration of a canary instance. -->
-            <span class="wide">{#if !row.Canary}<a href={router.to("applications", app, { instance: row.Instance })}>{t("configuration")}</a>{/if}</span>
+            <!-- That page shows the current release, which a canary does not run. -->
+            <span class="wide">{#if !row.Canary}<a href={router.to("applications", app, { instance: row.Instance, profile: row.Profiles?.join(",") ?? "" })}>{t("configuration")}</a>{/if}</span>
           </div>
         {/snippet}
         {#snippet inside(row)}<pre>{row.Error}</pre>{/snippet}

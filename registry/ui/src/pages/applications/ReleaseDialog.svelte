@@ -31,6 +31,7 @@
   const owners = $derived(app && release.Applications.filter((each) => each === app || each === SHARED).join("/"));
   const compared = $derived(
     Promise.all(owners.split("/").map((owner) => difference(number, from, owner))).then((found) => ({
+      Files: [...new Map(found.flatMap((each) => each.Files).map((file) => [file.Path, file])).values()],
       Changes: found.flatMap((each) => each.Changes),
       More: found.some((each) => each.More),
     })),
@@ -41,7 +42,7 @@
   <div class="stack">
     <div>
       <p class="row"><strong>{release.Message || t("noMessage")}</strong><State {release} {isServed} /></p>
-      <p class="faint">{[moment(Date.parse(release.Time)), nameOf(release.Author), t("counts", { written: release.Written, deleted: release.Deleted })].filter(Boolean).join(" · ")}</p>
+      <p class="faint">{[moment(Date.parse(release.Time)), nameOf(release.Author), release.Commit && t("commit", { commit: release.Commit })].filter(Boolean).join(" · ")}</p>
       <p class="row">{#each release.Changed.filter((each) => each !== app).slice(0, LINKED_MAX) as each (each)}<a href={router.to("applications", each)}>{each}</a>{/each}</p>
       {#if release.Reason}<p>{release.Reason}</p>{/if}
     </div>

@@ -8,7 +8,7 @@
   import Notice from "../../parts/Notice.svelte";
   import { nameOf } from "../timeline/entries";
   import ReleaseDialog from "./ReleaseDialog.svelte";
-  import { denialOf, ownerOf, isRestorable, type Release, type Target } from "./releases";
+  import { rollbackDenial, ownerOf, isRestorable, type Release, type Target } from "./releases";
   import Rollback from "./Rollback.svelte";
   import State from "./State.svelte";
   import { t } from "./words";
@@ -19,7 +19,7 @@
   const all = $derived(releases.value ?? []);
   const shown = $derived.by(() => {
     const fits = textFilter();
-    return all.filter((each) => fits(searchable([`#${each.Number}`, each.Message, nameOf(each.Author), ...each.Changed])));
+    return all.filter((each) => fits(searchable([`#${each.Number}`, each.Message, each.Commit, nameOf(each.Author), ...each.Changed])));
   });
   const wanted = $derived(router.place.query.get("release"));
   const chosen = $derived(all.find((each) => String(each.Number) === wanted));
@@ -31,7 +31,7 @@
     target = { release, app: ownerOf(release, app) };
   }
 
-  const denial = (release: Release) => denialOf(app ? [ownerOf(release, app)] : release.Applications);
+  const denial = (release: Release) => rollbackDenial(app ? [ownerOf(release, app)] : release.Applications);
 </script>
 
 {#if releases.problem}<Notice kind="bad" title={t("failed")}>{releases.problem}</Notice>{/if}
@@ -46,7 +46,7 @@
             <strong class="faint">#{release.Number}</strong>
             <span class="what">
               <strong class="cut">{release.Message || t("noMessage")}</strong>
-              <span class="cut faint"><Ago at={new Date(release.Time)} />{["", nameOf(release.Author), owners.slice(0, 10).join(", "), release.Reason].filter((each, at) => each || !at).join(" · ")}</span>
+              <span class="cut faint"><Ago at={new Date(release.Time)} />{["", nameOf(release.Author), release.Commit?.replace(/^([\da-f]{8})[\da-f]+/, "$1"), owners.slice(0, 10).join(", "), release.Reason].filter((each, at) => each || !at).join(" · ")}</span>
             </span>
             <State {release} isServed={served.includes(release.Number)} />
           </button>

@@ -5,7 +5,7 @@
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Changes from "./Changes.svelte";
-  import { denialOf, planRollback, rollBack, SHARED, type Plan, type Target } from "./releases";
+  import { rollbackDenial, planRollback, rollBack, SHARED, type Plan, type Target } from "./releases";
   import { t } from "./words";
 
   /** Shows what a rollback would change now, and applies exactly that. */
@@ -54,21 +54,21 @@
     {:then plan}
       {#if plan.Changed.includes(SHARED)}<Notice kind="warn" title={t("sharedWarning")} />{/if}
       {#if plan.Errors.length}<Notice kind="bad" title={t("wouldRefuse")}>{#each plan.Errors as error}<p>{error}</p>{/each}</Notice>{/if}
+      {#each plan.Aborts as each}<Notice kind="warn" title={t("wouldAbort", { number: String(each) })} />{/each}
+      {#each plan.Warnings as warning}<Notice kind="warn" title={warning} />{/each}
       <Changes difference={plan} />
     {:catch problem}
       <Notice kind="bad" title={t("failed")}>{problem.message}</Notice>
     {/await}
   </div>
   {#snippet actions()}
-    {#await planned then plan}<span class="faint counts">{t("planned", { written: plan.Written, deleted: plan.Deleted })}</span>{:catch}{""}{/await}
     <button class="button" onclick={close}>{t("cancel")}</button>
     {#await planned then plan}
-      <button class="button main" disabled={isRunning || plan.Errors.length > 0 || !plan.Changed.length} {@attach guard(denialOf(apps))} onclick={() => run(plan)}>{t("rollBack")}</button>
+      <button class="button main" disabled={isRunning || plan.Errors.length > 0 || !(plan.Changed.length || plan.Aborts.length)} {@attach guard(rollbackDenial(apps))} onclick={() => run(plan)}>{t("rollBack")}</button>
     {:catch}{""}{/await}
   {/snippet}
 </Dialog>
 
 <style>
   p { overflow-wrap: anywhere; }
-  .counts { margin-right: auto; }
 </style>

@@ -7,7 +7,7 @@
 
 <span class="row">
   {#if release.RollbackOf}<span class="pill">{t("rollbackOf", { number: String(release.RollbackOf) })}</span>{/if}
-  {#if release.State !== "applied"}<span class={["pill", { accent: release.State === "canary", bad: release.State === "aborted" }]}>{t(release.State)}</span>{/if}
+  {#if release.State !== "applied"}<span class={["pill", { accent: release.State === "running", bad: release.State === "aborted" }]}>{t(release.State)}</span>{/if}
   {#if release.Purged}<span class="pill">{t("purged")}</span>{/if}
   {#if isServed}<span class="pill good">{t("current")}</span>{/if}
 </span>

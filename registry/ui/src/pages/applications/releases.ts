@@ -19,8 +19,9 @@ export type Plan = Api["ReleasePlanObject"];
 /** `Time` is missing if the instance has not reported. */
 export type Report = Api["ReleaseReportObject"];
 
-/** A running one. The verdict is due at `Until` if nothing changes. */
-export type Canary = Api["CanaryObject"];
+export type Override = Api["OverrideObject"];
+export type Rollout = Api["RolloutObject"];
+export type Verb = "pause" | "resume" | "approve" | "promote" | "abort";
 export type Status = Api["ReleaseStatusObject"];
 
 /** A return to a release: of one application, or with "" of all that it has. */
@@ -29,9 +30,20 @@ export interface Target {
   app: string;
 }
 
-export const folderOf = (app: string): string => `config/${app}/`;
+/** Rights are rules for names of keys: see `registry/features/appconfig/store/rights.py`. */
+const rightDenial = (app: string, right: "rollback" | "approve") => writeDenial("key", `config/${app}/${right}`);
 
-export const denialOf = (apps: string[]): string => apps.map((app) => writeDenial("key", folderOf(app), "all")).find(Boolean) ?? "";
+export const rollbackDenial = (apps: string[]): string => apps.map((app) => rightDenial(app, "rollback")).find(Boolean) ?? "";
+
+export const approvable = ({ Unapproved }: Rollout): string[] => Unapproved.filter((app) => !rightDenial(app, "approve"));
+
+/** Only the servers know which layers the release has changed, so the right to write any counts here. */
+export function steeringDenial(verb: Verb, { Applications, Unapproved }: Rollout): string {
+  const unlessAny = (denials: string[]) => (denials.includes("") ? "" : (denials[0] ?? ""));
+  if (verb === "approve") return unlessAny(Unapproved.map((app) => rightDenial(app, "approve")));
+  const writing = Applications.flatMap((app) => ["default", "profile", "instance"].map((layer) => writeDenial("key", `config/${app}/${layer}/`, "some")));
+  return unlessAny(verb === "promote" ? writing : [...Applications.map((app) => rightDenial(app, "rollback")), ...writing]);
+}
 
 export const releaseAddress = (app: string, number: number): string => router.to("applications", app, { tab: "releases", release: String(number) });
 
@@ -46,8 +58,8 @@ export async function releasesOf(app: string): Promise<{ value: Release[] }> {
   return { value: changing.sort((a, b) => b.Number - a.Number) };
 }
 
-/** A rollback needs a release whose keys were written, and whose files are still stored. */
-export const isRestorable = ({ State, Purged }: Release): boolean => !Purged && State !== "canary" && State !== "aborted";
+/** A rollback needs a release that all instances were served, and whose files are still stored. */
+export const isRestorable = ({ State, Purged }: Release): boolean => !Purged && State !== "running" && State !== "aborted";
 
 /** Whose layers a release has changed, for the page of `app`. */
 export const ownerOf = (release: Release, app: string): string => (!app || release.Changed.includes(app) ? app : SHARED);
@@ -68,14 +80,21 @@ export const difference = (number: number, from: number, app: string): Promise<D
 
 /** The user confirms the plan with its deletions. */
 function propose(step: string, { release, app }: Target, more = {}): Promise<Response> {
-  const body = JSON.stringify({ Rollback: release.Number, Only: app, AllowDeletes: true, ...more });
+  const body = JSON.stringify({ Rollback: release.Number, Only: app ? [app] : [], AllowDeletes: true, ...more });
   return request("PUT", `/v1/release/${step}`, {}, { body, headers: { "Content-Type": "application/json" } });
 }
 
 export const planRollback = (target: Target): Promise<Plan> => propose("plan", target).then(exactly<Plan>);
 
-/** The servers refuse it if the keys have changed since the plan. */
+/** The servers refuse it if the configuration has changed since the plan. */
 export const rollBack = (target: Target, { Base }: Plan, Message: string): Promise<unknown> => propose("apply", target, { Base, Message });
 
-export const endCanary = (verb: "promote" | "abort", number: number, reason: string): Promise<unknown> =>
-  send("PUT", `/v1/release/${verb}/${number}`, { reason: reason || undefined });
+export const overridesOf = async (app: string): Promise<{ value: Override[] }> => ({
+  value: await request("GET", path("/v1/release/overrides", app)).then(exactly<Override[]>),
+});
+
+/** An approval is given for each application that the token may approve. */
+export async function steer(verb: Verb, rollout: Rollout, reason: string): Promise<void> {
+  const apps = verb === "approve" ? approvable(rollout) : [];
+  for (const app of apps.length ? apps : [undefined]) await send("PUT", `/v1/release/${verb}/${rollout.Release}`, { reason: reason || undefined, app });
+}

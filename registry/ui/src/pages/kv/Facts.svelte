@@ -54,7 +54,7 @@
   });
 
   $effect(() => {
-    if (has("appconfig")) historyOf(entry.Key, 1).then(({ Versions }) => (latest = Versions[0]), () => {});
+    if (has("kv")) historyOf(entry.Key, 1).then(({ Versions }) => (latest = Versions[0]), () => {});
   });
 </script>
 

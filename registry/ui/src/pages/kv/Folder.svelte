@@ -21,7 +21,6 @@
   import Path from "./Path.svelte";
   import { placeOf } from "./places";
   import { Previews } from "./previews.svelte";
-  import { has } from "./plugins";
   import { readBelow, type Entry } from "./store";
   import Transfer from "./Transfer.svelte";
   import type { Tree } from "./tree.svelte";
@@ -38,7 +37,6 @@
       export: "Export",
       rename: "Rename",
       copy: "Copy",
-      effective: "Effective configuration",
       none: "There are no keys yet",
       noneAbout: "Create one here, or import a file.",
       gone: "There is no such folder",
@@ -53,7 +51,6 @@
       export: "导出",
       rename: "重命名",
       copy: "复制",
-      effective: "生效配置",
       none: "还没有键",
       noneAbout: "可在此创建，或导入文件。",
       gone: "没有这个文件夹",
@@ -72,8 +69,6 @@
   const previews = new Previews();
   const timeline = keyFeed(() => name);
   const changed = new SvelteMap<string, true>();
-  /** The application whose folder this is; "" for the folder of all. */
-  const app = $derived(/^config\/(?!_schemas\/)([^/]*)/.exec(name)?.[1]);
 
   let dialog = $state<"" | "new" | "import" | "copy" | "move" | "delete">("");
 
@@ -125,7 +120,6 @@
         <button class="button" {@attach guard(ofFolder)} onclick={() => (dialog = "move")}>{own("rename")}</button>
         <button class="button" {@attach guard(writeDenial("key", "", "some"))} onclick={() => (dialog = "copy")}>{own("copy")}</button>
       {/if}
-      {#if has("appconfig") && app !== undefined}<a class="button" href={router.to("applications", app)}>{own("effective")}</a>{/if}
       <button class="button main" {@attach guard(ofFolder)} onclick={() => (dialog = "new")}><Icon name="plus" size={16} />{own("newKey")}</button>
     </span>
   </div>

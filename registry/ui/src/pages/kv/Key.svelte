@@ -99,7 +99,7 @@
       <p>{new KeyDraft(name).read() ? t("draft") : t("noneAbout")}</p>
       <button class="button" {@attach guard(writeDenial("key", name))} onclick={edit}>{t("create")}</button>
     </Notice>
-    {#if has("appconfig")}<History {name} index={0} />{/if}
+    {#if has("kv")}<History {name} index={0} />{/if}
   {/if}
   {#if !isEditing}<Section feed={timeline} />{/if}
 {/if}

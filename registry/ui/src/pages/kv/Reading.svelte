@@ -63,7 +63,7 @@
   const value = $derived(bytesOf(entry.Value));
   const text = $derived(textOf(value));
   const isHidden = $derived(entry.Secret && !entry.Value);
-  const isPast = $derived(has("appconfig") && router.place.query.has("history"));
+  const isPast = $derived(has("kv") && router.place.query.has("history"));
 
   const ofKey = $derived(writeDenial("key", entry.Key));
 
@@ -95,7 +95,7 @@
         <button class="button bare square" aria-label={title} {title} {@attach guard(denial)} onclick={run}><Icon name={icon} /></button>
       {/each}
       {#each named as { title, run, denial } (title)}<button class="button" {@attach guard(denial)} onclick={run}>{title}</button>{/each}
-      {#if has("appconfig")}
+      {#if has("kv")}
         <button class="button" aria-pressed={isPast} onclick={showHistory}><Icon name="history" size={16} />{own("history")}</button>
       {/if}
       {#if text !== null}<button class="button main" {@attach guard(ofKey)} onclick={edit}><Icon name="edit" size={16} />{own("edit")}</button>{/if}

@@ -35,10 +35,10 @@
   <header>
     <h2>{own("value")}</h2>
     {#if text}
-      {#if has("appconfig")}
+      {#if has("kv")}
         <label class="push"><input type="checkbox" bind:checked={showsAuthors} /> {own("authors")}</label>
       {/if}
-      <select class={{ push: !has("appconfig") }} aria-label={own("format")} value={format} onchange={(event) => (chosen = event.currentTarget.value as Format)}>
+      <select class={{ push: !has("kv") }} aria-label={own("format")} value={format} onchange={(event) => (chosen = event.currentTarget.value as Format)}>
         {#each FORMATS as each (each)}<option value={each}>{each === "plain" ? own("plain") : each.toUpperCase()}</option>{/each}
       </select>
     {/if}

@@ -15,7 +15,7 @@ export type Entry = Api["TimelineEntryObject"];
 export const GROUPS = {
   health: ["check", "member"],
   keys: ["key"],
-  releases: ["release"],
+  releases: ["release", "note"],
   catalog: ["service", "node"],
   maintenance: ["maintenance"],
   locks: ["lock"],
@@ -57,7 +57,7 @@ export function toneOf(entry: Entry): Tone {
   const { Kind, Action } = entry;
   if (isNewCheck(entry)) return "plain";
   if (Action === "critical" || Action === "failed") return "bad";
-  if (Action === "warning" || Action === "aborted") return "warn";
+  if (Action === "warning" || Action === "aborted" || Action === "held") return "warn";
   if (Action === "passing" || Action === "joined") return "good";
   return Kind === "key" || Kind === "release" ? "edit" : "plain";
 }

@@ -115,7 +115,11 @@ const TERMS: Record<string, [en: string, zh: string]> = {
   leader: ["Leader", "领导者"],
   restore: ["Snapshot", "快照"],
   versions: ["Versions of keys", "键的版本"],
+  note: ["Note", "备注"],
+  noted: ["added", "已添加"],
   acl: ["ACL", "访问控制"],
+  running: ["started", "已开始"],
+  step: ["advanced", "已推进"],
   ...Object.fromEntries(
     Object.entries({
       passing: "正常",
@@ -137,7 +141,10 @@ const TERMS: Record<string, [en: string, zh: string]> = {
       elected: "已当选",
       restored: "已恢复",
       applied: "已应用",
-      canary: "金丝雀",
+      paused: "已暂停",
+      resumed: "已继续",
+      held: "已暂缓",
+      approved: "已批准",
       promoted: "已全量",
       aborted: "已中止",
       purged: "已清除",

@@ -1,0 +1,55 @@
+"""What a fork means for a client.
+
+A child has copies of the client's objects, but not its thread, and it shares the sockets with its
+parent. `SyncRegistry` resumes at its first use in the child, with a new thread and new connections;
+so a child that never uses it costs nothing. Services and locks stay the parent's. `Registry` cannot
+resume, because its event loop is the application's: it raises `Forked`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures.thread  # noqa: F401  # its own hook takes a mutex, and must run after ours
+import os
+import threading
+from contextlib import suppress
+
+#: How long a fork waits for the thread of a client.
+PAUSE_S = 1.0
+
+#: The parent's tasks and connections. If the child freed them, their cleanup would run, and would
+#: remove the sockets from the selector that both processes share.
+inherited: list[object] = []
+
+#: The event loops of the clients' threads, by thread id.
+loops: dict[int, asyncio.AbstractEventLoop] = {}
+
+_forking = threading.local()
+
+
+def _pause_loops() -> None:
+    """Hold each loop between two callbacks.
+
+    Inside one it may have a mutex, such as that of an import, which the child would never get.
+    """
+    forked = _forking.ended = threading.Event()
+
+    def pause(paused: threading.Event) -> None:
+        paused.set()
+        forked.wait()
+
+    for thread, loop in loops.copy().items():
+        if thread != threading.get_ident():
+            with suppress(RuntimeError):  # it has just closed
+                loop.call_soon_threadsafe(pause, paused := threading.Event())
+                paused.wait(PAUSE_S)
+
+
+def _resume_loops() -> None:
+    _forking.ended.set()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(
+        before=_pause_loops, after_in_parent=_resume_loops, after_in_child=loops.clear
+    )

@@ -1,0 +1,201 @@
+"""A client that was opened before a fork. Each scene runs in an interpreter of its own."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from textwrap import dedent
+
+import httpx
+import pytest
+
+from registry.client import Client
+from registry.testing.process import wait_until
+
+PRELUDE = """
+import asyncio, gc, multiprocessing, os, signal, sys, threading, unittest
+from registry.client import Client
+from registry_agent_client import LockLost, Registry, SyncRegistry, client, forks
+
+client.CATCH_UP_S = forks.PAUSE_S = 60  # the machine may be busy
+os.register_at_fork(after_in_child=lambda: signal.alarm(60))
+agent, name, raises = Client(), sys.argv[1], unittest.TestCase().assertRaisesRegex
+
+def release(port):
+    files = {f"{name}/default.yaml": f"port: {port}"}
+    agent.put("/v1/release/apply", json_body={"Files": files, "Now": True})
+
+def in_child(function):
+    child = multiprocessing.get_context("fork").Process(target=function)
+    child.start()
+    child.join()
+    assert child.exitcode == 0, child.exitcode
+
+release(1)
+"""
+
+SCENES = {
+    "children and grandchildren follow": """
+        def follow(port):
+            release(port)
+            assert settings.value == next(changes) == {"port": port}  # at the first use
+            release(port + 1)
+            assert next(changes) == {"port": port + 1}
+            if port == 2:
+                in_child(lambda: follow(4))
+
+        def discover_and_watch():
+            with registry.service(name, port=80), registry.lock(name, ttl="60s"):
+                assert found.pick(wait="60s").port == 80
+            registry.kv.put(name, "new")
+            assert next(entries).text == "new"
+
+        with SyncRegistry() as registry:
+            settings, found = registry.config(name), registry.discover(name)
+            changes, entries = settings.changes(), registry.kv.watch(name)
+            assert (next(changes), next(entries), found.instances()) == ({"port": 1}, None, ())
+            in_child(lambda: follow(2))
+            in_child(discover_and_watch)
+            assert {"port": 5} in changes
+    """,
+    "the exit of a child takes nothing from its parent": """
+        with (
+            SyncRegistry() as registry,
+            registry.service(name, id=name, ttl="1h"),
+            registry.lock(name, ttl="60s") as lock,
+        ):
+            settings = registry.config(name)
+            for uses_it in (False, True):
+                if not os.fork():
+                    with raises(LockLost, "parent process"):
+                        lock.sleep("1h")
+                    if uses_it:
+                        with registry.service(name, id=name, ttl="1h"):
+                            gc.collect()
+                    sys.exit()
+                assert os.wait()[1] == 0
+                assert name in agent.get("/v1/agent/services").json()
+                assert registry.kv.get(f"{name}/.lock").modify_index == lock.fence
+            release(2)
+            assert {"port": 2} in settings.changes()
+        assert name not in agent.get("/v1/agent/services").json()
+    """,
+    "a child starts during an outage": """
+        def use():
+            import logging
+            logging.disable()
+            registry._registry._connection._url = "http://127.0.0.1:1"
+            assert (settings.value, found.pick().port) == ({"port": 1}, 80)
+            assert "cannot connect" in settings.error
+
+        with SyncRegistry() as registry, registry.service(name, port=80, ttl="1h"):
+            settings, found = registry.config(name, on_disk=False), registry.discover(name)
+            found.pick(wait="60s")
+            in_child(use)
+    """,
+    "a fork waits until the thread holds no mutex": """
+        mutex, is_held, forks_now = threading.Lock(), threading.Event(), threading.Event()
+        os.register_at_fork(before=forks_now.set)
+
+        async def hold():  # as an import does
+            with mutex:
+                is_held.set()
+                forks_now.wait()
+                agent.get("/v1/status/leader")
+
+        with SyncRegistry() as registry:
+            threading.Thread(target=registry._portal.call, args=[hold]).start()
+            is_held.wait()
+            in_child(lambda: sys.exit(mutex.locked()))
+    """,
+    "the async client fails loudly": """
+        async def use(settings):
+            with raises(RuntimeError, "before a fork"):
+                settings.value
+            for call in (registry.kv.list, registry.discover(name).instances):
+                with raises(RuntimeError, "before a fork"):
+                    await call()
+
+        async def main():
+            async with registry:
+                settings = await registry.config(name)
+                await registry.discover(name).instances()
+                in_child(lambda: asyncio.run(use(settings)))
+            in_child(lambda: settings.value)  # it is closed, so it promises no changes
+
+        registry = Registry()  # not open yet, so a child may open it
+        in_child(lambda: asyncio.run(main()))
+    """,
+}
+
+
+@pytest.fixture(autouse=True)
+def _reach_the_agent(
+    _own_environment: None, agent: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).resolve().parents[1]), prepend=os.pathsep)
+    monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.settings.address)
+
+
+@pytest.mark.parametrize("scene", SCENES)
+def test_after_a_fork(scene: str, name: str) -> None:
+    program = PRELUDE + dedent(SCENES[scene])
+    words = [sys.executable, "-Wignore::DeprecationWarning", "-c", program, name]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=100)
+    assert (done.returncode, done.stderr) == (0, ""), done.stderr
+
+
+WSGI = """
+import atexit, contextlib, json, os
+from registry_agent_client import SyncRegistry
+
+stack = contextlib.ExitStack()
+atexit.register(stack.close)  # each worker runs it too
+registry = stack.enter_context(SyncRegistry())
+stack.enter_context(registry.service("preloaded", id="preloaded", ttl="1h"))
+settings = registry.config("preloaded")
+
+def app(environ, start_response):
+    start_response("200 OK", [])
+    return [json.dumps([os.getpid(), settings.value["port"]]).encode()]
+"""
+
+
+@pytest.mark.slow
+def test_the_workers_of_gunicorn_follow(agent: Client, tmp_path: Path) -> None:
+    def release(port: int) -> None:
+        files = {"preloaded/default.yaml": f"port: {port}"}
+        agent.put("/v1/release/apply", json_body={"Files": files, "Now": True})
+
+    def answer() -> list[int]:
+        return httpx.get(url, timeout=60, trust_env=False).json()
+
+    release(1)
+    (tmp_path / "wsgi.py").write_text(WSGI)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url, descriptor = f"http://127.0.0.1:{listener.getsockname()[1]}", listener.fileno()
+        words = ["gunicorn", "--preload", "--timeout=0", f"--bind=fd://{descriptor}", "wsgi:app"]
+        server = subprocess.Popen(
+            [sys.executable, "-m", *words],
+            cwd=tmp_path,
+            env=os.environ | {"HOME": str(tmp_path)},
+            pass_fds=[descriptor],
+        )
+    with server:
+        try:
+            worker, port = answer()
+            assert port == 1
+            release(2)
+            wait_until(lambda: answer() == [worker, 2], "the change in the same worker")
+            os.kill(worker, signal.SIGTERM)
+            wait_until(lambda: answer()[0] != worker, "the next worker")
+            assert "preloaded" in agent.get("/v1/agent/services").json()
+            release(3)
+            wait_until(lambda: answer()[1] == 3, "the change in the next worker")
+        finally:
+            server.terminate()
+    assert "preloaded" not in agent.get("/v1/agent/services").json()

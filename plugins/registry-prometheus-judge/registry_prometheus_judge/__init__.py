@@ -1,0 +1,27 @@
+"""Takes a release back if Prometheus shows that its instances do worse than the others."""
+
+from __future__ import annotations
+
+from registry.hooks import PluginContext, RolloutJudge, RolloutStep, StepVerdict, hookimpl
+
+from .settings import Settings
+
+__version__ = "1.0.0"
+
+INTERVAL_S = 10.0
+
+
+async def _judge(context: PluginContext, step: RolloutStep) -> StepVerdict | None:
+    from .judging import judge  # late: only a leader with a rollout loads httpx
+
+    return await judge(context.settings, step)
+
+
+@hookimpl
+def registry_settings() -> type[Settings]:
+    return Settings
+
+
+@hookimpl
+def registry_rollout_judges() -> list[RolloutJudge]:
+    return [RolloutJudge(name="prometheus", judge=_judge, interval_s=INTERVAL_S)]

@@ -1,0 +1,68 @@
+"""The settings in `plugins.settings.prometheus-judge`."""
+
+from __future__ import annotations
+
+import re
+from string import Template
+from typing import Annotated, Literal
+
+import msgspec
+
+from registry.hooks import Secret
+
+_LABEL_FIELDS = ("address", "port", "node", "id", "service")
+_SELECTOR = re.compile(r'[\w:]*\s*\{(?:[^{}"]|"(?:[^"\\]|\\.)*")*\}')
+_LABEL = re.compile(r'(\w+)\s*=~\s*"\$instances"')
+
+
+class Metric(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    query: str
+    #: The value by which Prometheus knows an instance.
+    instance: str = "$address:$port"
+    worse: Literal["higher", "lower"] = "higher"
+    #: It may be worse by `margin`, in its own unit, plus `margin_percent` of the other value.
+    margin: Annotated[float, msgspec.Meta(ge=0)]
+    margin_percent: Annotated[float, msgspec.Meta(ge=0)] = 0
+
+    def __post_init__(self) -> None:
+        if not (self._selectors() and "[$window" in self.query):
+            raise ValueError('a query needs LABEL=~"$instances" and [$window]')
+        if not set(Template(self.query).get_identifiers()) <= {
+            "instances",
+            "window",
+            "application",
+        }:
+            raise ValueError("a query can use $instances, $window and $application")
+        used = set(Template(self.instance).get_identifiers())
+        if not (used and used <= set(_LABEL_FIELDS)):
+            raise ValueError(f"instance must use some of ${', $'.join(_LABEL_FIELDS)}")
+
+    def _selectors(self) -> list[tuple[str, str]]:
+        """Those with `$instances`, each with the label that it compares."""
+        found = ((each, _LABEL.search(each)) for each in _SELECTOR.findall(self.query))
+        return [(each.strip(), label[1]) for each, label in found if label]
+
+    @property
+    def count_query(self) -> str:
+        """The number of instances of which `query` reads a sample."""
+        selectors = self._selectors()
+        parts = (
+            f"count by ({label}) (count_over_time({each}[$window]))"
+            for each, label in selectors
+            if label == selectors[-1][1]  # under two labels, an instance would count twice
+        )
+        return f"count({' or '.join(parts)}) or vector(0)"
+
+    def is_worse(self, value: float, baseline: float) -> bool:
+        loss = value - baseline if self.worse == "higher" else baseline - value
+        return loss > self.margin + abs(baseline) * self.margin_percent / 100
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    url: Annotated[str, msgspec.Meta(pattern="^https?://[^/]")]
+    #: By application, or "*" for all others, and by a name for messages.
+    applications: dict[str, dict[Annotated[str, msgspec.Meta(max_length=60)], Metric]]
+    headers: dict[str, Annotated[str, Secret]] = {}
+    ca_file: str = ""
+    #: A step is not judged before its instances have run the release for so long.
+    window_min_s: Annotated[float, msgspec.Meta(ge=1)] = 60

@@ -1,0 +1,50 @@
+"""Serves releases with the protocol of Spring Cloud Config, below `/spring-config/`."""
+
+from __future__ import annotations
+
+import msgspec
+from starlette.routing import Mount, Route, Router
+
+from registry.hooks import HttpRoute, hookimpl
+from registry.http.operations import ErrorResponse, Operation, Parameter, SuccessResponse
+
+from . import endpoints
+
+__version__ = "1.0.0"
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    #: The labels that clients may ask for. Each means the current release.
+    labels: tuple[str, ...] = ("main", "master")
+
+
+class _Paths(Router):
+    """Read a configuration with a path of Spring Cloud Config, such as `APP/PROFILES`."""
+
+
+@hookimpl
+def registry_settings() -> type[Settings]:
+    return Settings
+
+
+@hookimpl
+def registry_http_routes() -> list[HttpRoute]:
+    operation = Operation(
+        summary="Read a configuration by the protocol of Spring Cloud Config",
+        path=(Parameter("path", "Such as `APP/PROFILES`.", location="path", required=True),),
+        responses=(SuccessResponse({}, media=("*/*",)),),
+        errors=tuple(ErrorResponse(status, "…") for status in (400, 403, 404, 500)),
+    )
+    routes = endpoints.routes()
+    mounts = [Mount(f"/spring-config{it}", routes=routes) for it in ("/instance={instance}", "")]
+    return [
+        HttpRoute(
+            # No mount: its lifespan would start a thread in each agent, also if it is never used.
+            Route("/spring-config/{path:path}", _Paths(mounts), methods=["GET"]),
+            needs=("key", "{each}", "read"),  # every read has the token of the request
+            operations=(operation,),
+            body_bytes_max=0,
+            basic_auth=True,
+            token_header="X-Config-Token",
+        )
+    ]

@@ -1,0 +1,162 @@
+"""The leader asks an instance to refresh if it reports another configuration than it is served.
+
+That follows from the replicated state alone, so a new leader continues the work. A registration
+chooses little of the request: it has no body and no token, goes to the instance's own address
+within `networks`, has a path that ends in `/refresh`, and follows no redirect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequence
+from contextlib import aclosing, suppress
+from functools import partial
+from ipaddress import ip_address
+from typing import Final, TypeVar
+
+import httpx
+
+from registry.errors import InvalidInput, RegistryError
+from registry.hooks import PluginContext
+from registry.plugin_api import InstanceReport
+from registry.runtime.tasks import task_group
+from registry.values.catalog import InstanceHealth
+
+from .refresh_plugin import META
+
+T = TypeVar("T")
+
+#: Each takes one of the blocking reads that all plugins share.
+SERVICES_MAX: Final = 4096
+#: Requests at once, for one service and in all.
+AT_ONCE, ALL_AT_ONCE = 4, 256
+TIMEOUT_S: Final = 30.0
+#: The pause before each attempt.
+PAUSES_S: Final = (0, 1, 5, 30, 120)
+#: All instances report after a release. The changes within this time are handled together.
+LINGER_S: Final = 0.5
+
+_PLACE: Final = re.compile(r"(?::([0-9]{1,5}))?((?:/[A-Za-z0-9_-]+){0,4}/refresh)")
+
+#: A report, and the scheme, the host, the port and the metadata that its instance has registered.
+_Outdated = tuple[InstanceReport, tuple[str, str, int, str]]
+
+
+class Refresher:
+    def __init__(self, context: PluginContext) -> None:
+        self._context, self._api = context, context.api
+        self._slots = asyncio.Semaphore(ALL_AT_ONCE)
+        self._transport = httpx.AsyncHTTPTransport(limits=httpx.Limits(max_keepalive_connections=0))
+
+    async def run(self) -> None:
+        async with self._transport:
+            await _for_each(self._services(), self._follow)
+
+    async def _services(self) -> AsyncIterator[Collection[str]]:
+        names: list[str] = []
+        async for listed in self._api.catalog.services().watch():
+            names = [each for each in dict.fromkeys([*names, *listed]) if each in listed]
+            if len(names) > SERVICES_MAX:  # new ones do not displace the others
+                self._context.logger.warning("Only %d services are refreshed", SERVICES_MAX)
+            yield set(names[:SERVICES_MAX])
+
+    async def _follow(self, app: str) -> None:
+        await _for_each(
+            self._outdated(app), partial(self._refresh, app, asyncio.Semaphore(AT_ONCE))
+        )
+
+    async def _outdated(self, app: str) -> AsyncIterator[Collection[_Outdated]]:
+        try:
+            read = self._api.configurations.reports(app)
+        except InvalidInput:
+            return  # no application can have the name of this service
+        async for reports in read.watch():
+            old = {(it.node, it.instance): it for it in reports if it.release != it.served_release}
+            instances = await self._instances(app) if old else ()
+            yield {
+                (report, _registered(each))
+                for each in instances
+                if META in (each.service.meta or ())
+                and (report := old.get((each.service.node, each.service.id)))
+            }
+
+    async def _instances(self, app: str) -> Sequence[InstanceHealth]:
+        async with aclosing(self._api.health.service(app).watch()) as lists:  # a watch retries
+            return await anext(lists)
+
+    async def _refresh(self, app: str, slots: asyncio.Semaphore, outdated: _Outdated) -> None:
+        report, registered = outdated
+        for pause_s in PAUSES_S:
+            await asyncio.sleep(pause_s)
+            try:
+                async with slots, self._slots, asyncio.timeout(TIMEOUT_S):
+                    if await self._needs_refresh(app, report):
+                        await self._post(*registered)
+                return
+            except (OSError, httpx.HTTPError, httpx.InvalidURL, RegistryError, ValueError) as error:
+                self._context.metrics.count("failures")
+                text = "Cannot ask an instance to refresh: node=%s instance=%r error=%.200r"
+                self._context.logger.warning(text, report.node, report.instance, error)
+                if isinstance(error, ValueError):
+                    return
+
+    async def _needs_refresh(self, app: str, report: InstanceReport) -> bool:
+        """A rollout waits for the report of its release, also if the values are the same."""
+        served = await self._api.configurations.get(
+            app,
+            report.profiles,
+            instance=report.instance,
+            node=report.node,
+            format="spring",
+            masked=True,
+        )
+        return report.is_canary or served.digest != report.digest
+
+    async def _post(self, scheme: str, host: str, port: int, place: str) -> None:
+        """Raises `ValueError` for a place that is not allowed."""
+        parts = _PLACE.fullmatch(place)
+        if not (parts and 0 < (port := int(parts[1] or port)) < 1 << 16):
+            raise ValueError(f"set {META} to /actuator/refresh, or to :PORT/PATH/refresh")
+        addresses = await _addresses(host)
+        if not (address := next(filter(self._context.settings.covers, addresses), None)):
+            raise ValueError(f"{host} is not in plugins.settings.spring-refresh.networks")
+        url = httpx.URL(scheme=scheme, host=host, port=port, path=parts[2])
+        request = httpx.Request(
+            "POST",
+            url.copy_with(host=address),  # a second look-up could give another address
+            headers={"Host": url.netloc.decode(), "Content-Type": "application/json"},
+            extensions={"sni_hostname": host},
+        )
+        self._context.metrics.count("requests")
+        response = await self._transport.handle_async_request(request)
+        await response.aclose()
+        if not response.is_success:
+            raise ConnectionError(f"{url} has answered with status {response.status_code}")
+
+
+async def _addresses(host: str) -> list[str]:
+    with suppress(ValueError):  # an address must not wait for the look-ups of others
+        return [str(ip_address(host))]
+    found = await asyncio.to_thread(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
+    return [str(each[4][0]) for each in found]
+
+
+def _registered(instance: InstanceHealth) -> tuple[str, str, int, str]:
+    service, meta = instance.service, instance.service.meta or {}
+    scheme = "https" if meta.get("secure") == "true" else "http"
+    return scheme, service.address or instance.node.address, service.port, meta[META]
+
+
+async def _for_each(
+    lists: AsyncIterator[Collection[T]], work: Callable[[T], Coroutine[None, None, None]]
+) -> None:
+    """Start `work` once for each new item, and cancel it when a list lacks the item."""
+    tasks: dict[T, asyncio.Task[None]] = {}
+    async with task_group() as group:
+        async for items in lists:
+            for gone in tasks.keys() - items:
+                tasks.pop(gone).cancel()
+            tasks |= {each: group.create_task(work(each)) for each in items if each not in tasks}
+            await asyncio.sleep(LINGER_S)

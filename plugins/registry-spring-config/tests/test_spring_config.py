@@ -1,0 +1,202 @@
+"""Spring Cloud Config's protocol on a real agent. `tests/clients` runs Spring's own client."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections import ChainMap
+from collections.abc import AsyncIterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+# Import the package from the source tree, so that the tests need no installation.
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+import registry_spring_config
+from registry_spring_config import endpoints, refresh_plugin, refreshing
+
+from support.access.guarded import Guarded, guarded_agent
+from support.leaks.cluster import new_key, write_keys
+from support.timing.waiting import until
+
+FILES = {
+    "my-shop/default.yaml": "z: '1'\ndb: {hosts: [a, b], pool: 5, tls: false, pw: , v: 1.10}",
+    "my-shop/prod.yaml": "db: {hosts: [p]}",
+    "my-shop/logback.xml": "<configuration/>",
+    "base/default.yaml": "a: 1",
+}
+CHANGE = {"my-shop/prod.yaml": "db: {hosts: [q]}"}
+PLUGINS = {"spring-config": registry_spring_config, "spring-refresh": refresh_plugin}
+GET = "GET /spring-config"
+
+
+@pytest.fixture
+async def agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Guarded]:
+    monkeypatch.setattr(refreshing, "LINGER_S", 0.01)
+    monkeypatch.setattr(refreshing, "PAUSES_S", (0, 0.01))
+    secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
+    async with guarded_agent(PLUGINS, secrets=secrets) as running:
+        await running.ok("PUT release/apply", body={"Files": FILES})
+        yield running
+        assert [running.agent.report(name)["Errors"] for name in PLUGINS] == [[], []]
+
+
+async def register(agent: Guarded, name: str, **fields: Any) -> None:
+    await agent.ok("PUT agent/service/register", body={"Name": "my-shop", "ID": name, **fields})
+
+
+async def reports(agent: Guarded, count: int) -> dict[str, list[str]]:
+    status = await agent.until("release/status/my-shop", lambda s: str(s).count("fetched") >= count)
+    return {each["Instance"]: each["Profiles"] for each in status["Instances"] if "State" in each}
+
+
+async def test_the_paths_of_springs_server(agent: Guarded) -> None:
+    source = {"z": "1", "db.hosts[0]": "p", "db.pool": 5, "db.tls": False, "db.pw": ""}
+    source["db.v"] = "1.10"
+    found = await agent.ok(f"{GET}/my-shop/prod,eu/main")
+    assert found == {
+        "name": "my-shop",
+        "profiles": ["prod", "eu"],
+        "label": "main",
+        "version": "1",
+        "state": None,
+        "propertySources": [
+            {"name": "registry:my-shop-prod,eu", "source": source},
+        ],
+    }
+    assert list(found["propertySources"][0]["source"]) == list(source)
+    for path, status, text in [
+        ("my-shop/prod/", 200, '"label": null'),
+        ("my-shop-prod.yml", 200, "- p\n"),
+        ("main/my-shop-prod.properties", 200, "db.hosts[0]=p\n"),
+        ("instance=a/my-shop-default.json", 200, '"b"'),
+        ("my-shop/prod/main/logback.xml", 200, "<configuration/>"),
+        ("my-shop/prod/logback.xml?useDefaultLabel", 200, "<configuration/>"),
+        ("my-shop/prod/main/none.xml", 404, "has no file"),
+        ("my-shop/prod/feature(_)x", 404, "spring-config.labels"),
+        ("dev/my-shop-prod.yml", 404, "spring-config.labels"),
+        ("none/prod", 404, "no configuration for none"),
+        (f"{'a,' * 8}a/prod", 400, "Too many"),
+        (f"my-shop/{'p' * 2000}", 400, "invalid names"),
+    ]:
+        answer = await agent.send(f"{GET}/{path}")
+        assert (answer.status_code, text in answer.text) == (status, True), (path, answer.text)
+
+
+async def test_several_applications_have_springs_order(agent: Guarded) -> None:
+    stems = ["application", "a", "b", "application-prod", "a-prod", "b-prod", "a-dev"]
+    # Each file sets its own name, and those of all higher files.
+    files = {f"{it}.yml": str(dict.fromkeys(stems[at:], it)) for at, it in enumerate(stems)}
+    await agent.ok("PUT release/apply", body={"Files": files})
+    sources = (await agent.ok(f"{GET}/application,a,b/prod,dev"))["propertySources"]
+    assert ChainMap(*(each["source"] for each in sources)) == {each: each for each in stems}
+    assert len({each["name"] for each in sources}) == len(sources)
+
+
+async def test_the_token_is_a_password_or_springs_header(agent: Guarded) -> None:
+    token, path = await agent.token(key="config/base/:read"), "/spring-config/base/prod"
+    assert (await agent.http.get(path)).status_code == 403
+    assert (await agent.http.get(path, auth=("any", token))).status_code == 200
+    header = {"X-Config-Token": token}
+    assert (await agent.http.get(path, headers=header)).status_code == 200
+    assert (await agent.http.get("/v1/appconfig/base", headers=header)).status_code == 403
+    for other in ("base,my-shop/prod", "my-shop-prod.yml", "my-shop/prod/main/logback.xml"):
+        assert await agent.status(f"{GET}/{other}", token) == 403
+    secret = {"Application": "base", "Name": "pw", "Value": "s3", "Secret": True}
+    await agent.ok("PUT release/apply", body={"Set": [secret]})
+    assert (await agent.ok(f"{GET}/base-prod.json"))["pw"] == "s3"
+    assert await agent.status(f"GET {path}", token) == 403
+
+
+async def test_a_read_without_profiles_reports_only_if_no_other_follows(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in "abc":
+        await register(agent, name)
+    monkeypatch.setattr(endpoints, "LATE_S", 3600)
+    await agent.ok(f"{GET}/instance=a/my-shop/default")
+    await agent.ok(f"{GET}/instance=b/my-shop-eu.json")
+    assert await reports(agent, 1) == {"b": ["eu"]}
+    await agent.ok(f"{GET}/instance=a/my-shop/prod")
+    monkeypatch.setattr(endpoints, "LATE_S", 0)
+    await agent.ok(f"{GET}/instance=c/my-shop/default")
+    assert await reports(agent, 3) == {"a": ["prod"], "b": ["eu"], "c": ["default"]}
+
+
+class Instances:
+    """Records the requests to refresh. Paths below `/moved` get a redirect."""
+
+    def __init__(self) -> None:
+        self.port, self.asked = 0, list[str]()
+
+    async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            line = (await reader.readuntil(b"\r\n\r\n")).decode().partition(" HTTP")[0]
+            self.asked.append(line)
+            status = 307 if "/moved" in line else 200
+            writer.write(b"HTTP/1.0 %d -\r\nLocation: /elsewhere\r\n\r\n" % status)
+
+    async def start(self, agent: Guarded, name: str, place: str, profile: str, host: str) -> None:
+        meta = {"config-refresh": place} if place else {}
+        await register(agent, name, Address=host, Port=self.port, Meta=meta)
+        await agent.ok(f"{GET}/instance={name}/my-shop/{profile}")
+
+
+@pytest.fixture
+async def instances() -> AsyncIterator[Instances]:
+    found = Instances()
+    async with await asyncio.start_server(found.answer, "127.0.0.1", 0) as server:
+        found.port = server.sockets[0].getsockname()[1]
+        yield found
+
+
+async def allow_refreshing(agent: Guarded) -> None:
+    settings = {"spring-refresh": {"networks": ["127.0.0.1/32"]}}
+    agent.agent.write_config("refresh.json", {"plugins": {"settings": settings}})
+    await agent.ok("PUT agent/reload")
+
+
+async def test_only_changed_instances_are_asked_and_only_at_allowed_places(
+    agent: Guarded, instances: Instances, caplog: pytest.LogCaptureFixture
+) -> None:
+    rows = [
+        ("changed", "/changed/refresh", "prod", "127.0.0.1"),
+        ("named", f":{instances.port}/named/refresh", "prod", "localhost"),
+        ("moved", "/moved/refresh", "prod", "127.0.0.1"),
+        ("same", "/same/refresh", "dev", "127.0.0.1"),
+        ("silent", "", "prod", "127.0.0.1"),
+        ("outside", "/outside/refresh", "prod", "127.0.0.2"),
+        ("path", "/actuator/shutdown?/refresh", "prod", "127.0.0.1"),
+        ("url", f"http://127.0.0.1:{instances.port}/refresh", "prod", "127.0.0.1"),
+    ]
+    for row in rows:
+        await instances.start(agent, *row)
+    await reports(agent, len(rows))
+    listed = (await agent.ok("GET release/status/my-shop"))["Instances"]
+    assert [each["Instance"] for each in listed if "Follows" not in each] == ["silent"]
+    await agent.ok("PUT release/apply", body={"Files": FILES | CHANGE, "Now": True})
+    await allow_refreshing(agent)  # like a new leader, it has not seen the release
+    await until(lambda: caplog.text.count("Cannot ask") == 5 and len(instances.asked) >= 4)
+    names = ("changed", "moved", "moved", "named")
+    assert sorted(instances.asked) == [f"POST /{name}/refresh" for name in names]
+    assert "127.0.0.2 is not in" in caplog.text
+
+
+async def test_a_rollout_and_its_abort_refresh_only_the_chosen_instance(
+    agent: Guarded, instances: Instances
+) -> None:
+    await allow_refreshing(agent)
+    for name in "ab":
+        await instances.start(agent, name, f"/{name}/refresh", "prod", "127.0.0.1")
+    await reports(agent, 2)
+    body = {"Files": FILES | CHANGE, "Rollout": {"Steps": ["id:a", "all"], "Bake": "1h"}}
+    number = (await agent.ok("PUT release/apply", body=body))["Number"]
+    await until(lambda: instances.asked)
+    assert (await agent.ok(f"{GET}/instance=a/my-shop/prod"))["version"] == str(number)
+    await agent.until("release/status/my-shop", lambda it: it["Instances"][0]["Release"] == number)
+    await agent.ok(f"PUT release/abort/{number}")
+    await until(lambda: len(instances.asked) > 1)
+    assert instances.asked == ["POST /a/refresh"] * 2

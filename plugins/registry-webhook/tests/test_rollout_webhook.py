@@ -1,0 +1,90 @@
+"""The events of rollouts, and their templates."""
+
+from __future__ import annotations
+
+import json
+import sys
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+# Import the package from the source tree, so that the tests need no installation.
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from registry_webhook import rollouts
+
+from registry.plugin_api import TimelineEntry
+from registry.testing.command_line import Stub, StubRequest
+from support.access.guarded import guarded_agent
+from support.agents.programs import GOOD, fleet_of
+from support.plugins.judging_plugin import HANG, JudgingPlugin, gauge
+from support.timing.waiting import until
+
+
+def test_templates() -> None:
+    entry = TimelineEntry(
+        id="9-0",
+        time_ms=5,
+        kind="release",
+        action="aborted",
+        name="release 7",
+        key="config/web/",
+        reason='"$ID" <!here> @all',
+    )
+
+    def body(template: str) -> Any:
+        settings = msgspec.convert({"url": "http://h/key", "template": template}, rollouts.Settings)
+        assert settings.safe_url == "h"
+        return json.loads(settings.body(rollouts.event_of(entry, "dc1")))
+
+    text = 'dc1: release 7 of web was taken back: "$ID" <\u200b!here> @\u200ball'
+    assert body("chat") == {"text": text}
+    assert body('{"a": [{"b": "$Application#$Release"}, 1]}') == {"a": [{"b": "web#7"}, 1]}
+    assert body("")["Reason"] == entry.reason
+    with pytest.raises(msgspec.ValidationError, match=r"can use \$ID"):
+        body('{"a": "$Txet"}')
+
+
+@pytest.mark.slow
+async def test_a_new_leader_without_the_judge_holds_and_loses_no_event(tmp_path: Path) -> None:
+    accepted: dict[str, Any] = {}
+
+    def accept(request: StubRequest) -> tuple[int, bytes]:
+        event = json.loads(request.body)
+        accepted[event["ID"]] = event
+        return 200, b""
+
+    async with AsyncExitStack() as stack:
+        chat, judge = stack.enter_context(Stub()), JudgingPlugin(HANG)
+        plugins = {"rollout-webhook": rollouts}
+        selection = {"settings": {"rollout-webhook": {"url": f"http://{chat.address}/"}}}
+        first = await stack.enter_async_context(
+            guarded_agent(
+                {**plugins, "mine": judge}, ("-server", "-bootstrap"), tmp_path / "a", selection
+            )
+        )
+        await until(first.is_ready)
+        join = ("-server", f"-retry-join=127.0.0.1:{first.ports.serf_lan}")
+        second = await stack.enter_async_context(
+            guarded_agent(plugins, join, tmp_path / "b", selection, node_name="b")
+        )
+        await first.until(
+            "operator/raft/configuration", lambda it: sum(s["Voter"] for s in it["Servers"]) == 2
+        )
+        async with fleet_of(first, {"web/default.yaml": "a: 1"}) as fleet:
+            await fleet.start(1)
+            await fleet.apply({"web/default.yaml": "a: 2"}, GOOD)
+            await until(lambda: judge.steps and chat.requests)  # which the chat has refused
+        await first.ok("POST operator/raft/transfer-leader")
+        await second.until("release/rollout/2", lambda it: "mine is missing" in it["Held"])
+        for server in (first, second):
+            await gauge(server, "held", bool)
+        chat.answers["POST /"] = accept
+        await until(lambda: len(accepted) == 4)
+        await second.ok("PUT release/abort/2")
+        await until(lambda: len(accepted) == 5)
+    actions = [each["Action"] for each in accepted.values()]
+    assert actions == ["applied", "running", "step", "held", "aborted"]

@@ -1,0 +1,64 @@
+"""Replaces the files of a program, and shows new files to a check before that."""
+
+from __future__ import annotations
+
+import os
+import stat
+import tempfile
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+#: Contents, by absolute path.
+Files = Mapping[Path, bytes]
+
+
+def changed_files(files: Files, mode: int) -> Files:
+    """Return those that are not on disk with this content and mode."""
+
+    def is_current(path: Path) -> bool:
+        try:
+            return path.stat().st_mode == stat.S_IFREG | mode and path.read_bytes() == files[path]
+        except OSError:
+            return False
+
+    return {path: body for path, body in files.items() if not is_current(path)}
+
+
+def replace_files(files: Files, mode: int) -> None:
+    """Write all files, and then rename each: a full disk changes none. Raises `OSError`."""
+    with ExitStack() as stack:
+        written = {}
+        for path, body in files.items():
+            if path.exists() and not path.is_file():
+                raise OSError(f"{path} is not a regular file")
+            descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
+            written[path] = Path(name)
+            stack.callback(written[path].unlink, missing_ok=True)
+            with open(descriptor, "wb") as file:
+                file.write(body)
+                file.flush()
+                os.fchmod(descriptor, mode)
+                os.fsync(descriptor)
+        for path, beside in written.items():
+            beside.replace(path)
+
+
+@contextmanager
+def preview(files: Files) -> Iterator[Path]:
+    """Yield a private directory that looks as the common directory of the files will.
+
+    All else in it is a link to the original, so that a file can include its neighbours.
+    """
+    root = Path(os.path.commonpath([path.parent for path in files]))
+    folders = {each for path in files for each in path.parents if each.is_relative_to(root)}
+    neighbours = {each for folder in folders for each in folder.iterdir()} - folders - set(files)
+    # Not in /tmp: the host has chosen where secrets may be written.
+    with tempfile.TemporaryDirectory(prefix=".new-", dir=next(iter(files)).parent) as name:
+        for path, body in files.items():
+            copy = name / path.relative_to(root)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            copy.write_bytes(body)
+        for path in neighbours:
+            (name / path.relative_to(root)).symlink_to(path)
+        yield Path(name)

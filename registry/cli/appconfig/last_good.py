@@ -1,0 +1,60 @@
+"""The last good result, in a file that only its user can read."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import msgspec
+
+from registry.cli.appconfig.files import changed_files, replace_files
+from registry.cli.appconfig.source import Result
+
+
+class LastGood:
+    """The file for `identity`, which is all that selects a result. It only says its failures."""
+
+    def __init__(
+        self, directory: str, identity: object, keeps_secrets: bool, say: Callable[[str], None]
+    ) -> None:
+        self._directory = directory or os.environ.get("REGISTRY_CACHE_DIR")
+        self._name = f"{hashlib.sha256(msgspec.json.encode(identity)).hexdigest()[:32]}.json"
+        self._keeps_secrets, self._say = keeps_secrets, say
+
+    def load(self) -> Result | None:
+        with self._path("read") as path:
+            if path.exists():
+                with path.open("rb") as file:
+                    facts = os.fstat(file.fileno())
+                    if facts.st_uid != os.geteuid() or facts.st_mode & 0o022:
+                        raise PermissionError(f"another user may have written {path}")
+                    return msgspec.json.decode(file.read(), type=Result)
+        return None
+
+    def save(self, result: Result) -> None:
+        if result.is_canary:  # it may be taken back while we are down
+            return
+        if result.has_secrets and not self._keeps_secrets:
+            self._say("the configuration has secrets, so only -cache=secrets would keep a copy")
+            self.delete()  # an older result is not the last good one
+            return
+        with self._path("save") as path:
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            replace_files(changed_files({path: msgspec.json.encode(result)}, 0o600), 0o600)
+
+    def delete(self) -> None:
+        with self._path("delete") as path:
+            path.unlink(missing_ok=True)
+
+    @contextmanager
+    def _path(self, verb: str) -> Iterator[Path]:
+        caches = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+        if caches.startswith("~"):  # the user has no home directory
+            caches = "/var/cache"
+        try:
+            yield Path(self._directory or Path(caches, "registry-appconfig"), self._name)
+        except (OSError, msgspec.DecodeError) as error:
+            self._say(f"cannot {verb} the last good configuration; set -cache-dir: {error}")

@@ -1,0 +1,196 @@
+"""The flags of `appconfig exec` and `render`, and the objects that they describe."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from registry.cli.appconfig.reporting import Instance
+from registry.cli.appconfig.source import Part
+from registry.cli.appconfig.target import NEW_FILES, Output, Target
+from registry.cli.appconfig.variables import VariableRules, namespace, patterns
+from registry.cli.command import Invocation, UsageError, duration, duration_flag
+from registry.values.goflags import Flag, integer, switch
+
+
+def _signal(text: str) -> signal.Signals:
+    found = getattr(signal, f"SIG{text.upper().removeprefix('SIG')}", None)
+    if not isinstance(found, signal.Signals):
+        raise ValueError("expected a signal such as TERM or INT")
+    return found
+
+
+def _mode(text: str) -> int:
+    if not re.fullmatch("0?[0-7]{3}", text):
+        raise ValueError("expected permissions such as 0640")
+    return int(text, 8)
+
+
+def _cache(text: str) -> str:
+    if text not in ("plain", "secrets", "off"):
+        raise ValueError("expected plain, secrets or off")
+    return text
+
+
+def _text(name: str, metavar: str, about: str) -> Flag:
+    return Flag(name, about, default="", metavar=metavar)
+
+
+def _list(name: str, metavar: str, about: str, convert: Callable[[str], Any] = str) -> Flag:
+    return Flag(name, f"{about}; may be repeated.", convert, repeat=True, metavar=metavar)
+
+
+SHARED = (
+    _text("app", "name", "The application. Required."),
+    _list("profile", "name", "A profile"),
+    _text("instance", "id", "The id of the service instance, for its overrides and rollouts."),
+    _text("node", "name", "The node of the instance, if the agent does not hold it."),
+    Flag("format", "json, yaml, toml, env or properties. Default: json", default="json"),
+    switch("flat", "Write full names instead of a tree."),
+    switch("typed", "Guess the types of values from formats that have only text."),
+    _list("out", "[format=]path", "Write the merged configuration to this file"),
+    _list("file", "name=path", "Write this file of the release, byte for byte"),
+    Flag("mode", "The permissions of the files; default 0600.", _mode, 0o600),
+    _text("check", "command", "Must succeed before a change. {} is a folder with the new files."),
+    _text("reload", "command", "Runs after the files have changed."),
+    duration_flag("command-timeout", "The time for -check and -reload; default 1m.", 60),
+    duration_flag("settle", "Apply a change when it has been stable this long; default 1s.", 1),
+    Flag(
+        "wait",
+        "How long to wait for the agent at the start. Default: no limit; for render without "
+        "-follow 1m, or 0 if it prints.",
+        duration,
+        metavar="duration",
+    ),
+    Flag(
+        "cache",
+        "Keep the last good result for a start without the agent: plain (unless it has secrets), "
+        "secrets (also then) or off. Default: plain",
+        _cache,
+        "plain",
+    ),
+    _text("cache-dir", "path", "Default: REGISTRY_CACHE_DIR, or ~/.cache/registry-appconfig"),
+    switch("register", "Keep the instance registered as a service. Needs -port or -health."),
+    Flag("port", "The port of the registered instance.", integer, 0),
+    _text("address", "host", "The address of the registered instance; default: its node's."),
+    _text("health", "url", "The URL of its check; default: a TCP check of its port."),
+    duration_flag("health-interval", "The interval of its check; default 5s.", 5),
+)
+
+RENDER = (
+    switch("origins", "Show the file or override that has set each value."),
+    switch("masked", "Hide the values that contain secrets. It needs no right to read them."),
+    Flag("release", "Read as of this stored release, also one that awaits approval.", integer),
+    switch("follow", "Keep running, and write the files after each change."),
+    switch("report", "Report that the instance runs this release now. Needs -instance."),
+)
+
+EXEC = (
+    _list("env", "names", "Variables that a release may set, such as PORT,DB_*", patterns),
+    Flag("env-prefix", "Set all other variables with this prefix, such as APP_.", namespace, ""),
+    duration_flag("grace", "Time for the program to exit before it is killed; default 10s.", 10),
+    Flag(
+        "stop-signal", "The signal that stops the program; default TERM.", _signal, signal.SIGTERM
+    ),
+    Flag("reload-signal", "Send this signal for new files, instead of a restart.", _signal, 0),
+    switch("once", "Do not follow changes."),
+    switch("pristine", "Do not pass on other environment variables."),
+)
+
+
+def _need(call: Invocation, flags: str, *one_of: str) -> None:
+    for flag in flags.split():
+        if call[flag] and not any(call[each] for each in one_of):
+            raise UsageError(f"-{flag} needs -{' or -'.join(one_of)}")
+
+
+def validate_render(call: Invocation) -> None:
+    _need(call, "report", "instance")
+    _need(call, "register", "follow")
+    _need(call, "follow check reload", "out", "file")
+    if call["release"] is not None and (call["follow"] or call["report"]):
+        raise UsageError("-release cannot be combined with -follow or -report")
+
+
+def validate_exec(call: Invocation) -> None:
+    if not call.arguments:
+        raise UsageError("Missing program")
+    _need(call, "reload reload-signal", "out", "file")
+    if call["reload"] and call["reload-signal"]:
+        raise UsageError("Give -reload or -reload-signal, not both")
+
+
+def instance_of(call: Invocation, *, follows: bool) -> Instance:
+    if not (app := call["app"]):
+        raise UsageError("Missing -app flag")
+    _need(call, "port address health", "register")
+    _need(call, "register", "port", "health")
+    name, service = call["instance"], None
+    if call["register"]:
+        name, service = name or f"{app}-{socket.gethostname()}-{call['port']}", _service(call)
+    profiles = [profile for each in call["profile"] for profile in each.split(",") if profile]
+    return Instance(call.client, app, profiles, name, call["node"], service, follows)
+
+
+def _service(call: Invocation) -> dict[str, object]:
+    host = call["address"] or "localhost"
+    address = f"[{host}]:{call['port']}" if ":" in host else f"{host}:{call['port']}"
+    check = {"HTTP": call["health"]} if call["health"] else {"TCP": address}
+    # The agent removes the instance of a sidecar that was killed.
+    check |= {"Interval": f"{call['health-interval']}ns", "DeregisterCriticalServiceAfter": "10m"}
+    return {"Address": call["address"], "Port": call["port"], "Check": check}
+
+
+def target_of(
+    call: Invocation,
+    rules: VariableRules | None,
+    say: Callable[[str], None],
+    *,
+    starts_program: bool,
+) -> Target:
+    names = ["format", "flat", "typed"] + ([] if starts_program else ["origins", "masked"])
+    style = {name: call[name] for name in names}
+    outputs = [_merged(each, style) for each in call["out"]] + [*map(_whole, call["file"])]
+    paths = [each.path for each in outputs]
+    is_sidecar = starts_program or call["follow"] or call["check"] or call["reload"]
+    if len(set(paths)) < len(paths) or (None in paths and (is_sidecar or len(paths) > 1)):
+        raise UsageError("Each file needs a path of its own, as in -file=NAME=PATH")
+    if outputs and call["check"] and NEW_FILES not in call["check"]:
+        raise UsageError(f"-check would see the old files: name the new ones as {NEW_FILES}/NAME")
+    return Target(
+        outputs=outputs if outputs or starts_program else [Output(style, None)],
+        rules=rules,
+        mode=call["mode"],
+        check=call["check"],
+        reload=call["reload"],
+        command_timeout_s=call["command-timeout"] / 1e9,
+        starts_program=starts_program,
+        say=say,
+    )
+
+
+def _merged(text: str, style: Part) -> Output:
+    if named := re.fullmatch("([a-z]+)=(.*)", text):
+        return Output({**style, "format": named[1]}, _path(named[2]))
+    return Output(style, _path(text))
+
+
+def _whole(text: str) -> Output:
+    name, _, path = text.partition("=")
+    if not name:
+        raise UsageError("-file needs the name of a file, as in -file=NAME=PATH")
+    return Output({"file": name}, _path(path))
+
+
+def _path(text: str) -> Path | None:
+    if not text:
+        return None
+    path = Path(os.path.abspath(text))
+    if not os.path.isdir(path.parent):
+        raise UsageError(f"The directory {path.parent} does not exist")
+    return path

@@ -1,0 +1,122 @@
+"""`Sidecar`: gets a first result, and then follows the changes."""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from registry.cli.appconfig.last_good import LastGood
+from registry.cli.appconfig.reporting import Reporter
+from registry.cli.appconfig.source import Missing, Result, Source, Unusable, is_outage
+from registry.cli.appconfig.supervisor import Changed
+from registry.cli.appconfig.target import Target
+from registry.client import AgentUnreachable, ApiError
+from registry.errors import RegistryError
+from registry.runtime.backoff import Backoff, retry_pause_s
+
+#: How long one request waits for a change.
+WAIT_S: Final = 300
+
+#: A rejected result is tried again, because the cause may be the host's, such as a full disk.
+RETRY = Backoff(2.5, WAIT_S)
+
+
+class Sidecar:
+    """Applies the results of a source to a target. One thread at a time may use it."""
+
+    def __init__(
+        self,
+        source: Source,
+        target: Target,
+        last_good: LastGood | None,
+        reporter: Reporter,
+        say: Callable[[str], None],
+    ) -> None:
+        self._source, self._target, self._last_good = source, target, last_good
+        self.reporter, self._say = reporter, say
+        #: Any thread may set it, to end `follow`.
+        self.ended = threading.Event()
+        self._applied: Result | None = None
+        self._failures, self._said = 0, ""
+
+    def start(self, patience_s: float, *, survives_rejection: bool) -> Changed:
+        """Apply the agent's result, or else the one on disk. Raises `RegistryError`.
+
+        Without one on disk, it waits up to `patience_s` for an agent that is away.
+        """
+        deadline = time.monotonic() + patience_s
+        while True:
+            try:
+                return self._take(self._source.get())
+            except RegistryError as error:
+                self._note(error)
+                is_rejected = isinstance(error, Unusable) and not isinstance(error, Missing)
+                may_fall_back = is_outage(error) or (is_rejected and survives_rejection)
+                if may_fall_back and self._failures == 1 and (change := self._from_disk(error)):
+                    return change
+                if not is_outage(error) or time.monotonic() >= deadline:
+                    raise
+                self._say_once("waiting for the agent", error)
+                self._pause(error)
+
+    def follow(self, settle_s: float, on_change: Callable[[Changed], None]) -> None:
+        """Apply each result once it is stable. After any failure, the last one stays."""
+        while not self.ended.is_set():
+            try:
+                wait_s = RETRY.pause_s(self._failures) if self._failures else WAIT_S
+                result = self._settled(self._source.get(wait_s), settle_s)
+                if (result != self._applied or self._failures) and not self.ended.is_set():
+                    on_change(self._take(result))
+            except RegistryError as error:
+                self._note(error)
+                self._say_once("the program keeps its current configuration", error)
+                if not self._source.can_wait:
+                    self._pause(error)
+
+    def _settled(self, result: Result, settle_s: float) -> Result:
+        """Wait until the content has not changed for `settle_s`, and return it."""
+        known = self._applied.bodies if self._applied else None
+        while result.bodies != known and not self.ended.wait(settle_s):
+            known, result = result.bodies, self._source.get()
+        return result
+
+    def _take(self, result: Result) -> Changed:
+        try:
+            change = self._target.apply(result)
+        except Unusable as error:
+            raise Unusable(f"release {result.release} is rejected: {error}") from error
+        if self._last_good:
+            self._last_good.save(result)
+        self._applied, self._failures, self._said = result, 0, ""
+        self.reporter.accepts()
+        return replace(change, is_canary=result.is_canary)
+
+    def _from_disk(self, cause: RegistryError) -> Changed | None:
+        if self._last_good and (result := self._last_good.load()):
+            with suppress(Unusable):
+                change, self._applied = self._target.apply(result), result
+                self._say_once(f"starting with release {result.release} from the disk", cause)
+                return change
+        return None
+
+    def _note(self, error: RegistryError) -> None:
+        self._failures += 1
+        if isinstance(error, Unusable):
+            self.reporter.rejects(str(error), self._source.release)
+        elif isinstance(error, ApiError) and error.status in (401, 403) and self._last_good:
+            self._last_good.delete()  # or a later outage would undo the revocation
+
+    def _say_once(self, consequence: str, error: RegistryError) -> None:
+        # The URL in the error differs between attempts.
+        cause = "unreachable" if isinstance(error, AgentUnreachable) else str(error)
+        if cause != self._said:
+            self._said = cause
+            self._say(f"{consequence}: {error}")
+
+    def _pause(self, error: RegistryError) -> None:
+        self.ended.wait(retry_pause_s(self._failures, random.Random(), is_outage=is_outage(error)))

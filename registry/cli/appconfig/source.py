@@ -1,0 +1,111 @@
+"""Reads several parts of an application's configuration, all from one release."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from msgspec import Struct
+
+from registry.client import ApiError, Client, Response, key_path
+from registry.errors import RegistryError
+
+#: The time for a response, after its wait.
+RESPONSE_S: Final = 60
+
+#: How often the parts are read anew because a release came between two of them.
+_ROUNDS_MAX: Final = 5
+
+#: The parameters of one part, such as a format or the name of a file.
+Part = Mapping[str, Any]
+
+
+class Result(Struct, frozen=True):
+    """The body of each part, and where they come from."""
+
+    bodies: tuple[bytes, ...]
+    release: int = 0
+    digest: str = ""
+    is_canary: bool = False
+    has_secrets: bool = False
+
+
+class Unusable(RegistryError):
+    """The newest configuration cannot be used. The text is reported, so it contains no values."""
+
+
+class Missing(Unusable):
+    """The application, a profile or a file does not exist."""
+
+
+def is_outage(error: RegistryError) -> bool:
+    """Whether the agent is away or has no leader."""
+    return error.is_transient if isinstance(error, ApiError) else not isinstance(error, Unusable)
+
+
+class Source:
+    """Repeatedly requests the parts of an application's configuration."""
+
+    def __init__(self, client: Client, app: str, parts: Sequence[Part]) -> None:
+        self._client, self._path, self._parts = client, key_path("/v1/appconfig", app), parts
+        self._index = 0
+        #: The release of the last answer, also of an unusable one.
+        self.release = 0
+        self._known = [("", b"")] * len(parts)  # the last ETag and body of each part
+
+    def get(self, wait_s: float = 0) -> Result:
+        """Return the current result; with `wait_s`, after the next change or that time.
+
+        Raises `RegistryError`. Unless that is `Unusable`, the next call does not wait.
+        """
+        try:
+            for _ in range(_ROUNDS_MAX):
+                found = [self._read(at, 0 if at else wait_s) for at in range(len(self._parts))]
+                if len(set(map(_release_of, found))) == 1:
+                    return self._result(found)
+                wait_s = 0
+            raise ApiError(503, "releases come faster than their files can be read")
+        except RegistryError as error:
+            if not isinstance(error, Unusable):
+                self._index = 0
+            raise
+
+    @property
+    def can_wait(self) -> bool:
+        return self._index > 0
+
+    def _read(self, at: int, wait_s: float) -> Response:
+        """Only the first part waits: each release ends its wait, even one that leaves it equal."""
+        waiting = {"index": self._index, "wait": f"{wait_s:g}s"} if wait_s and self._index else {}
+        etag, _ = self._known[at]
+        response = self._client.get(
+            self._path,
+            {**self._parts[at], **waiting, "report": "false"},
+            headers={"If-None-Match": etag} if etag else None,
+            accept=(200, 304, 404, 422),
+            timeout=wait_s * 17 / 16 + RESPONSE_S,
+        )
+        if at == 0:  # a lower index means that the state was replaced: start without an index
+            self._index = response.index if response.index >= self._index else 0
+        self.release = _release_of(response)
+        if response.status in (404, 422):
+            raise (Missing if response.status == 404 else Unusable)(response.text)
+        if response.status == 200:
+            self._known[at] = response.headers.get("etag", ""), response.body
+        return response
+
+    def _result(self, responses: list[Response]) -> Result:
+        # The digest of a whole file is not that of the configuration, which reports name.
+        merged = [each for at, each in enumerate(responses) if "file" not in self._parts[at]]
+        return Result(
+            tuple(body for _, body in self._known),
+            _release_of(responses[0]),
+            merged[0].headers.get("x-registry-digest", "") if merged else "",
+            is_canary=any("x-registry-canary" in each.headers for each in responses),
+            has_secrets=any("x-registry-secrets" in each.headers for each in responses),
+        )
+
+
+def _release_of(response: Response) -> int:
+    text = response.headers.get("x-registry-release", "")
+    return int(text) if text.isdecimal() else 0

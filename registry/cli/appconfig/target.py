@@ -1,0 +1,154 @@
+"""Brings a result to the host: chooses its variables, checks it, writes its files, and reloads."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from registry.cli.appconfig.files import Files, changed_files, preview, replace_files
+from registry.cli.appconfig.source import Part, Result, Unusable
+from registry.cli.appconfig.supervisor import Changed
+from registry.cli.appconfig.variables import VariableRules, without_credentials
+from registry.programs.guardian import now
+from registry.programs.program import GRACE_S, Program
+
+#: In a check command, the directory with the new files.
+NEW_FILES: Final = "{}"
+
+_NAMES_SHOWN_MAX: Final = 50
+
+#: The API's escapes of `<`, `>` and `&`. An escaped backslash matches too, so that it begins none.
+_HTML_ESCAPE: Final = re.compile(rb"\\\\|\\u00(3c|3e|26)")
+
+
+class Output(NamedTuple):
+    """A part, and its absolute path; None is standard output."""
+
+    part: Part
+    path: Path | None
+
+    def content(self, body: bytes) -> bytes:
+        if "file" in self.part:
+            return body
+        if self.part["format"] == "json":
+            body = _HTML_ESCAPE.sub(lambda at: bytes([int(at[1], 16)]) if at[1] else at[0], body)
+        return body + b"\n" if body and not body.endswith(b"\n") else body
+
+
+@dataclass(kw_only=True)
+class Target:
+    """What the host wants of each result. Without `rules`, it wants no variables."""
+
+    outputs: Sequence[Output]
+    rules: VariableRules | None
+    mode: int
+    check: str
+    reload: str
+    command_timeout_s: float
+    #: Whether our supervisor starts the program, at first and for new variables.
+    starts_program: bool
+    say: Callable[[str], None]
+    _files: Files = field(default_factory=dict)  # of the last result that was applied
+    _variables: Mapping[str, str] | None = None  # the same; None before the first
+    _left_out: Mapping[str, list[str]] = field(default_factory=dict)
+    _owes_reload: bool = False
+
+    @property
+    def parts(self) -> list[Part]:
+        variables: list[Part] = [{"format": "variables"}] if self.rules else []
+        return [each.part for each in self.outputs] + variables
+
+    @property
+    def prints(self) -> bool:
+        return any(each.path is None for each in self.outputs)
+
+    def apply(self, result: Result) -> Changed:
+        """Return what is left to do for a supervisor. Raises `Unusable`."""
+        variables = self._choose_variables(result.bodies[-1])
+        files = {}
+        for output, body in zip(self.outputs, result.bodies, strict=False):
+            if output.path:
+                files[output.path] = output.content(body)
+            else:
+                sys.stdout.buffer.write(output.content(body))
+                sys.stdout.buffer.flush()
+        try:
+            is_new = self._install(files, variables)
+        except OSError as error:
+            raise Unusable(f"cannot write the files: {error}") from error
+        self._files, self._variables = files, variables
+        return Changed(variables, result.release, result.digest, is_new and not self.reload)
+
+    def _install(self, files: Files, variables: Mapping[str, str]) -> bool:
+        """Return whether the files are new to the program."""
+        changed = changed_files(files, self.mode)
+        # Another sidecar may have written the same files for its own program.
+        is_new = bool(changed or (self._files and files != self._files))
+        restarts = self.starts_program and variables != self._variables
+        if self.check and (is_new or restarts):
+            self._check(files, variables)
+        if self.reload and (is_new or self._owes_reload) and not restarts:
+            self._replace_and_reload(changed)
+        else:
+            replace_files(changed, self.mode)
+        return is_new
+
+    def _check(self, files: Files, variables: Mapping[str, str]) -> None:
+        if not files:
+            self._run("check", self.check, variables)
+            return
+        with preview(files) as folder:
+            self._run("check", self.check.replace(NEW_FILES, shlex.quote(str(folder))), variables)
+
+    def _replace_and_reload(self, changed: Files) -> None:
+        former = self._files or {path: path.read_bytes() for path in changed if path.is_file()}
+        replace_files(changed, self.mode)
+        self._owes_reload = True
+        try:
+            self._run("reload", self.reload, {})
+        except Unusable:
+            with suppress(OSError):  # a restart of the program must find files that work
+                replace_files(former, self.mode)
+            raise
+        self._owes_reload = False
+
+    def _run(self, kind: str, command: str, variables: Mapping[str, str]) -> None:
+        """Its output may quote secrets, so it goes to our standard error, and into no report."""
+        stop_at = now() + self.command_timeout_s
+        with Program(
+            ["/bin/sh", "-c", command],
+            environment={**variables, **without_credentials(os.environ)},
+            output=2,
+            keeps_background=kind == "reload",
+            deadline=(stop_at, stop_at + GRACE_S),
+        ) as program:
+            status = program.wait()
+        if program.has_expired:
+            raise Unusable(f"the {kind} command did not end within {self.command_timeout_s:g} s")
+        if status:
+            raise Unusable(f"the {kind} command failed with status {status}")
+
+    def _choose_variables(self, body: bytes) -> Mapping[str, str]:
+        if not self.rules:
+            return {}
+        try:
+            offered = msgspec.json.decode(body, type=dict[str, str | None])
+        except msgspec.DecodeError as error:
+            raise Unusable("the answer has no variables; is this an agent's address?") from error
+        chosen, left_out = self.rules.choose(offered)
+        for reason, names in left_out.items():
+            if names != self._left_out.get(reason):
+                shown = ", ".join(ascii(name[:100])[1:-1] for name in names[:_NAMES_SHOWN_MAX])
+                more = f", … ({len(names)} in all)" if len(names) > _NAMES_SHOWN_MAX else ""
+                self.say(f"left out ({reason}): {shown}{more}")
+        self._left_out = left_out
+        return chosen

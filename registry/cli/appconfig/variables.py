@@ -1,0 +1,111 @@
+"""Which environment variables a release may set. The host decides, because variables run code.
+
+A release sets only a name that the host has written out, or one in a namespace that the host has
+given it, such as `DB_`. There is no pattern for all names. `_RUNS_CODE` is a second defence, for a
+namespace that another program reads too.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from registry.cli.appconfig.source import Unusable
+
+_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]*")
+_NAMESPACE: Final = re.compile(r"[A-Za-z][A-Za-z0-9_]*_")
+
+#: Names that loaders, shells, interpreters and common tools obey.
+_RUNS_CODE: Final = re.compile(
+    r"(LD|DYLD|GLIBC|GCONV|MALLOC|BASH|PROMPT|NODE|NPM|YARN|BUN|DENO|JAVA|JDK|JRE|JVM|PYTHON|PIP|UV"
+    r"|PERL5?|RUBY|GEM|BUNDLE|PHP|LUA|ERL|DOTNET|CORECLR|COMPLUS|GIT|SSH|SSL|OPENSSL|XDG"
+    r"|REGISTRY|CONSUL)_.*"
+    r"|.*_(OPTS|OPTIONS|ARGS|PRELOAD|CLASSPATH|CA_BUNDLE|HOSTINGSTARTUPASSEMBLIES)"
+    r"|(HTTPS?|FTP|ALL|NO)_PROXY",
+    re.IGNORECASE,
+)
+_CREDENTIAL: Final = re.compile(
+    r"(REGISTRY|CONSUL)_.*(TOKEN|AUTH|KEY|CLIENT_CERT|SECRET|PASSWORD|ENCRYPT|LOCAL_CONFIG).*"
+)
+
+#: Linux starts no program that has a longer variable.
+_VARIABLE_BYTES_MAX: Final = 128 * 1024
+
+
+def namespace(text: str) -> str:
+    """Convert a flag's value, such as `APP_`."""
+    if not _NAMESPACE.fullmatch(text):
+        raise ValueError("expected a word and an underscore, such as APP_")
+    if _RUNS_CODE.fullmatch(text):
+        raise ValueError(f"variables that start with {text} can run code; name each with -env")
+    return text
+
+
+def patterns(text: str) -> list[str]:
+    """Convert a flag's value: names and patterns such as `DB_*`, with commas."""
+    for each in text.split(","):
+        if each.endswith("_*"):
+            namespace(each[:-1])
+        elif not _NAME.fullmatch(each):
+            raise ValueError("expected a name or a pattern such as DB_*; for all, use -env-prefix")
+    return text.split(",")
+
+
+def without_credentials(environment: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in environment.items() if not _CREDENTIAL.fullmatch(name)}
+
+
+@dataclass(frozen=True)
+class VariableRules:
+    """Names that match `allowed` stay as they are. With a `prefix`, all others get that."""
+
+    allowed: Sequence[str]
+    prefix: str
+    inherited: Mapping[str, str]
+
+    def choose(
+        self, offered: Mapping[str, str | None]
+    ) -> tuple[dict[str, str], dict[str, list[str]]]:
+        """Return the variables to set, and the other names by their reason. Raises `Unusable`."""
+        chosen: dict[str, str] = {}
+        left_out: dict[str, list[str]] = {}
+        for given, value in offered.items():
+            name = given if self._matches(given) else self.prefix + given
+            if reason := self._name_error(name):
+                left_out.setdefault(reason, []).append(name)
+            elif value is None:
+                raise Unusable(f"two values map to the variable {name[:100]}; rename one")
+            else:
+                chosen[name] = value
+        _validate_values(chosen)
+        return chosen, left_out
+
+    def _matches(self, name: str) -> bool:
+        namespaces = tuple(each[:-1] for each in self.allowed if each.endswith("*"))
+        return name in self.allowed or name.startswith(namespaces)
+
+    def _name_error(self, name: str) -> str | None:
+        if not (self.prefix or self._matches(name)):
+            return "not allowed by -env or -env-prefix"
+        if not _NAME.fullmatch(name):
+            return "no valid name"
+        if name in self.inherited:
+            return "set by the host"
+        if name not in self.allowed and _RUNS_CODE.fullmatch(name):
+            return "may run code, so -env needs the full name"
+        return None
+
+
+def _validate_values(variables: Mapping[str, str]) -> None:
+    """Reject what the system would refuse only after the running program has been stopped."""
+    total_bytes = 0
+    for name, value in variables.items():
+        size_bytes = len(f"{name}={value}".encode())
+        if "\0" in value or size_bytes >= _VARIABLE_BYTES_MAX:
+            raise Unusable(f"the variable {name[:100]} has a zero byte or is too long; use a file")
+        total_bytes += size_bytes + 9  # its end and its pointer
+    if total_bytes > os.sysconf("SC_ARG_MAX") // 2:
+        raise Unusable("the variables are too large for an environment; use a file")

@@ -1,0 +1,48 @@
+"""Dynaconf's way to merge: a top-level value replaces the lower one, unless it is marked."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from registry.features.appconfig.documents.values import text_of
+
+MARK: Final = "dynaconf_merge"
+_UNIQUE: Final = "dynaconf_merge_unique"
+
+
+def assignments(tree: dict[str, Any]) -> Iterator[tuple[tuple[str, ...], Any, bool]]:
+    """The path and value of each top-level name, and whether the document asks to merge it."""
+    for name, value in tree.items():
+        if name != MARK:
+            yield tuple(name.replace("__", ".").split(".")), value, _is_true(tree.get(MARK))
+
+
+def unquoted(text: str) -> str:
+    """A value of an INI file, without the quotes around it."""
+    return text[1:-1] if text[:1] + text[1:][-1:] in ('""', "''") else text
+
+
+def merged(old: Any, new: Any, is_merged: bool) -> Any:
+    """`new` without its marks, with what it keeps of `old`."""
+    if isinstance(new, list):
+        items = [each for each in new if each not in (MARK, _UNIQUE)]
+        kept = old if isinstance(old, list) and (is_merged or len(items) < len(new)) else []
+        is_unique = _UNIQUE in new
+        return [each for each in kept if not (is_unique and each in items)] + items
+    if not isinstance(new, dict):
+        return new
+    if isinstance(new.get(MARK), (dict, list)):
+        return merged(old, new[MARK], True)
+    is_merged = _is_true(new[MARK]) if MARK in new else is_merged
+    found = dict(old) if is_merged and isinstance(old, dict) else {}
+    spellings = {key.lower(): key for key in found}
+    for name, value in new.items():
+        if name != MARK:
+            key = spellings.get(name.lower(), name)
+            found[key] = merged(found.get(key), value, is_merged)
+    return found
+
+
+def _is_true(value: Any) -> bool:
+    return not isinstance(value, (dict, list)) and text_of(value).lower() == "true"

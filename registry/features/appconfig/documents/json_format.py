@@ -1,0 +1,63 @@
+"""Reads and writes JSON."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Final
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.documents.values import (
+    Scalar,
+    Untyped,
+    Unwritable,
+    decimal,
+    for_json,
+    integer,
+    json_of,
+)
+
+_STRING: Final = r'("(?:[^"\\]|\\.)*+"?)'
+_COMMENT: Final = re.compile(_STRING + r"|//[^\r\n]*|/\*.*?\*/|(/\*.*)", re.DOTALL)
+_LAST_COMMA: Final = re.compile(_STRING + r"|,(?=\s*[\]}])", re.DOTALL)
+
+_DECODER: Final = json.JSONDecoder(
+    parse_float=decimal, parse_constant=decimal, parse_int=lambda text: integer(text, int(text))
+)
+
+
+def read_json(text: str) -> Any:
+    """Also accepts comments and trailing commas, as .NET does. An empty file is null."""
+    text = _LAST_COMMA.sub(_blanked, _COMMENT.sub(_blanked, text))
+    try:
+        return _DECODER.decode(text) if text.strip() else None
+    except json.JSONDecodeError as error:
+        place = f"at line {error.lineno}, column {error.colno}"
+        raise InvalidInput(f"JSON is malformed ({place})") from None
+
+
+def _blanked(match: re.Match[str]) -> str:
+    """Keep a group, and replace the rest by spaces, so an error names the right line and column."""
+    return match[0] if match.lastindex else re.sub(".", " ", match[0])
+
+
+def guessed(value: Any) -> Any:
+    """Untyped text as the number, boolean, null, list or mapping that it is in JSON, if any."""
+    if not isinstance(value, Untyped) or not value.startswith(tuple("-0123456789tfn[{")):
+        return value
+    try:
+        found = _DECODER.decode(value)
+        write_json(found)
+    except (ValueError, Unwritable, RecursionError):
+        return value
+    return found
+
+
+def write_json(tree: Any) -> bytes:
+    return json_of(tree, _finite)
+
+
+def _finite(value: Any) -> Any:
+    if isinstance(value, Scalar) and value.kind == "nonfinite":
+        raise Unwritable("JSON has no infinity or NaN: read it as yaml, or put the value in quotes")
+    return for_json(value)

@@ -1,0 +1,380 @@
+"""Lays documents and assignments over each other.
+
+Mappings are merged. Any other value, also a list or null, replaces what a lower layer has. A name
+keeps its first place and spelling, and is found however a file nests it: `db.host: x` replaces
+`db: {host: y}`, while `example.com` is never split. The exceptions:
+
+    properties   A name can have both a value and names below it.
+    spring       The same in each format. `max-size` also sets `maxSize` of a lower layer.
+    dotnet       Case is ignored, `:` separates words, and lists are merged by index.
+    helm         Null deletes a name. In files, `a.b` and `a: {b: …}` are two names.
+    dynaconf     Case is ignored, and a mapping replaces the lower one (`dynaconf.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Any, Final
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.documents import dynaconf
+from registry.features.appconfig.documents.json_format import read_json
+from registry.features.appconfig.documents.line_formats import VARIABLE
+from registry.features.appconfig.documents.names import (
+    INDEX,
+    Index,
+    Leaf,
+    Path,
+    below,
+    first_index,
+    leaves_of,
+    name_of,
+    path_of,
+    with_lists,
+)
+from registry.features.appconfig.documents.parsing import Document, reading, validate_value
+from registry.features.appconfig.documents.references import with_templates
+from registry.features.appconfig.documents.sources import Source
+from registry.features.appconfig.documents.values import (
+    Scalar,
+    Secret,
+    Untyped,
+    json_of,
+    mapped,
+    text_of,
+)
+
+ABSENT: Final = object()
+
+
+@dataclass(slots=True, eq=False)
+class Node:
+    """A place in the merged tree."""
+
+    path: Path
+    name: str
+    children: dict[str, Node] = field(default_factory=dict)
+    value: Any = ABSENT
+    layer: int = -1  # the position of the source that set the value
+    rank: int = 0  # counts the nodes in the order in which they got their first value
+    binding_rank: tuple[int, int] = (0, 0)  # Spring's order: by file, the highest first
+    is_variable: bool = False  # the name is that of an environment variable
+
+    def tree(self) -> Any:
+        """The mapping below this node, or else its value."""
+        return {each.path[-1]: each.tree() for each in self.children.values()} or self.value
+
+    def walk(self) -> Iterator[Node]:
+        """This node and all below it, in order."""
+        stack = [self]
+        while stack:
+            yield (node := stack.pop())
+            if node.children:
+                stack += reversed(node.children.values())
+
+
+class Layers:
+    """The tree that the sources make, the lowest first. Raises `InvalidInput`."""
+
+    def __init__(self, sources: Sequence[Source]) -> None:
+        documents = {
+            at: Document.decode(it.document) for at, it in enumerate(sources) if it.document
+        }
+        #: That of the highest document. It also applies to assignments.
+        self.dialect = next((each.dialect for each in reversed(documents.values())), "")
+        #: Whether a document is a list of full names, whose order the tree alone would lose.
+        self.is_flat = any(map(_is_flat, documents.values()))
+        own_formats = {each.format for at, each in documents.items() if not sources[at].is_shared}
+        self._fold = str.lower if self.dialect in ("dotnet", "dynaconf") else str
+        self._root = Node((), "")
+        self._leaves: dict[str, Node] = {}  # by folded name, as `_branches`
+        self._branches: dict[str, Node] = {}
+        self._spellings: dict[str, str] = {}  # Spring: a name by its `_relaxed` form
+        self._indexes: dict[tuple[Node, str], int] = {}  # .NET: the position of an index in a list
+        self._ranks = count(1)
+        for at, source in enumerate(sources):
+            self._layer = at
+            if source.document:
+                self._add_document(documents[at], source)
+            else:
+                self._add_assignment(source, own_formats == {"env"} and not source.is_shared)
+        #: The nodes that have a value, in the order of the tree.
+        self.nodes = [each for each in self._root.walk() if each.value is not ABSENT]
+        if self.dialect == "spring":
+            _align_spellings(self.nodes)
+
+    def find(self, name: str) -> Any:
+        """The value that an assignment to `name` would replace, or `ABSENT`."""
+        head, rest = self._split(name)
+        node = self._leaf(head)
+        value = node.value if node else ABSENT
+        while rest:
+            _, value, rest = self._step(value, rest)
+        return value
+
+    def _add_document(self, document: Document, source: Source) -> None:
+        is_flat = _is_flat(document)
+        is_dynaconf = document.dialect == "dynaconf"
+        for path, value in self._replacing(document) if is_dynaconf else _leaves_of(document):
+            value = with_templates(value, source)
+            if document.dialect == "dotnet" and self._set_in_list(path, value):
+                continue
+            node = self._place(path, is_flat, is_split=document.format == "properties")
+            if value is None and document.dialect == "helm" and _is_of_lower_layer(node):
+                self._delete(node)
+                continue
+            if document.dialect == "dotnet":
+                if value is None and node.children:
+                    continue
+                value = _merged_by_index(node.value, value)
+            self._set(node, value, is_flat)
+            node.binding_rank = -self._layer, next(self._ranks)
+            node.is_variable |= document.format == "env"
+
+    def _replacing(self, document: Document) -> Iterator[Leaf]:
+        """The leaves of a document of dynaconf. Clears the place of each top-level name first."""
+        tree = (
+            mapped(document.tree, dynaconf.unquoted) if document.format == "ini" else document.tree
+        )
+        for path, new, is_merged in dynaconf.assignments(tree):
+            node = self._place(path, is_flat=False, is_split=False)
+            value = dynaconf.merged(node.tree(), new, is_merged)
+            self._set(node, None, is_flat=False)
+            yield from leaves_of({path[-1]: value}, path[:-1])
+
+    def _add_assignment(self, source: Source, is_variable: bool) -> None:
+        try:
+            (head, rest), value = self._split(source.name), _assigned_value(source)
+            leaves = leaves_of(value, head) if type(value) is dict and value and not rest else None
+            if leaves and not self.is_flat and (replaced := self._leaf(head)):
+                self._unset(replaced)
+            for path, each in leaves or [(head, value)]:
+                node = self._place(path, is_flat=True, is_split=True)
+                if is_variable and node.value is ABSENT and VARIABLE.fullmatch(node.name):
+                    node.is_variable = True
+                if node.value is ABSENT:  # an override moves no name
+                    node.binding_rank = -self._layer, next(self._ranks)
+                self._set(node, self._assigned(node.value, rest, each), self.is_flat)
+        except InvalidInput as error:
+            raise InvalidInput(f"{source.name} ({source.origin}) cannot be set: {error}") from None
+
+    def _leaf(self, path: Path) -> Node | None:
+        return self._leaves.get(self._fold(name_of(path)))
+
+    def _place(self, path: Path, is_flat: bool, is_split: bool) -> Node:
+        """Find or make the node of a path. `is_split` says that its nesting is only a guess."""
+        if (leaf := self._leaf(path)) and (
+            is_flat
+            or leaf.path == path
+            or (self.dialect != "helm" and leaf.layer < self._layer and not self._at(path))
+        ):
+            return leaf
+        node, rest = self._nearest_branch(path) if is_split else (self._root, path)
+        for word in rest:
+            if node.value is not ABSENT and self._gives_way(node, word, is_flat):
+                self._unset(node)
+            if (child := node.children.get(key := self._fold(word))) is None:
+                name = below(node.name, word) if node.path else str(word)
+                child = node.children[key] = Node((*node.path, word), name)
+                if node.path:
+                    self._branches.setdefault(self._fold(node.name), node)
+            node = child
+        return node
+
+    def _gives_way(self, node: Node, word: str, is_flat: bool) -> bool:
+        """Whether the value of a node is dropped for a name below it."""
+        if not is_flat or node.value == {} or (node.value is None and self.dialect != "spring"):
+            return True
+        return type(word) is Index and node.layer < self._layer
+
+    def _at(self, path: Path) -> Node | None:
+        node: Node | None = self._root
+        for word in path:
+            node = node and node.children.get(self._fold(word))
+        return node
+
+    def _nearest_branch(self, path: Path) -> tuple[Node, Path]:
+        for length in range(len(path), 0, -1):
+            if node := self._branches.get(self._fold(name_of(path[:length]))):
+                return node, path[length:]
+        return self._root, path
+
+    def _set(self, node: Node, value: Any, is_flat: bool) -> None:
+        if value == {} and (node.children or (is_flat and node.value is not ABSENT)):
+            return
+        can_have_both = is_flat or node.value is not ABSENT
+        for key in [*node.children]:
+            if not can_have_both or (isinstance(value, list) and INDEX.fullmatch(key)):
+                self._forget(node.children.pop(key))
+        node.value, node.layer, node.rank = value, self._layer, node.rank or next(self._ranks)
+        self._leaves[self._fold(node.name)] = node
+        if self.dialect == "spring":
+            self._spellings[_relaxed(node.name)] = node.name
+        if value == {}:
+            self._branches.setdefault(self._fold(node.name), node)
+
+    def _unset(self, node: Node) -> None:
+        node.value = ABSENT
+        if self._leaves.get(key := self._fold(node.name)) is node:
+            del self._leaves[key]
+
+    def _forget(self, top: Node) -> None:
+        for node in top.walk():
+            self._unset(node)
+            if self._branches.get(key := self._fold(node.name)) is node:
+                del self._branches[key]
+
+    def _delete(self, node: Node) -> None:
+        parent = self._at(node.path[:-1])
+        assert parent is not None
+        self._forget(parent.children.pop(self._fold(node.path[-1])))
+        if parent.path:
+            self._set(parent, {}, is_flat=True)
+
+    # Assignments to a part of a list
+
+    def _split(self, name: str) -> tuple[Path, Path]:
+        """The path of the value that an assignment changes, and the path within that value."""
+        path = path_of(self._known_spelling(name))
+        if self._leaf(path):
+            return path, ()
+        if at := self._list_at(path):
+            return path[:at], path[at:]
+        at = first_index(path)
+        branch = self._branches.get(self._fold(name_of(path[:at])))
+        return (path[:at], path[at:]) if at and not (branch and branch.children) else (path, ())
+
+    def _known_spelling(self, name: str) -> str:
+        if self._fold(name) in self._leaves:
+            return name
+        if self.dialect == "spring":
+            head, bracket, rest = name.partition("[")
+            known = self._spellings.get(_relaxed(head), head)
+            return name if head in self._leaves else known + bracket + rest
+        return name.replace(":", ".") if self.dialect == "dotnet" else name
+
+    def _list_at(self, path: Path) -> int:
+        """The number of words that name a list which `path` leads into, or 0."""
+        for at in range(1, len(path)):
+            if (leaf := self._leaf(path[:at])) and isinstance(leaf.value, list):
+                return at
+        return 0
+
+    def _set_in_list(self, path: Path, value: Any) -> bool:
+        """Set .NET's `Hosts:1`, if `Hosts` is a list. Its binder closes gaps between indexes."""
+        at = self._list_at(path)
+        if not (at and INDEX.fullmatch(f"[{path[at]}]") and (node := self._leaf(path[:at]))):
+            return False
+        index = min(int(path[at]), len(node.value))
+        index = self._indexes.setdefault((node, path[at]), index)
+        self._set(node, self._assigned(node.value, (str(index), *path[at + 1 :]), value), False)
+        return True
+
+    def _step(self, value: Any, path: Path) -> tuple[int | str, Any, Path]:
+        """The index or key in `value` at which `path` starts, what is there, and the rest."""
+        if isinstance(value, dict):
+            keys = {self._fold(each): each for each in value}
+            for length in range(len(path), 0, -1):
+                if (key := keys.get(self._fold(name_of(path[:length])))) is not None:
+                    return key, value[key], path[length:]
+        elif isinstance(value, list) or type(path[0]) is Index:
+            items, digits = value if isinstance(value, list) else [], path[0].strip("[]")
+            if not INDEX.fullmatch(f"[{digits}]") or (index := int(digits)) > len(items):
+                raise InvalidInput(f"the list takes an index from [0] to [{len(items)}]")
+            return index, items[index] if index < len(items) else ABSENT, path[1:]
+        return path[0], ABSENT, path[1:]
+
+    def _assigned(self, old: Any, path: Path, new: Any) -> Any:
+        if not path:
+            return _respelled(old, new)
+        if isinstance(old, Secret):
+            raise InvalidInput("it is a part of a secret, so set the whole secret")
+        key, inner, rest = self._step(old, path)
+        inner = self._assigned(inner, rest, new)
+        if isinstance(key, str):
+            return (old if isinstance(old, dict) else {}) | {key: inner}
+        return [*old[:key], inner, *old[key + 1 :]] if isinstance(old, list) else [inner]
+
+
+def _is_flat(document: Document) -> bool:
+    return document.format in ("properties", "env") or document.dialect == "spring"
+
+
+def _is_of_lower_layer(node: Node) -> bool:
+    return node.value is not ABSENT or bool(node.children)
+
+
+def _leaves_of(document: Document) -> Iterable[Leaf]:
+    if document.format == "properties":
+        return with_lists((path_of(name), Untyped(text)) for name, text in document.tree.items())
+    is_untyped = document.format in ("env", "ini")
+    leaves = list(leaves_of(mapped(document.tree, Untyped) if is_untyped else document.tree))
+    if document.dialect == "dotnet" and document.format != "env":
+        return ((tuple(":".join(path).split(":")), value) for path, value in leaves)
+    if document.dialect == "spring" and any("[" in "".join(path) for path, _ in leaves):
+        return with_lists((tuple(_split_indexes(path)), value) for path, value in leaves)
+    return leaves
+
+
+def _split_indexes(path: Path) -> Iterator[str]:
+    for word in path:
+        yield from path_of(word) if INDEX.search(word, 1) else (word,)
+
+
+def _assigned_value(source: Source) -> Any:
+    with reading():
+        validate_value(value := read_json(source.value))
+    if not source.secret:
+        return with_templates(value, source)
+    return Secret(
+        value=value,
+        is_revealed=bool(source.value),
+        is_shared=source.is_shared,
+        ids=frozenset([source.secret]),
+        identity=source.secret,
+    )
+
+
+def _respelled(old: Any, new: Any) -> Any:
+    """`new`, but with the spelling of `old` where both are equal. So the digest stays."""
+    if isinstance(old, list) and isinstance(new, list):
+        return [*map(_respelled, old, new), *new[len(old) :]]
+    if isinstance(old, dict) and isinstance(new, dict):
+        keys = {key: key for key in old}
+        return {keys.get(key, key): _respelled(old.get(key), each) for key, each in new.items()}
+    if not isinstance(new, (str, int, Scalar)):
+        return new
+    if isinstance(old, Untyped):
+        return old if old == text_of(new) else Untyped(new) if isinstance(new, str) else new
+    return old if isinstance(old, Scalar) and json_of(old) == json_of(new) else new
+
+
+def _merged_by_index(old: Any, new: Any) -> Any:
+    if isinstance(old, list) and isinstance(new, list):
+        return [*map(_merged_by_index, old, new), *old[len(new) :], *new[len(old) :]]
+    if isinstance(old, dict) and isinstance(new, dict):
+        keys = {key.lower(): key for key in old}
+        new = {keys.get(key.lower(), key): each for key, each in new.items()}
+        return old | {key: _merged_by_index(old.get(key), each) for key, each in new.items()}
+    return new
+
+
+def _relaxed(name: str) -> str:
+    """What Spring compares of a name. Text in brackets is exact."""
+    head, bracket, rest = name.partition("[")
+    return head.replace("-", "").replace("_", "").lower() + bracket + rest
+
+
+def _align_spellings(nodes: list[Node]) -> None:
+    """Give all spellings of a Spring property the value of the highest layer.
+
+    Spring takes the highest source that has any spelling. It gets one merged source from us, in
+    which the spelling of a lower layer could win. `${DB_URL}` is looked up only as it is written.
+    """
+    highest: dict[str, Node] = {}
+    for node in sorted(nodes, key=lambda each: -each.layer):
+        first = highest.setdefault(_relaxed(node.name), node)
+        if first.layer > node.layer and first.value != {} and not node.name.isupper():
+            node.value, node.layer = first.value, first.layer

@@ -1,0 +1,186 @@
+"""Reads and writes the formats without types: Java properties, env files and INI."""
+
+from __future__ import annotations
+
+import configparser
+import re
+import shlex
+from collections.abc import Iterator
+from typing import Any, Final
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.documents.values import SERVE_WHOLE, Unwritable
+
+_NEWLINE: Final = re.compile(r"\r\n|\r|\n")
+
+# Java properties
+
+_PROPERTY: Final = re.compile(r"((?:\\.|[^\\=: \t\f])*+)[ \t\f]*[=:]?[ \t\f]*(.*)", re.DOTALL)
+_ITEM: Final = re.compile(r"[ \t\f]*+((?:\\.|[^\\,])*+),")
+_ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|.)")
+_CONTROLS: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
+_SHORT_ESCAPES: Final = {"\\": "\\\\"} | {it: f"\\{letter}" for letter, it in _CONTROLS.items()}
+_NEEDS_ESCAPE: Final = re.compile(r"\\|[^\x20-\x7e]")
+_ENDS_KEY: Final = re.compile("[ :=#!]")
+
+
+def read_properties(text: str, dialect: str) -> list[dict[str, str]]:
+    """The format of `java.util.Properties.load`, with Spring's `#---` between documents."""
+    documents: list[dict[str, str]] = [{}]
+    for number, line in _logical_lines(text):
+        if line is None:
+            documents.append({})
+            continue
+        match = _PROPERTY.fullmatch(line)
+        assert match is not None
+        try:
+            name, value = _unescaped(match[1]), _unescaped(match[2])
+        except ValueError:
+            raise InvalidInput(f"a \\u escape is malformed (at line {number})") from None
+        if dialect == "spring" and name.endswith("[]"):
+            for index, item in enumerate(_ITEM.findall(f"{match[2]},")):
+                documents[-1][f"{name[:-2]}[{index}]"] = _unescaped(item)
+        else:
+            documents[-1][name] = value
+    return documents
+
+
+def _logical_lines(text: str) -> Iterator[tuple[int, str | None]]:
+    """Each property with the number of its last line; None separates documents."""
+    parts: list[str] = []
+    comment = ""  # the mark of the line before. Next to a comment, `#---` is a comment too
+    lines = [*_NEWLINE.split(text), ""]
+    for number, whole in enumerate(lines, 1):
+        line = whole.lstrip(" \t\f")
+        if not parts and line[:1] in ("", "#", "!"):
+            if whole.rstrip() not in ("#---", "!---"):
+                comment = line[:1]
+            elif line[0] not in (comment, lines[number][:1]):
+                yield number, None
+            continue
+        comment = ""
+        if not (len(line) - len(line.rstrip("\\"))) % 2:
+            yield number, "".join([*parts, line])
+            parts = []
+        elif line != "\\":
+            parts.append(line[:-1])
+
+
+def _unescaped(text: str) -> str:
+    def character(match: re.Match[str]) -> str:
+        name = match[1]
+        return chr(int(name[1:], 16)) if name[0] == "u" else _CONTROLS.get(name, name)
+
+    if "\\" not in text:
+        return text
+    # Through UTF-16, which joins two escaped surrogates.
+    return _ESCAPE.sub(character, text).encode("utf-16", "surrogatepass").decode("utf-16")
+
+
+def write_properties(properties: dict[str, str]) -> bytes:
+    """In ASCII, which readers of Latin-1 and of UTF-8 both understand."""
+    lines = []
+    for name, value in properties.items():
+        key = _ENDS_KEY.sub(r"\\\g<0>", _NEEDS_ESCAPE.sub(_escaped, name))
+        text = _NEEDS_ESCAPE.sub(_escaped, value)
+        lines.append(f"{key}=\\{text}\n" if text.startswith(" ") else f"{key}={text}\n")
+    return "".join(lines).encode("ascii")
+
+
+def _escaped(match: re.Match[str]) -> str:
+    units = match[0].encode("utf-16-be").hex(" ", 2).split()
+    return _SHORT_ESCAPES.get(match[0]) or "".join(f"\\u{unit}" for unit in units)
+
+
+# Env files
+
+VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_ENV_LINE: Final = re.compile(
+    r"""[ \t]*+ (?: (?:export[ \t]++)? (?P<name>[^=:\#\s]++(?::[^=:\#\s]++)*+) [ \t]*+
+        (?: [=:] (?: [ \t]*+ '(?P<single>(?:\\.|[^\\'])*+)'
+                   | [ \t]*+ "(?P<double>(?:\\.|[^\\"])*+)"
+                   | (?![ \t]*+['"]) (?P<bare>[^\n]*+) ) )?
+    )? [ \t]*+ (?:\#[^\n]*+)? \n""",
+    re.VERBOSE | re.DOTALL,
+)
+_ENV_CONTROLS: Final = _CONTROLS | {"a": "\a", "b": "\b", "v": "\v"}
+#: Assignments that make a shell or the loader run code, whatever the quotes. For example, bash
+#: evaluates the value of OPTIND as arithmetic, in which `a[$(command)]` runs the command.
+_RUNS_CODE: Final = re.compile(
+    r"(BASH_ENV|BASH_ALIASES|BASH_CMDS|PS[0-4]|PROMPT_COMMAND|IFS|LD_PRELOAD|LD_AUDIT)=.*"
+    r"|(ENV|MAILPATH)=.*[$`].*"
+    r"|(OPTIND|S?RANDOM|SECONDS|HISTCMD|LINENO|MAILCHECK|BASHPID|TMOUT)=.*[^0-9.-].*",
+    re.DOTALL,
+)
+
+
+def read_env(text: str) -> dict[str, str]:
+    """The syntax of python-dotenv and Compose, without expansion. A name alone sets nothing."""
+    text, at, found = _NEWLINE.sub("\n", text) + "\n", 0, {}
+    while at < len(text):
+        if (match := _ENV_LINE.match(text, at)) is None:
+            number = text.count("\n", 0, at) + 1
+            raise InvalidInput(f"expected NAME=value (at line {number})")
+        if (value := match["single"]) is not None:
+            found[match["name"]] = re.sub(r"\\([\\'])", r"\1", value)
+        elif (value := match["double"]) is not None:
+            found[match["name"]] = re.sub(
+                r"""\\([\\'"abfnrtv])""", lambda it: _ENV_CONTROLS.get(it[1], it[1]), value
+            )
+        elif (value := match["bare"]) is not None:
+            found[match["name"]] = re.split(r"\s#", value)[0].strip()
+        at = match.end()
+    return found
+
+
+def write_env(variables: dict[str, str]) -> bytes:
+    """Lines of `NAME=value` that a POSIX shell can source without running anything."""
+    for name, value in variables.items():
+        if not VARIABLE.fullmatch(name):
+            raise Unwritable(f"a shell cannot set {name!r}: rename it, or read another format")
+        if _RUNS_CODE.fullmatch(f"{name}={value}"):
+            raise Unwritable(f"{name} can make a shell run code: rename it, or read another format")
+    return "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items()).encode()
+
+
+# INI
+
+_HEADER: Final = re.compile(r"\s*+(\[++)([^\]]++)\]++\s*+([#;].*)?")
+
+
+class _IniParser(configparser.RawConfigParser):
+    def optionxform(self, optionstr: str) -> str:
+        return optionstr
+
+
+def read_ini(text: str) -> dict[str, Any]:
+    """The syntax of `configparser`. Names may precede the first section; DEFAULT is not special."""
+    parser, lines = _IniParser(default_section="\n"), _NEWLINE.split(text)
+    if any(each and each[1] == "[[" for each in map(_HEADER.fullmatch, lines)):
+        lines = list(_with_full_headers(lines))
+    try:
+        parser.read_file(["[\r]", *lines])  # no line of the file can name it
+    except configparser.ParsingError as error:
+        raise _ini_error("expected name = value", error.errors[0][0]) from None
+    except (configparser.DuplicateOptionError, configparser.DuplicateSectionError) as error:
+        raise _ini_error("a name is repeated", error.lineno or 1) from None
+    sections: dict[str, dict[str, Any]] = {it: dict(parser.items(it)) for it in parser.sections()}
+    root = sections.pop("\r")
+    for path, values in sections.items():
+        parent, _, name = path.rpartition("\r")
+        if sections.get(parent, root).setdefault(name, values) is not values:
+            raise InvalidInput(f"a section has the name of a value. {SERVE_WHOLE}")
+    return root
+
+
+def _with_full_headers(lines: list[str]) -> Iterator[str]:
+    """In ConfigObj's files, `[[b]]` lies within `[a]`, and indentation means nothing."""
+    path: list[str] = []
+    for line in lines:
+        if header := _HEADER.fullmatch(line):
+            path[len(header[1]) - 1 :] = [header[2].strip()]
+        yield "[" + "\r".join(path) + "]" if header else line.lstrip()
+
+
+def _ini_error(reason: str, line: int) -> InvalidInput:
+    return InvalidInput(f"{reason} (at line {line - 1}). {SERVE_WHOLE}")

@@ -1,0 +1,178 @@
+"""The merged configuration of some sources. `layering.py` has the rules."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.documents.json_format import guessed
+from registry.features.appconfig.documents.layering import Layers, Node
+from registry.features.appconfig.documents.names import INDEX, name_of, path_of, tree_of
+from registry.features.appconfig.documents.parsing import reading
+from registry.features.appconfig.documents.references import Resolver
+from registry.features.appconfig.documents.schemas import read_schema, type_errors
+from registry.features.appconfig.documents.sources import Source
+from registry.features.appconfig.documents.values import (
+    Scalar,
+    Untyped,
+    bare,
+    json_of,
+    pack,
+    secrets_in,
+)
+from registry.features.appconfig.documents.yaml_format import read_yaml, scalar_of
+
+
+class Setting(NamedTuple):
+    json: bytes
+    origin: str
+    is_secret: bool  # whether it is or contains a secret
+    identity: bytes  # differs if the value does; of a secret it has only the id
+
+
+class Configuration:
+    """The result of `merge`."""
+
+    def __init__(self, sources: Sequence[Source], layers: Layers) -> None:
+        self.sources, self.layers = sources, layers
+        #: The values, in the order of a format with full names.
+        self.nodes = (
+            sorted(layers.nodes, key=lambda it: it.rank) if layers.is_flat else layers.nodes
+        )
+        self._has_secrets = any(each.secret for each in sources)
+
+    @cached_property
+    def digest(self) -> str:
+        """Covers names, values and their order, but no origins, and of a secret only its id."""
+        names = [(each.path, each.is_variable) for each in self.nodes]
+        values = [each.value for each in self.nodes]
+        tree_order = [each.name for each in self.layers.nodes]
+        if self.layers.dialect == "spring":
+            tree_order += (it.name for it in sorted(self.nodes, key=lambda it: it.binding_rank))
+        return hashlib.sha256(pack([self.layers.dialect, names, values, tree_order])).hexdigest()
+
+    @cached_property
+    def secrets(self) -> set[str]:
+        """The ids of the secrets that the result uses."""
+        values = [each.value for each in self.nodes] if self._has_secrets else []
+        return {each for secret in secrets_in(values) for each in secret.ids}
+
+    def settings(self) -> dict[str, Setting]:
+        """Each value by its full name. A list is one value."""
+        return {name: self._setting(node) for name, node in self.by_name().items()}
+
+    def _setting(self, node: Node) -> Setting:
+        json, origin = json_of(node.value), self.sources[node.layer].origin
+        is_secret = self._has_secrets and any(secrets_in(node.value))
+        return Setting(json, origin, is_secret, pack(node.value) if is_secret else json)
+
+    def by_name(self) -> dict[str, Node]:
+        """If two paths have one name, as in `{a.b: 1, a: {b: 2}}`, the later is `["a","b"]`."""
+        found: dict[str, Node] = {}
+        for node in self.nodes:
+            found[json_of(node.path).decode() if node.name in found else node.name] = node
+        return found
+
+    def tree(self) -> dict[str, Any]:
+        return tree_of((each.path, each.value) for each in self.layers.nodes)
+
+
+def merge(sources: Sequence[Source]) -> Configuration:
+    """Merge the sources, the lowest first. Raises `InvalidInput`, as for a broken reference."""
+    layers = Layers(sources)
+    if any(each.has_references for each in sources):
+        resolver = Resolver({each.name: each.value for each in layers.nodes})
+        for node in layers.nodes:
+            node.value = resolver.resolve(node.name, node.value)
+    return Configuration(sources, layers)
+
+
+def displaced(old: Configuration, new: Configuration) -> Iterator[str]:
+    """The assignments such as `users[0].pw` whose item the new files have moved or removed."""
+    kept = {each.name for each in old.sources} & {each.name for each in new.sources}
+    places = [
+        (name_of(path), name_of(path[:at]), int(word.strip("[]")))
+        for path in map(path_of, sorted(kept))
+        for at, word in enumerate(path)
+        if at and INDEX.fullmatch(f"[{word.strip('[]')}]")
+    ]
+    if not places:
+        return
+    old_files, new_files = (
+        Layers([replace(it, has_references=False) for it in each.sources if it.document])
+        for each in (old, new)
+    )
+    for name, list_name, at in places:
+        before, after = _items(old_files, list_name), _items(new_files, list_name)
+        is_changed = at < len(before) and after[at : at + 1] != [before[at]]
+        if is_changed and (len(after) != len(before) or before[at] in after or after[at] in before):
+            yield name
+
+
+def _items(layers: Layers, name: str) -> list[bytes]:
+    with suppress(InvalidInput):
+        if isinstance(value := layers.find(name), list):
+            return list(map(json_of, value))
+    return []
+
+
+def typed_value(
+    text: str,
+    name: str,
+    configuration: Configuration,
+    schema: bytes | None,
+    *,
+    is_secret: bool = False,
+) -> str:
+    """The JSON for `name=text`: typed by the schema, else like the present value, else as YAML.
+
+    A secret is text unless the schema needs another type.
+    Raises `InvalidInput` rather than turn a boolean, a number or a list into text by mistake.
+    """
+    readings = _readings(text)
+    present = "text" if is_secret else _kind(configuration.layers.find(name))
+    fitting = readings
+    if schema is not None:
+        compiled = read_schema(schema)
+
+        def errors(value: str) -> tuple[int, int]:
+            trial = merge([*configuration.sources, Source(origin="set", name=name, value=value)])
+            return type_errors(compiled, trial.tree())
+
+        counts = {kind: errors(value) for kind, value in readings.items()}
+        fitting = {kind: readings[kind] for kind in counts if counts[kind] == min(counts.values())}
+        # If the schema prefers the text to null or to a list, it has a say on this name.
+        if present not in fitting and counts["text"] < max(errors("null"), errors("[]")):
+            present = "null"
+    if present in fitting:
+        return fitting[present]
+    if present != "null" and next(iter(fitting)) == "text":
+        raise InvalidInput(f"{name} is a {present}, and the new value is not: name its type")
+    return next(iter(fitting.values()))
+
+
+def _readings(text: str) -> dict[str, str]:
+    """The JSON that a text can stand for, by its kind. The likeliest is the first."""
+    values: list[Any] = [text]
+    with suppress(InvalidInput), reading():
+        if text.startswith(("[", "{")):
+            value = guessed(Untyped(text))  # only JSON beats text, which may be `[::1]` or `{id}`
+            values = [text, *read_yaml(text)[:1]] if isinstance(value, str) else [value, text]
+        elif text:
+            values = [scalar_of(text), text]
+            if isinstance(switch := scalar_of(text, "yaml-1.1"), bool):
+                values.append(switch)
+    return {_kind(each): json_of(each).decode() for each in values}
+
+
+def _kind(value: Any) -> str:
+    if isinstance(value := bare(value), Scalar):
+        return {"int": "number", "float": "number", "bool": "boolean"}.get(value.kind, "text")
+    kinds = {bool: "boolean", int: "number", list: "list", dict: "mapping"}
+    return "text" if isinstance(value, str) else kinds.get(type(value), "null")

@@ -1,0 +1,123 @@
+"""Converts between a tree, its paths and full names.
+
+The path `("db", "hosts", "[0]")` has the name `db.hosts[0]`. A word of a path may contain dots, as
+`example.com` does, so several paths can have one name. `name_of(path_of(name))` is always `name`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.documents.values import DEPTH_MAX, Unwritable, bare, text_of
+
+Path = tuple[str, ...]
+Leaf = tuple[Path, Any]
+
+INDEX: Final = re.compile(r"\[(?:0|[1-9][0-9]{0,8})\]")
+_WORD: Final = re.compile(r"\[[^\[\]]*\]|[^.\[]+(?:\.\[[^\[\]]*\])*")
+
+
+class Index(str):
+    """A word such as `[0]` that was split from a name."""
+
+    __slots__ = ()
+
+
+def below(name: str, word: str) -> str:
+    return name + word if word[:1] == "[" else f"{name}.{word}"
+
+
+def name_of(path: Path) -> str:
+    name = ".".join(path)
+    if ".[" in name:
+        name = path[0] + "".join(below("", word) for word in path[1:])
+    return str(name)
+
+
+def path_of(name: str) -> Path:
+    """Split a name at dots and brackets. An irregular one, such as `a..b`, is one word."""
+    path = tuple(_WORD.findall(name))
+    if not path or name_of(path) != name:
+        return (name,)
+    if len(path) > DEPTH_MAX:
+        raise InvalidInput(f"a name has more than {DEPTH_MAX} parts")
+    return tuple(Index(it) if INDEX.fullmatch(it) else it for it in path) if "[" in name else path
+
+
+def first_index(path: Path) -> int:
+    """The position of the first `Index` after the first word, or 0."""
+    return next((at for at, word in enumerate(path) if at and type(word) is Index), 0)
+
+
+def leaves_of(mapping: dict[str, Any], path: Path = ()) -> Iterator[Leaf]:
+    """The values of a tree. A list is one value, and so is an empty mapping."""
+    for word, value in mapping.items():
+        if isinstance(value, dict) and value:
+            yield from leaves_of(value, (*path, word))
+        else:
+            yield (*path, word), value
+
+
+def tree_of(leaves: Iterable[Leaf]) -> dict[str, Any]:
+    """Nest values by their paths.
+
+    Names below a name that has a value stand beside it, as in `{acme: INFO, acme.sql: DEBUG}`.
+    A null with names below it is only a heading, and is left out.
+    """
+    values = dict(leaves)
+    root: dict[str, Any] = {}
+    for path, value in values.items():
+        branch, at = root, 0
+        while at < len(path) - 1 and values.get(path[: at + 1]) is None:
+            if branch.get(path[at]) is None:
+                branch[path[at]] = {}
+            elif not isinstance(branch[path[at]], dict):
+                break
+            branch, at = branch[path[at]], at + 1
+        word = path[at] if at == len(path) - 1 else name_of(path[at:])
+        if word not in branch:
+            branch[word] = value
+        elif value is not None:  # a word with dots has made a mapping of the same name
+            names = {name_of(rest): each for rest, each in leaves_of({word: branch[word]})}
+            if any(branch.get(name) is not None for name in names):
+                raise Unwritable(f"two values have the name {name_of(path)}: rename one")
+            branch |= names | {word: value}
+    return root
+
+
+def with_lists(leaves: Iterable[Leaf]) -> Iterator[Leaf]:
+    """Join `hosts[0]` and `hosts[1]` to a list. With a gap, they stay names of their own."""
+    groups: dict[Path, list[Leaf]] = {}
+    for path, value in leaves:
+        groups.setdefault(path[: first_index(path) or None], []).append((path, value))
+    for head, group in groups.items():
+        items = _items(len(head), group)
+        yield from group if items is None else [(head, items)]
+
+
+def _items(at: int, group: list[Leaf]) -> list[Any] | None:
+    by_index: dict[int, list[Leaf]] = {}
+    for path, value in group:
+        if len(path) == at:
+            return None
+        by_index.setdefault(int(path[at][1:-1]), []).append((("item", *path[at + 1 :]), value))
+    trees = [tree_of(with_lists(by_index.get(index, []))) for index in range(len(by_index))]
+    return [each["item"] for each in trees] if all(len(each) == 1 for each in trees) else None
+
+
+def scalars_of(path: Path, value: Any, show: Callable[[Any], Any] = text_of) -> Iterator[Leaf]:
+    """Flatten as Spring does: an empty list is an empty text, and an empty mapping is nothing."""
+    value = bare(value)
+    if isinstance(value, dict):
+        for word, each in value.items():
+            yield from scalars_of((*path, word), each, show)
+    elif isinstance(value, list):
+        for index, each in enumerate(value):
+            yield from scalars_of((*path, f"[{index}]"), "" if each == {} else each, show)  # no gap
+        if not value:
+            yield path, ""
+    else:
+        yield path, show(value)

@@ -1,0 +1,125 @@
+"""Reads a file into documents, the parsed form that a release stores."""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import msgspec
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.documents import dynaconf
+from registry.features.appconfig.documents.json_format import read_json
+from registry.features.appconfig.documents.line_formats import read_env, read_ini, read_properties
+from registry.features.appconfig.documents.names import name_of, scalars_of
+from registry.features.appconfig.documents.toml_format import read_toml
+from registry.features.appconfig.documents.values import (
+    BYTES_MAX,
+    DEPTH_MAX,
+    SERVE_WHOLE,
+    bare,
+    pack,
+    unpack,
+)
+from registry.features.appconfig.documents.yaml_format import read_yaml
+
+#: A dialect decides how YAML's scalars are read, and how layers are merged (`layering.py`).
+DIALECTS: Final = ("", "spring", "dotnet", "helm", "dynaconf", "rails", "yaml-1.1")
+
+_READERS: Final[dict[str, Callable[[str, str], list[Any]]]] = {
+    "yaml": read_yaml,
+    "json": lambda text, _: [read_json(text)],
+    "toml": lambda text, _: [read_toml(text)],
+    "properties": read_properties,
+    "env": lambda text, _: [read_env(text)],
+    "ini": lambda text, _: [read_ini(text)],
+}
+FORMATS: Final = tuple(_READERS)
+_SUFFIXES: Final = {each: each for each in FORMATS} | {"yml": "yaml", "jsonc": "json"}
+
+
+class Document(msgspec.Struct, frozen=True):
+    """One document of a file. The names in `tree` are as the file has them, not split."""
+
+    format: str
+    dialect: str
+    tree: dict[str, Any]
+
+    def encode(self) -> bytes:
+        return pack([self.format, self.dialect, self.tree])
+
+    @classmethod
+    def decode(cls, data: bytes) -> Document:
+        return cls(*unpack(data))
+
+    def properties(self) -> dict[str, str]:
+        """The text of each scalar by its full name, such as `db.hosts[0]`."""
+        return {name_of(path): text for path, text in scalars_of((), self.tree)}
+
+    def sections(self) -> dict[str, Document]:
+        """A document for each top-level name that has a mapping or nothing below it."""
+        is_marked = self.dialect == "dynaconf" and dynaconf.MARK in self.tree
+        mark = {dynaconf.MARK: self.tree[dynaconf.MARK]} if is_marked else {}
+        return {
+            str(name): Document(self.format, self.dialect, mark | (value or {}))
+            for name, value in self.tree.items()
+            if value is None or isinstance(value, dict)
+        }
+
+
+def format_of(path: str) -> str | None:
+    """The format of a file by its name, or None if it is no configuration."""
+    name = path.rpartition("/")[2].lower()
+    _, dot, suffix = name.rpartition(".")
+    return _SUFFIXES.get(suffix if dot else "", "env" if name.startswith(".env.") else None)
+
+
+def parse(data: bytes, format: str, dialect: str = "") -> list[Document]:
+    """The documents of a file that set something, or one empty document. Raises `InvalidInput`."""
+    with reading():
+        trees = _READERS[format](_decoded(data, format), dialect)
+        validate_value(*trees)
+    if not all(each is None or isinstance(bare(each), dict) for each in trees):
+        raise InvalidInput(f"it is not a mapping of names to values. {SERVE_WHOLE}")
+    return [Document(format, dialect, each) for each in [*filter(None, map(bare, trees))] or [{}]]
+
+
+@contextmanager
+def reading() -> Iterator[None]:
+    """Translate the errors that all readers have in common."""
+    try:
+        yield
+    except InvalidInput:
+        raise
+    except UnicodeError:
+        raise InvalidInput("it is not UTF-8 text") from None
+    except RecursionError:
+        raise InvalidInput(f"it is nested deeper than {DEPTH_MAX}") from None
+    except ValueError:  # from `int`
+        raise InvalidInput("a number has too many digits: put it in quotes") from None
+
+
+def validate_value(*values: Any) -> None:
+    """Raise unless the values can be stored and written. Call it within `reading`."""
+    if len(pack(values)) > BYTES_MAX:
+        raise InvalidInput(f"its values take more than {BYTES_MAX >> 20} MiB")
+    level = list(values)
+    for _ in range(DEPTH_MAX + 1):
+        nested = (each for each in map(bare, level) if isinstance(each, (dict, list)))
+        level = [it for each in nested for it in (each.values() if type(each) is dict else each)]
+        if not level:
+            return
+    raise InvalidInput(f"it is nested deeper than {DEPTH_MAX}")
+
+
+def _decoded(data: bytes, format: str) -> str:
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return data.decode("utf-16")
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        if format != "properties":
+            raise
+        return data.decode("latin-1")

@@ -1,0 +1,116 @@
+"""Validates a configuration, as the tree that JSON has, by a JSON Schema."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Any, Final, Protocol
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.documents.json_format import guessed, read_json
+from registry.features.appconfig.documents.parsing import reading
+from registry.features.appconfig.documents.values import Secret, Untyped, bare, json_of, secrets_in
+from registry.values.json_schema import InvalidSchema, Schema, Violation
+
+#: The errors that are reported. People mend the first ones and try again.
+ERRORS_MAX: Final = 100
+
+#: The keywords that text may fail although it stands for a valid number or boolean.
+_OF_TYPES: Final = ("type", "enum", "const", "anyOf", "oneOf")
+#: The keywords that judge a list or a mapping by the values in it.
+_OF_CONTENTS: Final = ("enum", "const", "contains", "uniqueItems", "anyOf", "oneOf")
+
+_Place = tuple[str | int, ...]
+
+
+class _Merged(Protocol):
+    def tree(self) -> dict[str, Any]: ...
+
+
+def violations(schema: bytes, configuration: _Merged) -> list[str]:
+    """The errors, which quote no value. Raises `InvalidSchema`.
+
+    Text without a type counts as a number or a boolean where the schema needs that. A secret that
+    is not revealed only has to exist.
+    """
+    errors = _errors(read_schema(schema), configuration.tree())
+    return list(islice(dict.fromkeys(map(str, errors)), ERRORS_MAX))
+
+
+def read_schema(data: bytes) -> Schema:
+    try:
+        with reading():
+            document = _plain(read_json(data.decode("utf-8-sig")))
+    except InvalidInput as error:
+        raise InvalidSchema(str(error)) from None
+    return Schema(document)
+
+
+def type_errors(schema: Schema, tree: dict[str, Any]) -> tuple[int, int]:
+    """Count the errors of `type`, and of all keywords about types. Untyped text is only text."""
+    errors = list(schema.violations(_plain(tree)))
+    return sum(each.keyword == "type" for each in errors), len(list(_mistyped(errors)))
+
+
+def _errors(schema: Schema, tree: dict[str, Any]) -> list[Violation]:
+    instance = _plain(tree)
+    errors = list(schema.violations(instance))
+    tried: set[_Place] = set()
+    # A new type can switch on a `then`, which needs further types.
+    while places := set(_mistyped(errors)) - tried:
+        tried |= places
+        for place in places:
+            _retype(instance, tree, place)
+        errors = list(schema.violations(instance))
+    return [_masked(each, tree) for each in errors if not _is_unknown(each, tree)]
+
+
+def _plain(value: Any) -> Any:
+    return json.loads(json_of(value))
+
+
+def _find(tree: Any, place: _Place) -> tuple[_Place, Any]:
+    """The value at a place, or the secret or untyped text that contains the place."""
+    path: _Place = ()
+    for word in place:
+        if isinstance(tree, Secret) or not isinstance(inner := bare(tree), (dict, list)):
+            break
+        # The validator reports a key such as "404" as a number.
+        key: Any = str(word) if isinstance(inner, dict) else int(word)
+        if isinstance(inner, dict) and key not in inner:
+            break
+        path, tree = (*path, key), inner[key]
+    return path, tree
+
+
+def _mistyped(errors: Iterable[Violation]) -> Iterator[_Place]:
+    for error in errors:
+        if error.keyword in _OF_TYPES:
+            yield error.path
+        for branch in error.branches:
+            yield from _mistyped(branch)
+
+
+def _retype(instance: Any, tree: dict[str, Any], place: _Place) -> None:
+    path, value = _find(tree, place)
+    if isinstance(value, (Untyped, Secret)) and isinstance(text := bare(value), str):
+        text = text.lower() if text.lower() in ("true", "false") else text
+        _find(instance, path[:-1])[1][path[-1]] = _plain(guessed(Untyped(text)))
+
+
+def _is_unknown(error: Violation, tree: dict[str, Any]) -> bool:
+    """Whether the error may be gone with the real values of the hidden secrets."""
+    if error.branches and all(error.branches):
+        return any(all(_is_unknown(it, tree) for it in branch) for branch in error.branches)
+    _, value = _find(tree, error.path)
+    is_about_values = isinstance(value, Secret) or error.keyword in _OF_CONTENTS
+    return is_about_values and not all(each.is_revealed for each in secrets_in(value))
+
+
+def _masked(error: Violation, tree: dict[str, Any]) -> Violation:
+    """An error can quote the names in a value, and those of a secret are secret."""
+    path, value = _find(tree, error.path)
+    if isinstance(value, Secret):
+        return Violation(path, error.keyword, "the secret does not fit the schema")
+    return error

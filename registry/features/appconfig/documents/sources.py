@@ -1,0 +1,37 @@
+"""The inputs of a merge, and the styles of its output. This module imports no parser."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+#: The media type of each output format.
+MEDIA: Final = {
+    "json": "application/json",
+    "yaml": "application/yaml",
+    "toml": "application/toml",
+    "properties": "text/plain; charset=utf-8",
+    "env": "text/plain; charset=utf-8",
+}
+
+
+class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One input of a merge: a document, or the assignment of an override or a secret."""
+
+    origin: str  # for people: the path of the file, or which override it is
+    is_shared: bool = False  # whether it belongs to `_shared`
+    has_references: bool = False  # whether `${…}` is resolved
+    document: bytes = b""  # encoded
+    name: str = ""
+    value: str = ""  # JSON; empty for a secret that is not revealed
+    secret: str = ""  # identifies the version of a secret
+
+
+class Style(msgspec.Struct, frozen=True):
+    """How a configuration is written."""
+
+    format: str = "json"
+    is_flat: bool = False
+    has_origins: bool = False
+    guesses_types: bool = False  # text from a format without types is written as JSON if it is JSON

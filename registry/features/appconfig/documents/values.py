@@ -1,0 +1,177 @@
+"""The values of a configuration: None, bool, int, str, list, dict, and the types below.
+
+There is no float, because it would turn `1.10` into `1.1`. A value is never changed in place. The
+classes are neither structs nor dataclasses, so that msgspec passes them to our hooks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final, Literal
+
+import msgspec
+
+from registry.errors import InvalidInput
+
+HIDDEN: Final = "<hidden>"
+SERVE_WHOLE: Final = "To serve the file as it is, give it `format: whole` in the manifest"
+#: Readers and writers are recursive, ours and those of the applications.
+DEPTH_MAX: Final = 64
+#: Of an encoded document or a written result. Both leave the sandbox, so its limits end there.
+BYTES_MAX: Final = 16 << 20
+
+
+class Unwritable(InvalidInput):
+    """A format cannot hold a configuration."""
+
+
+class Untyped(str):
+    """Text from a format without types. It may stand for a number or a boolean."""
+
+    __slots__ = ()
+
+
+class TypedKey(str):
+    """A key of YAML that is a number or a boolean, and so is written without quotes."""
+
+    __slots__ = ()
+
+
+class Scalar:
+    """A scalar with the `text` that its file has. `canonical` is TOML, and JSON if JSON has it."""
+
+    __slots__ = ("canonical", "kind", "text")
+
+    def __init__(
+        self, kind: Literal["int", "float", "bool", "nonfinite", "date"], text: str, canonical: str
+    ) -> None:
+        self.kind, self.text, self.canonical = kind, text, canonical
+
+
+class Tagged:
+    """A value with an application's YAML tag, such as `!env`. Other formats omit the tag."""
+
+    __slots__ = ("tag", "value")
+
+    def __init__(self, tag: str, value: Any) -> None:
+        self.tag, self.value = tag, value
+
+
+class Secret:
+    """A secret, or a text that references have put secrets into."""
+
+    def __init__(
+        self, *, value: Any, is_revealed: bool, is_shared: bool, ids: frozenset[str], identity: str
+    ) -> None:
+        self.value = value if is_revealed else HIDDEN
+        self.is_revealed, self.ids = is_revealed, ids
+        self.is_shared = is_shared  # whether all its secrets belong to `_shared`
+        self.identity = identity  # stands for the value in a digest
+
+
+def integer(text: str, value: int) -> int | Scalar:
+    is_plain = text == str(value) and -(1 << 63) <= value < 1 << 63
+    return value if is_plain else Scalar("int", text, str(value))
+
+
+def decimal(text: str) -> Scalar:
+    """A float from its text in YAML, TOML or JSON."""
+    sign, digits = "-" if text[0] == "-" else "", text.lstrip("+-").replace("_", "")
+    if (word := digits.lstrip(".")[:3].lower()) in ("inf", "nan"):
+        return Scalar("nonfinite", text, sign + word if word == "inf" else word)
+    mantissa = digits.lower().partition("e")[0]
+    exponent = digits[len(mantissa) :]
+    whole, _, fraction = mantissa.partition(".")
+    fraction = f".{fraction or 0}" if fraction or not exponent else ""
+    return Scalar("float", text, f"{sign}{whole.lstrip('0') or 0}{fraction}{exponent}")
+
+
+def mapped(value: Any, change: Callable[[Any], Any]) -> Any:
+    """A copy of the lists and mappings in `value`, with `change` applied to everything else."""
+    if isinstance(value, dict):
+        return {key: mapped(each, change) for key, each in value.items()}
+    if isinstance(value, list):
+        return [mapped(each, change) for each in value]
+    return change(value)
+
+
+def secrets_in(value: Any) -> Iterator[Secret]:
+    if isinstance(value, Secret):
+        yield value
+    elif isinstance(value, (dict, list)):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from secrets_in(each)
+
+
+def bare(value: Any) -> Any:
+    """The value inside a tag or a secret; any other value as it is."""
+    return value.value if isinstance(value, (Tagged, Secret)) else value
+
+
+def for_json(value: Any) -> Any:
+    """The `enc_hook` for JSON. Scalars that JSON lacks become text."""
+    if isinstance(value, Scalar):
+        return value.text if value.kind in ("nonfinite", "date") else msgspec.Raw(value.canonical)
+    return str(value) if isinstance(value, str) else value.value
+
+
+def json_of(value: Any, hook: Callable[[Any], Any] = for_json) -> bytes:
+    return msgspec.json.encode(value, enc_hook=hook)
+
+
+def text_of(value: Any) -> str:
+    """A value in a format without types. Null is empty; lists and mappings are JSON."""
+    value = bare(value)
+    if isinstance(value, str):
+        return str(value)
+    if isinstance(value, Scalar):
+        return value.text
+    return "" if value is None else json_of(value).decode()
+
+
+# The stored form is MessagePack with three extension types. Releases keep it: never change it.
+
+_SCALAR, _TAGGED, _TYPED_KEY = 1, 2, 3
+
+
+def pack(value: Any) -> bytes:
+    return msgspec.msgpack.encode(_with_boxed_keys(value), enc_hook=_to_extension)
+
+
+def unpack(data: bytes | memoryview) -> Any:
+    return msgspec.msgpack.decode(data, ext_hook=_from_extension)
+
+
+class _Box:
+    """Takes a `TypedKey` to the hook: msgspec encodes each key that is a `str` as plain text."""
+
+    def __init__(self, key: TypedKey) -> None:
+        self.key = key
+
+
+def _with_boxed_keys(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {
+            _Box(key) if type(key) is TypedKey else key: _with_boxed_keys(each)
+            for key, each in value.items()
+        }
+    return list(map(_with_boxed_keys, value)) if isinstance(value, list) else value
+
+
+def _to_extension(value: Any) -> Any:
+    if isinstance(value, _Box):
+        value = value.key
+    if isinstance(value, Secret):  # only in a digest; no other value is bytes
+        return value.identity.encode()
+    if isinstance(value, Scalar):
+        return msgspec.msgpack.Ext(_SCALAR, pack([value.kind, value.text, value.canonical]))
+    if isinstance(value, Tagged):
+        return msgspec.msgpack.Ext(_TAGGED, pack([value.tag, value.value]))
+    if isinstance(value, TypedKey):
+        return msgspec.msgpack.Ext(_TYPED_KEY, pack([str(value)]))
+    assert isinstance(value, str)
+    return str(value)
+
+
+def _from_extension(code: int, data: memoryview) -> Any:
+    return {_SCALAR: Scalar, _TAGGED: Tagged, _TYPED_KEY: TypedKey}[code](*unpack(data))

@@ -1,0 +1,185 @@
+"""Writes a configuration in a format, or as flat names.
+
+db.pool = 5    {"db": {"pool": 5}}    db.pool=5    db/pool    DB_POOL=5
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+
+import msgspec
+
+from registry.features.appconfig.documents.json_format import guessed, write_json
+from registry.features.appconfig.documents.layering import Node
+from registry.features.appconfig.documents.line_formats import write_env, write_properties
+from registry.features.appconfig.documents.merging import Configuration
+from registry.features.appconfig.documents.names import name_of, scalars_of
+from registry.features.appconfig.documents.sources import Style
+from registry.features.appconfig.documents.toml_format import write_toml
+from registry.features.appconfig.documents.values import (
+    BYTES_MAX,
+    Unwritable,
+    mapped,
+    secrets_in,
+    text_of,
+)
+from registry.features.appconfig.documents.yaml_format import write_yaml
+
+__all__ = [
+    "Unwritable",
+    "environment",
+    "keys",
+    "offered_variables",
+    "properties",
+    "property_source",
+    "property_sources",
+    "write",
+]
+
+_TREE_WRITERS: Final = {"json": write_json, "yaml": write_yaml, "toml": write_toml}
+_STABLE: Final = re.compile(
+    r"true|false|0|-?[1-9]\d{0,14}|-?(0|[1-9]\d{0,5})\.(0|\d{0,2}[1-9])", re.A
+)
+_NOT_IN_VARIABLE: Final = re.compile(r"[^A-Za-z0-9_]|^(?=[0-9]|$)")
+
+
+def write(configuration: Configuration, style: Style) -> bytes:
+    """Raises `Unwritable`, as all functions here do. Properties and env have only one style."""
+    if style.format == "properties":
+        data = write_properties(properties(configuration))
+    elif style.format == "env":
+        data = write_env(environment(configuration))
+    else:
+        tree = _shaped(configuration, style)
+        data = _TREE_WRITERS[style.format](mapped(tree, guessed) if style.guesses_types else tree)
+    if len(data) > BYTES_MAX:
+        raise Unwritable(f"it takes more than {BYTES_MAX >> 20} MiB as {style.format}")
+    return data
+
+
+def _shaped(configuration: Configuration, style: Style) -> dict[str, Any]:
+    if style.has_origins:
+        return {
+            name: _with_origin(node.value, configuration.sources[node.layer].origin)
+            for name, node in configuration.by_name().items()
+        }
+    if style.is_flat:
+        return _unique((each.name, each.value) for each in configuration.nodes)
+    return configuration.tree()
+
+
+def _with_origin(value: Any, origin: str) -> dict[str, Any]:
+    is_masked = not all(each.is_revealed for each in secrets_in(value))
+    return {"Value": value, "Key": origin} | ({"Masked": True} if is_masked else {})
+
+
+def properties(configuration: Configuration) -> dict[str, str]:
+    """Spring's properties: `hosts[0]` for an item of a list, and empty text for null."""
+    return _properties(configuration.nodes, text_of)
+
+
+def property_source(configuration: Configuration) -> bytes:
+    """The same as a JSON object. Higher layers come first, which is how Spring fills a map."""
+    nodes = configuration.nodes
+    if configuration.layers.dialect == "spring":
+        nodes = sorted(nodes, key=lambda each: each.binding_rank)
+    return msgspec.json.encode(_properties(nodes, _for_java))
+
+
+def property_sources(configuration: Configuration) -> bytes:
+    """The same, divided by the source of each value, the lowest first. An override has no path."""
+    nodes: list[list[Node]] = [[] for _ in configuration.sources]
+    for node in configuration.nodes:
+        nodes[node.layer].append(node)
+    found = [
+        {
+            "path": source.origin if source.document else "",
+            "is_shared": source.is_shared,
+            "values": _properties(own, _for_java),
+        }
+        for source, own in zip(configuration.sources, nodes, strict=True)
+        if own
+    ]
+    return msgspec.json.encode(found)
+
+
+def _for_java(value: Any) -> str | msgspec.Raw:
+    """A number or a boolean has its type if Java keeps its text then."""
+    text = text_of(value)
+    return msgspec.Raw(text) if not isinstance(value, str) and _STABLE.fullmatch(text) else text
+
+
+def _properties(nodes: list[Node], show: Callable[[Any], Any]) -> dict[str, Any]:
+    return _unique(
+        (name_of(path), text)
+        for node in nodes
+        for path, text in scalars_of((node.name,), node.value, show)
+    )
+
+
+def keys(configuration: Configuration) -> dict[str, bytes]:
+    """A tree of keys, such as `db/pool`. A list is one key with JSON, and null is empty."""
+    nodes = configuration.nodes
+    return _unique((str("/".join(each.path)), text_of(each.value).encode()) for each in nodes)
+
+
+def _unique(pairs: Iterable[tuple[str, Any]]) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    for name, value in pairs:
+        if found.setdefault(name, value) != value:
+            raise Unwritable(f"two values have the name {name}: rename one, or read it as a tree")
+    return found
+
+
+def environment(configuration: Configuration) -> dict[str, str]:
+    """Environment variables. Names from an env file are as written, others like `DB_POOL`.
+
+    If an env file and another file set one variable, the higher layer wins.
+    """
+    found, clashes = _environment(configuration)
+    if clashes:
+        variable, names = next(iter(clashes.items()))
+        raise Unwritable(f"{names} both map to the variable {variable}")
+    return found
+
+
+def offered_variables(configuration: Configuration) -> dict[str, str | None]:
+    """Like `environment`, for a reader that takes only some. One with two values is None."""
+    found, clashes = _environment(configuration)
+    return {name: None if name in clashes else text for name, text in found.items()}
+
+
+def _environment(configuration: Configuration) -> tuple[dict[str, str], dict[str, str]]:
+    found: dict[str, str] = {}
+    clashes: dict[str, str] = {}
+    owners: dict[str, Node] = {}
+    for node in configuration.nodes:
+        for variable, text in _variables(node, configuration.layers.dialect):
+            if "\0" in text or "\0" in variable:
+                raise Unwritable(f"{node.name} has a zero byte, which a variable cannot contain")
+            owner = owners.get(variable, node)
+            if found.get(variable, text) != text and owner.is_variable == node.is_variable:
+                clashes[variable] = f"{owner.name} and {node.name}"
+            if node.layer >= owner.layer:
+                found[variable], owners[variable] = text, node
+    return found, clashes
+
+
+def _variables(node: Node, dialect: str) -> Iterator[tuple[str, str]]:
+    """A list is JSON, but Spring binds `DB_HOSTS_0`, and .NET `DB__HOSTS__0`."""
+    if node.is_variable:
+        yield node.name, text_of(node.value)
+    elif dialect in ("spring", "dotnet"):
+        for path, text in scalars_of(node.path, node.value):
+            words = (word.strip("[]") for word in path)
+            # .NET translates only `__`: with `_` for `.` or `-`, it would be another name.
+            name = "__".join(words).upper() if dialect == "dotnet" else _variable("_".join(words))
+            yield name, text
+    else:
+        yield _variable(node.name), text_of(node.value)
+
+
+def _variable(name: str) -> str:
+    return _NOT_IN_VARIABLE.sub("_", name).upper()

@@ -1,0 +1,222 @@
+"""Reads and writes YAML.
+
+Only the parser and the emitter of PyYAML are used. Its constructor loses the text of a scalar, and
+knows one dialect.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from functools import reduce
+from typing import Any, Final
+
+import yaml
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.documents.values import (
+    DEPTH_MAX,
+    Scalar,
+    Secret,
+    Tagged,
+    TypedKey,
+    decimal,
+    integer,
+    json_of,
+    text_of,
+)
+
+_STANDARD: Final = "tag:yaml.org,2002:"
+_TYPE_TAGS: Final = {_STANDARD + each for each in ("int", "float", "bool", "null")}
+_KNOWN_TAGS: Final = {None, "!", *_TYPE_TAGS, *(_STANDARD + it for it in ("str", "map", "seq"))}
+
+
+def _words(**values: Any) -> dict[str, Any]:
+    return {it: values[word] for word in values for it in (word, word.title(), word.upper())}
+
+
+_WORDS: Final = {"": None, "~": None} | _words(null=None, true=True, false=False)
+_OLD_WORDS: Final = _WORDS | _words(yes=True, no=False, on=True, off=False)
+_ALL_WORDS: Final = _OLD_WORDS | _words(y=True, n=False)
+
+_NONFINITE: Final = r"|[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN)"
+# With a leading zero, as in 0644 or 01234, a number would lose digits. So it stays text.
+_INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9]*)|0x[0-9a-fA-F]+|0o[0-7]+")
+_FLOAT: Final = re.compile(
+    r"[-+]?((\.[0-9]+|[0-9]+\.[0-9]*)([eE][-+]?[0-9]+)?|[0-9]+[eE][-+]?[0-9]+)" + _NONFINITE
+)
+_OLD_INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9]*|0x[0-9a-fA-F]+|0b[01]+|(?P<octal>0[0-7]+))")
+_BASE_60: Final = re.compile(r"[-+]?[1-9][0-9]*(:[0-5]?[0-9])+")
+
+
+def scalar_of(text: str, dialect: str = "") -> Any:
+    """The value of a scalar without quotes: by YAML 1.2, unless the dialect uses 1.1."""
+    if dialect in ("spring", "helm", "rails", "yaml-1.1"):
+        return _old_scalar(text, is_go=dialect == "helm")
+    if text in _WORDS:
+        value = _WORDS[text]
+        return value if value is None or text.islower() else Scalar("bool", text, text.lower())
+    if _INTEGER.fullmatch(text):
+        return integer(text, int(text, 0))
+    return decimal(text) if _FLOAT.fullmatch(text) else text
+
+
+def _old_scalar(text: str, is_go: bool) -> Any:
+    """`010` and `on` lose their text, because a reader of properties would take it otherwise."""
+    if text in (_ALL_WORDS if is_go else _OLD_WORDS):
+        return _ALL_WORDS[text]
+    if text[0] not in "+-.0123456789":
+        return text
+    digits = text.replace("_", "")
+    if match := _OLD_INTEGER.fullmatch(digits):
+        value = int(digits, 8 if match["octal"] else 0)
+    elif is_go and _INTEGER.fullmatch(digits):
+        value = int(digits, 0)
+    elif not is_go and _BASE_60.fullmatch(digits):
+        value = reduce(lambda high, low: high * 60 + abs(int(low)), digits.split(":"), 0)
+        value *= -1 if text[0] == "-" else 1
+    else:
+        return decimal(digits) if _FLOAT.fullmatch(digits) else text
+    return integer(str(value), value)
+
+
+def read_yaml(text: str, dialect: str = "") -> list[Any]:
+    """The value of each document."""
+    try:
+        events = yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        return [
+            _Composer(events, dialect).value(next(events), 0)
+            for event in events
+            if isinstance(event, yaml.DocumentStartEvent)
+        ]
+    except yaml.YAMLError as error:
+        mark = getattr(error, "problem_mark", None)
+        place = f" (at line {mark.line + 1}, column {mark.column + 1})" if mark else ""
+        reason = getattr(error, "problem", None) or "it has a control character"
+        raise InvalidInput(f"YAML is malformed: {reason}{place}") from None
+
+
+class _Composer:
+    """Builds the value of one document from the events of the parser."""
+
+    def __init__(self, events: Iterator[Any], dialect: str) -> None:
+        self._events, self._dialect = events, dialect
+        self._anchors: dict[str | None, Any] = {}
+
+    def value(self, event: Any, depth: int) -> Any:
+        if depth > DEPTH_MAX:
+            raise _error(event, f"it is nested deeper than {DEPTH_MAX}")
+        if isinstance(event, yaml.AliasEvent):
+            if event.anchor not in self._anchors:
+                raise _error(event, "an alias has no anchor: put text that starts with * in quotes")
+            return self._anchors[event.anchor]
+        if isinstance(event, yaml.ScalarEvent):
+            value = self._scalar(event)
+        elif isinstance(event, yaml.SequenceStartEvent):
+            value = [self.value(each, depth + 1) for each in self._until_end()]
+        else:
+            value = self._mapping(depth + 1)
+        if event.tag not in _KNOWN_TAGS:
+            value = Tagged(event.tag, value)
+        if event.anchor:
+            self._anchors[event.anchor] = value
+        return value
+
+    def _until_end(self) -> Iterator[Any]:
+        while not isinstance(event := next(self._events), yaml.CollectionEndEvent):
+            yield event
+
+    def _scalar(self, event: Any) -> Any:
+        if (event.style or event.tag) and event.tag not in _TYPE_TAGS:
+            return event.value
+        value = scalar_of(event.value, self._dialect)
+        is_float = event.tag == f"{_STANDARD}float" and type(value) is int
+        return decimal(f"{value}.0") if is_float else value
+
+    def _mapping(self, depth: int) -> dict[str, Any]:
+        found: dict[str, Any] = {}
+        own: set[str] = set()
+        for event in self._until_end():
+            key, value = self._key(event, depth), self.value(next(self._events), depth)
+            if key == "<<" and not getattr(event, "style", ""):
+                for base in value if isinstance(value, list) else [value]:
+                    if not isinstance(base, dict):
+                        raise _error(event, "<< needs a mapping")
+                    found |= {name: each for name, each in base.items() if name not in found}
+            elif key in own and self._dialect not in ("helm", "rails", "yaml-1.1"):
+                raise _error(event, "a name is repeated")
+            else:
+                found[key] = value
+                own.add(key)
+        return found
+
+    def _key(self, event: Any, depth: int) -> str:
+        key = self.value(event, depth)
+        if isinstance(key, str):
+            return key
+        if isinstance(key, (dict, list, Tagged)):
+            raise _error(event, "a name is not text: put it in quotes")
+        canonical = json_of(key).decode()
+        if self._dialect == "spring":
+            return f"[{canonical}]"
+        text = getattr(event, "value", canonical)
+        return TypedKey(text) if _PORTABLE.fullmatch(text) else text
+
+
+def _error(event: Any, reason: str) -> InvalidInput:
+    return InvalidInput(f"{reason} (at line {event.start_mark.line + 1})")
+
+
+#: The spellings that mean the same in YAML 1.1 and 1.2.
+_PORTABLE: Final = re.compile(
+    r"[-+]?(0|[1-9][0-9]*|[0-9]+\.[0-9]*([eE][-+][0-9]+)?)|0x[0-9a-fA-F]+|(?i:true|false|null)"
+    + _NONFINITE
+)
+#: Text that some reader may take for a number, a date, a symbol or another special value.
+_AMBIGUOUS: Final = re.compile(r"[-+.:0-9]|(<<|=|_[0-9_.]*)$")
+_LINE_BREAK: Final = re.compile("[\n\x85\u2028\u2029]")
+
+
+def write_yaml(tree: dict[str, Any]) -> bytes:
+    """One document, from which readers of YAML 1.1 and 1.2 get the same types."""
+    events = [yaml.StreamStartEvent(), yaml.DocumentStartEvent(), *_events(tree)]
+    events += [yaml.DocumentEndEvent(), yaml.StreamEndEvent()]
+    dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+    text: str = yaml.emit(events, Dumper=dumper, allow_unicode=True, width=2**31 - 1)
+    return text.encode()
+
+
+def _events(value: Any, tag: str | None = None) -> Iterator[yaml.Event]:
+    if isinstance(value, (Secret, Tagged)):
+        yield from _events(value.value, getattr(value, "tag", None))
+    elif isinstance(value, dict):
+        yield yaml.MappingStartEvent(None, tag, not tag)
+        for key, each in value.items():
+            yield _scalar_event(key, None)
+            yield from _events(each)
+        yield yaml.MappingEndEvent()
+    elif isinstance(value, list):
+        yield yaml.SequenceStartEvent(None, tag, not tag)
+        for each in value:
+            yield from _events(each)
+        yield yaml.SequenceEndEvent()
+    else:
+        yield _scalar_event(value, tag)
+
+
+def _scalar_event(value: Any, tag: str | None) -> yaml.Event:
+    text, style = "null" if value is None else text_of(value), None
+    if isinstance(value, Scalar) and not _PORTABLE.fullmatch(text):
+        if value.kind == "date":
+            style = "'"
+        elif value.kind == "nonfinite":
+            text = f"{value.canonical[:-3]}.{value.canonical[-3:]}"
+        else:
+            text = value.canonical
+            tag = None if _PORTABLE.fullmatch(text) else f"{_STANDARD}float"  # 1e3
+    elif isinstance(value, str) and not isinstance(value, TypedKey):
+        if _LINE_BREAK.search(text):
+            style = '"'
+        elif text.lower() in _ALL_WORDS or _AMBIGUOUS.match(text):
+            style = "'"
+    return yaml.ScalarEvent(None, tag, (not tag, not tag), text, style=style)

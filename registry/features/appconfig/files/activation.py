@@ -1,0 +1,132 @@
+"""For which profiles a document of Spring applies, and which profiles activate others.
+
+An expression such as `prod & (eu | !us)` is expanded into its alternatives when it is released.
+So a read needs no parser, and each alternative has one profile whose permission protects it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.files.content import is_name, validate_name
+
+ALTERNATIVES_MAX: Final = 64
+TOKENS_MAX: Final = 100
+GROUP_MEMBERS_MAX: Final = 200  # in all groups of an application
+
+_CONDITION: Final = re.compile(
+    r"spring\.(?:config\.activate\.on[-_]?profile|profiles)(?:\[\d+\])?", re.IGNORECASE
+)
+_PLATFORM: Final = re.compile(r"spring\.config\.activate\.on[-_]?cloud[-_]?platform", re.IGNORECASE)
+_GROUP: Final = re.compile(r"spring\.profiles\.(?:include|group\.([^\[]+))(?:\[\d+\])?")
+
+
+class Condition(NamedTuple):
+    needs: tuple[str, ...] = ()
+    unless: tuple[str, ...] = ()
+
+
+ALWAYS: Final = (Condition(),)
+
+
+def conditions_of(properties: Mapping[str, str]) -> Sequence[Condition]:
+    """The document applies if one of these holds. Raises `InvalidInput`."""
+    if any(_PLATFORM.fullmatch(name) for name in properties):
+        return ()
+    found: list[Condition] = []
+    for name in filter(_CONDITION.fullmatch, properties):
+        for text in _items(properties[name]):
+            found += _alternatives(text)
+            _validate_count(len(found))
+    return tuple(dict.fromkeys(found)) or ALWAYS
+
+
+def without_conditions(tree: dict[str, Any], prefix: str = "") -> dict[str, Any]:
+    """In a merged result, Spring would take the condition of one document for that of all."""
+    found = {}
+    for key, value in tree.items():
+        if isinstance(value, dict) and value:
+            if rest := without_conditions(value, f"{prefix}{key}."):
+                found[key] = rest
+        elif not _CONDITION.fullmatch(prefix + key):
+            found[key] = value
+    return found
+
+
+def _items(text: str) -> list[str]:
+    return [each.strip() for each in text.split(",") if each.strip()]
+
+
+def _validate_count(count: int) -> None:
+    if count > ALTERNATIVES_MAX:
+        raise InvalidInput(f"a document has over {ALTERNATIVES_MAX} sets of profiles: split it")
+
+
+def _alternatives(text: str) -> list[Condition]:
+    tokens = re.findall(r"[()&|!]|[^()&|!\s]+", f"({text})")[::-1]
+    if len(tokens) > TOKENS_MAX:
+        raise InvalidInput("a profile expression is too long: split the document")
+    try:
+        found = _operand(tokens, is_negated=False)
+    except IndexError:
+        found = []
+    if tokens or not found:
+        raise InvalidInput(f"{text[:100]!r} is no profile expression: write it as a & (b | !c)")
+    return found
+
+
+def _operand(tokens: list[str], is_negated: bool) -> list[Condition]:
+    """Take one operand from the end of `tokens`. Returns no alternative if it is malformed."""
+    token = tokens.pop()
+    if token == "!":
+        return _operand(tokens, not is_negated)
+    if token in {"&", "|", ")"}:
+        return []
+    if token != "(":
+        validate_name(token)
+        return [Condition(unless=(token,)) if is_negated else Condition(needs=(token,))]
+    found, operator = _operand(tokens, is_negated), tokens[-1]
+    while found and (token := tokens.pop()) != ")":
+        other = _operand(tokens, is_negated)
+        if not other or token != operator or token not in {"&", "|"}:
+            return []  # like Spring, we refuse to mix & and | without parentheses
+        if (token == "&") == is_negated:
+            found += other
+        else:
+            found = [
+                Condition(a.needs + b.needs, a.unless + b.unless) for a in found for b in other
+            ]
+        _validate_count(len(found))
+    return found
+
+
+def groups_of(properties: Mapping[str, str]) -> dict[str, list[str]]:
+    """The members of each `spring.profiles.group`, and `spring.profiles.include` as group ""."""
+    found: dict[str, list[str]] = {}
+    for match in filter(None, map(_GROUP.fullmatch, properties)):
+        if not match[1] or is_name(match[1]):
+            found.setdefault(match[1] or "", []).extend(
+                filter(is_name, _items(properties[match[0]]))
+            )
+    return found
+
+
+def joined_groups(documents: Iterable[Mapping[str, list[str]]]) -> dict[str, tuple[str, ...]]:
+    """All that each group activates, also through others. `documents` has the lowest first."""
+    direct: dict[str, list[str]] = {}
+    for groups in documents:
+        direct |= {**groups, "": groups.get("", []) + direct.get("", [])}
+    found, count = {}, 0
+    for group in filter(direct.get, direct):
+        members, waiting = {group: None}, direct[group][::-1]
+        while waiting:
+            if (name := waiting.pop()) not in members:
+                members[name] = None
+                waiting += direct.get(name, [])[::-1]
+        found[group] = tuple(members)[1:]
+        if (count := count + len(members)) > GROUP_MEMBERS_MAX:
+            raise InvalidInput(f"its groups have over {GROUP_MEMBERS_MAX} profiles: use fewer")
+    return found

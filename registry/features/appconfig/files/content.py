@@ -1,0 +1,121 @@
+"""What a directory says about one application. Releases store it, so it imports no parser."""
+
+from __future__ import annotations
+
+import hashlib
+import posixpath
+import re
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.files.policy import Terms
+
+#: The owner of the values that all applications get.
+SHARED: Final = "_shared"
+MANIFEST: Final = "registry.yaml"
+#: The profile that is active when a reader names none.
+DEFAULT: Final = "default"
+
+_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,127}")
+
+
+class File(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    path: str  # in the directory
+    digest: str
+    size_bytes: int
+    role: str  # "values", "schema", "manifest" or "whole"
+    name: str = ""  # under which it is served whole
+    profile: str = ""  # "" for all
+
+
+class Layer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One document of a file. A document for "dev | test" is two layers."""
+
+    path: str
+    digest: str  # of the encoded document
+    #: The layer applies only if the reader names this profile, and needs its permission.
+    profile: str = ""
+    needs: tuple[str, ...] = ()  # further profiles that must be active
+    unless: tuple[str, ...] = ()  # profiles that must not be active
+    rank: int = 0  # a higher rank overrides a lower one, whatever their profiles
+    slot: str = ""  # within a rank, the position of this profile decides; "" comes first
+
+
+class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The files of an application or of `_shared`, and their meaning."""
+
+    files: tuple[File, ...] = ()
+    layers: tuple[Layer, ...] = ()
+    has_references: bool = False
+    needs_known_profiles: bool = False
+    terms: Terms = Terms()  # of its rollouts
+    approval: tuple[str, ...] = ()  # the profiles whose changes need it
+    prefers_first_file: bool = False  # among the whole files of profiles, as Spring does
+    declared_profiles: tuple[str, ...] = ()  # known, also without a file
+    #: A profile, and all others that it activates. Those of "" are always active.
+    groups: tuple[tuple[str, tuple[str, ...]], ...] = ()
+
+    @property
+    def profiles(self) -> list[str]:
+        """The profiles that the files or the manifest name."""
+        found = {name for each in self.layers for name in (each.profile, *each.needs, *each.unless)}
+        found.update((each.profile for each in self.files), self.declared_profiles)
+        return sorted(found.union(dict(self.groups)) - {"", DEFAULT})
+
+    @property
+    def schema(self) -> File | None:
+        return next((each for each in self.files if each.role == "schema"), None)
+
+    def select(self, profiles: Sequence[str]) -> list[Layer]:
+        """The layers that apply with these profiles, the lowest first."""
+        named, positions = {"", *profiles}, self._positions(profiles)
+        chosen = (
+            each
+            for each in self.layers
+            if each.profile in named
+            and all(name in positions for name in each.needs)
+            and positions.keys().isdisjoint(each.unless)
+        )
+        return sorted(chosen, key=lambda each: (each.rank, positions[each.slot]))
+
+    def _positions(self, profiles: Sequence[str]) -> dict[str, int]:
+        """The position of "" and of each active profile."""
+        groups, positions = dict(self.groups), {"": 0}
+        for profile in (*(profiles or [DEFAULT]), ""):
+            for name in (profile, *groups.get(profile, ())):
+                positions.setdefault(name, len(positions))
+        return positions
+
+    def find_file(self, name: str, profiles: Sequence[str]) -> File | None:
+        """The file that is served under this name.
+
+        `logback-prod.xml` is the `logback.xml` of the profile `prod`.
+        """
+        found = {(each.name, each.profile): each for each in self.files if each.name}
+        stem, suffix = posixpath.splitext(name)
+        for profile in profiles if self.prefers_first_file else reversed(profiles):
+            variant = name if profile == DEFAULT else f"{stem}-{profile}{suffix}"
+            for key in (name, profile), (variant, profile), (variant, ""):
+                if key in found:
+                    return found[key]
+        return found.get((name, ""))
+
+
+def digest_of(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()
+
+
+def is_name(name: str) -> bool:
+    return _NAME.fullmatch(name) is not None and name != "_schemas"
+
+
+def validate_name(name: str) -> None:
+    """Raise `InvalidInput` unless an application or a profile may have this name."""
+    if not is_name(name):
+        raise InvalidInput(
+            f"{name[:128]!r} is no name for an application or a profile: "
+            "use up to 128 letters, digits and _ . @ -"
+        )

@@ -1,0 +1,136 @@
+"""The optional manifest, `registry.yaml`."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+import msgspec
+import yaml
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.documents.parsing import DIALECTS, FORMATS
+from registry.features.appconfig.files.content import MANIFEST, validate_name
+from registry.features.appconfig.files.paths import validate_path
+from registry.features.appconfig.files.policy import EACH_PROFILE, Terms
+
+_Text = Annotated[str, msgspec.Meta(max_length=255)]
+_Texts = Annotated[tuple[_Text, ...], msgspec.Meta(max_length=1000)]
+
+
+class Rule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The meaning of the files that match a pattern. A later rule's values override."""
+
+    path: _Text
+    app: _Text | _Texts = ()  # without it and without {app}: each application of the directory
+    profile: _Text = ""
+    format: _Text = ""  # also "whole" or "schema"; by default the suffix tells
+    dialect: _Text = ""
+    sections: bool = False  # the top-level keys are profiles
+    name: _Text = ""  # under which a whole file is served
+
+    def __post_init__(self) -> None:
+        _validate_choice("format", self.format, [*FORMATS, "whole", "schema"])
+        _validate_choice("dialect", self.dialect, [each for each in DIALECTS if each])
+        validate_path(self.name or MANIFEST)
+        for key, value in ("app", self.app), ("profile", self.profile):
+            if value and f"{{{key}}}" in self.path:
+                raise ValueError(f"use either {{{key}}} in the path or `{key}`")
+
+    @property
+    def apps(self) -> tuple[str, ...]:
+        return (self.app,) if isinstance(self.app, str) else tuple(dict.fromkeys(self.app))
+
+
+class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """How releases are rolled out."""
+
+    steps: _Texts = ()
+    bake: _Text = ""
+    grace: _Text = ""
+    timeout: _Text = ""
+    services: _Texts = ()
+    approval: bool | Annotated[tuple[_Text, ...], msgspec.Meta(max_length=100)] | None = None
+
+    @property
+    def terms(self) -> Terms:
+        """Raises `InvalidInput`."""
+        return Terms.parse(self.steps, self.bake, self.grace, self.timeout, self.services)
+
+
+class Policies(Policy, frozen=True, kw_only=True):
+    """The policy of the directory, and what differs for single applications."""
+
+    applications: dict[_Text, Policy] = {}
+
+    def terms_of(self, owner: str) -> Terms:
+        return self.applications.get(owner, self).terms.over(self.terms)
+
+    def approval_of(self, owner: str) -> tuple[str, ...]:
+        own = self.applications.get(owner, self).approval
+        found = self.approval if own is None else own
+        return (EACH_PROFILE,) if found is True else tuple(sorted(found or ()))
+
+
+class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    layout: Literal["", "folders", "spring"] = ""  # of the files that match no rule
+    search_paths: _Texts = ()  # as the setting of Spring's server; implies that layout
+    applications: _Texts = ()  # also those without a file of their own
+    profiles: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=100)] = ()
+    files: Annotated[tuple[Rule, ...], msgspec.Meta(max_length=1000)] = ()
+    ignore: _Texts = ()
+    #: By default UTF-8, but Spring reads `.properties` as ISO-8859-1.
+    encoding: Literal["", "utf-8", "iso-8859-1"] = ""
+    references: bool = False
+    known_profiles_only: bool = False
+    rollout: Policies = msgspec.field(default_factory=Policies)
+
+
+def _validate_choice(key: str, value: str, choices: list[str]) -> None:
+    if value and value not in choices:
+        raise ValueError(f"{value!r} is no {key}: use one of {', '.join(choices)}")
+
+
+class _Loader(yaml.BaseLoader):
+    """Reads each scalar as text, since `no` and `1.10` are names here."""
+
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
+        found = super().construct_mapping(node, deep)
+        if len(found) < len(node.value):
+            raise InvalidInput("a key is repeated: join its values")
+        return found
+
+
+def read_manifest(data: bytes | None) -> Manifest:
+    """Raises `InvalidInput`."""
+    try:
+        tree = _Loader(data or b"").get_single_data()
+        manifest = msgspec.convert(tree or {}, Manifest, strict=False)
+        for name in (*manifest.applications, *manifest.profiles):
+            validate_name(name)
+    except yaml.YAMLError as error:
+        mark = getattr(error, "problem_mark", None)
+        where = f"{MANIFEST}, line {mark.line + 1}" if mark else MANIFEST
+        raise InvalidInput(f'{where}: invalid YAML. Quote patterns: "{{app}}/*.json"') from error
+    except (msgspec.ValidationError, InvalidInput) as error:
+        raise InvalidInput(f"{MANIFEST}: {_with_advice(str(error))}") from error
+    return manifest
+
+
+def _with_advice(error: str) -> str:
+    text = error[:400] if error.isprintable() else ascii(error[:400])
+    if "unknown field" not in error:
+        return text
+    if "$.rollout" in error:
+        return f"{text}. A rollout has {', '.join(Policies.__struct_fields__)}"
+    if "$.files" in error:
+        return f"{text}. A rule has {', '.join(Rule.__struct_fields__)}"
+    keys = ", ".join(Manifest.__struct_fields__)
+    return f"{text}. The manifest has {keys}. If this is an application, name it registry.yml"
+
+
+def ambiguous(path: str, longer: str, app: str, profile: str) -> InvalidInput:
+    """The question for a name that can be read in two ways."""
+    return InvalidInput(
+        f"{path} may belong to the application {longer}, or to the profile {profile} of {app}: "
+        f"write `applications: [{longer}]` or `profiles: [{profile}]` into {MANIFEST}"
+    )

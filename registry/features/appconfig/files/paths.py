@@ -1,0 +1,115 @@
+"""What the path of a file tells, and the `Place` that a layout gives to it."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Collection, Container, Iterator
+from typing import Final
+
+import msgspec
+
+from registry.errors import InvalidInput
+
+PATH_BYTES_MAX: Final = 255  # also what file systems allow for one name
+
+_UNSAFE: Final = re.compile(r"[\\:]|(^|/)(\.git|git~\d|)[. ]*(/|$)", re.IGNORECASE)
+_DOCUMENTATION: Final = re.compile(
+    r".*(\.(md|markdown|rst|adoc|orig|bak|iml)|~)"
+    r"|(readme|licen[sc]e|copying|notice|changelog|codeowners|owners)(\.txt)?",
+    re.IGNORECASE,
+)
+_PROJECT: Final = re.compile(
+    r"pom\.xml|mvnw.*|gradle.*|makefile|(docker|jenkins|proc|gem|rake)file.*|go\.(mod|sum)"
+    r"|((docker-)?compose([-.].*)?|mkdocs|pnpm-.*|(azure|bitbucket)-pipelines|catalog-info)\.ya?ml"
+    r"|(package(-lock)?|tsconfig.*|renovate|composer)\.json|(pyproject|cargo)\.toml"
+    r"|requirements.*\.txt|sonar-project\.properties|setup\.cfg"
+    r"|.*\.(java|kts?|gradle|go|pyc?|rb|[cm]?[jt]sx?|cs|csproj|sln|rs|c|h|cpp|php|sh|bat|cmd|ps1"
+    r"|png|jpe?g|gif|svg|ico|pdf|jar|class|zip|gz|lock)",
+    re.IGNORECASE,
+)
+_ENVIRONMENT: Final = re.compile(
+    r"(default|dev|develop|development|local|test|testing|qa|sit|uat|fat|stage|staging|stg"
+    r"|pre|preprod|pro|prd|prod|production|docker|k8s|kubernetes)\d*",
+    re.IGNORECASE,
+)
+
+
+class Place(msgspec.Struct, frozen=True, kw_only=True):
+    """What a file is, and for whom."""
+
+    path: str
+    owners: tuple[str, ...] = ()  # none: each application of the directory
+    role: str = "values"  # as in `File`
+    profile: str = ""
+    needs: tuple[str, ...] = ()  # as in `Layer`
+    name: str = ""  # under which it is served whole
+    format: str = ""
+    dialect: str = ""
+    has_sections: bool = False
+    rank: int = 0  # as in `Layer`
+
+
+def validate_path(path: str) -> None:
+    """Raise `InvalidInput` unless it is safe to write this path below a directory."""
+    if not path.isprintable() or len(path.encode()) > PATH_BYTES_MAX or _UNSAFE.search(path):
+        raise InvalidInput(
+            f"{path[:PATH_BYTES_MAX]!r} is no path for a release: use a relative one of up to "
+            f"{PATH_BYTES_MAX} bytes, without .., .git, \\, : and control characters"
+        )
+
+
+def validate_tree(paths: Collection[str]) -> None:
+    """Raise `InvalidInput` unless all these files can be written into one directory."""
+    for path in paths:
+        validate_path(path)
+        folder = path
+        while folder := posixpath.dirname(folder):
+            if folder in paths:
+                raise InvalidInput(f"{folder} is both a file and a folder: rename one")
+
+
+def stem_of(path: str) -> str:
+    return posixpath.splitext(posixpath.basename(path))[0]
+
+
+def hyphen_splits(stem: str) -> Iterator[tuple[str, str]]:
+    """Each way to read "a-b-c" as NAME-PROFILE, the longest name first."""
+    for at in range(len(stem) - 2, 0, -1):
+        if stem[at] == "-":
+            yield stem[:at], stem[at + 1 :]
+
+
+def is_hidden(path: str) -> bool:
+    return path.startswith(".") or "/." in path
+
+
+def is_documentation(path: str) -> bool:
+    return _DOCUMENTATION.fullmatch(posixpath.basename(path)) is not None
+
+
+def is_project_file(path: str) -> bool:
+    """Whether this is source code, a picture, or the file of a build tool."""
+    return _PROJECT.fullmatch(posixpath.basename(path)) is not None
+
+
+def is_server_file(path: str) -> bool:
+    """Whether this is configuration in a program's own syntax, as `nginx.conf` is."""
+    return path.endswith((".conf", ".cfg", ".cnf", ".hcl", "Caddyfile")) and not is_project_file(
+        path
+    )
+
+
+def is_profile(name: str, known: Container[str] = ()) -> bool:
+    """Whether this is a known profile, or a usual name of one."""
+    return name in known or _ENVIRONMENT.fullmatch(name) is not None
+
+
+def whole_file(path: str, name: str, owners: tuple[str, ...], known: Container[str]) -> Place:
+    """`logback-prod.xml` and `prod/logback.xml` are only for the readers of `prod`."""
+    folder, _, rest = name.partition("/")
+    if rest and is_profile(folder, known):
+        return Place(path=path, owners=owners, role="whole", name=rest, profile=folder)
+    endings = [ending for _, ending in hyphen_splits(stem_of(name)) if is_profile(ending, known)]
+    profile = endings[-1] if endings else ""
+    return Place(path=path, owners=owners, role="whole", name=name, profile=profile)

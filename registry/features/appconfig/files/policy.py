@@ -1,0 +1,87 @@
+"""How the releases of an application are rolled out: the section `rollout` of the manifest."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+from typing import Final
+
+import msgspec
+
+from registry.errors import InvalidInput
+from registry.values.durations import MILLISECOND, parse_duration
+
+STEPS_MAX, SERVICES_MAX = 16, 32
+_NAME_CHARACTERS_MAX: Final = 512
+_DURATION_MS_MAX: Final = 24 * 3_600_000
+
+_STEP: Final = re.compile(r"[1-9][0-9]{0,5}|[1-9][0-9]?%|(?:tag|zone|profile|id):[^\0- ]{1,256}")
+
+
+class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The steps and times of a rollout. An empty field is not set."""
+
+    steps: tuple[str, ...] = ()  # the last one is "all"
+    bake_ms: int = 0  # how long the instances of a step are watched
+    grace_ms: int = 0  # how long an instance may be down, to restart
+    timeout_ms: int = 0  # how long it may take to give evidence
+    services: tuple[str, ...] = ()  # if set, only their instances count
+
+    @classmethod
+    def parse(
+        cls, steps: Iterable[str], bake: str, grace: str, timeout: str, services: Iterable[str]
+    ) -> Terms:
+        """Raises `InvalidInput`."""
+        listed = ["all" if each == "100%" else each for each in steps]
+        terms = cls(
+            steps=(*listed, "all") if listed and listed[-1] != "all" else tuple(listed),
+            bake_ms=_milliseconds("bake", bake),
+            grace_ms=_milliseconds("grace", grace),
+            timeout_ms=_milliseconds("timeout", timeout),
+            services=tuple(services),
+        )
+        terms.validate()
+        return terms
+
+    def validate(self) -> None:
+        """Raises `InvalidInput`."""
+        for step in self.steps[:-1]:
+            if not _STEP.fullmatch(step):
+                raise InvalidInput(
+                    f"{step[:64]!r} is no step: use a number of instances, a share such as 25%, "
+                    "tag:NAME, zone:NAME, profile:NAME or id:NAME, and all only at the end"
+                )
+        if self.steps[-1:] not in ((), ("all",)):
+            raise InvalidInput("the last step of a rollout must be all")
+        if any(len(each) > _NAME_CHARACTERS_MAX for each in self.services):
+            raise InvalidInput(f"the name of a service has up to {_NAME_CHARACTERS_MAX} characters")
+        if len(self.steps) > STEPS_MAX or len(self.services) > SERVICES_MAX:
+            raise InvalidInput(f"a rollout has up to {STEPS_MAX} steps and {SERVICES_MAX} services")
+        if not all(
+            0 <= it <= _DURATION_MS_MAX for it in (self.bake_ms, self.grace_ms, self.timeout_ms)
+        ):
+            raise InvalidInput("bake, grace and timeout must be between 1ms and 24h")
+
+    def over(self, lower: Terms) -> Terms:
+        """These terms, with those of `lower` where they are not set."""
+        names = self.__struct_fields__
+        return Terms(**{name: getattr(self, name) or getattr(lower, name) for name in names})
+
+
+DEFAULT_TERMS: Final = Terms(
+    steps=("1", "25%", "all"), bake_ms=120_000, grace_ms=30_000, timeout_ms=120_000
+)
+
+#: In a list of profiles that need approval: each configuration does.
+EACH_PROFILE: Final = "*"
+
+
+def is_looser(approval: Collection[str], than: Collection[str]) -> bool:
+    return EACH_PROFILE not in approval and not set(than) <= set(approval)
+
+
+def _milliseconds(name: str, text: str) -> int:
+    try:
+        return (parse_duration(text) // MILLISECOND or 1) if text else 0
+    except ValueError:
+        raise InvalidInput(f"{name} is a duration such as 30s or 5m, not {text[:64]!r}") from None

@@ -1,0 +1,92 @@
+"""The files of a proposal. All but `pack` runs in the sandbox, and only there imports parsers."""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final
+
+import msgspec
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.files.content import MANIFEST, Content, digest_of
+
+#: Limits of one release. What is new in it must fit into an entry of the log.
+BYTES_MAX: Final = 8 << 20
+PACKED_BYTES_MAX: Final = 1000 << 10
+PATHS_MAX: Final = 10_000
+
+
+class Upload(msgspec.Struct, frozen=True):
+    files: dict[str, bytes]
+    digests: dict[str, str]  # of the files that are not sent
+
+
+class Parsed(msgspec.Struct, frozen=True):
+    contents: dict[str, Content]
+    objects: dict[str, bytes]  # files and documents, compressed, by digest
+    meanings: dict[str, str]
+    warnings: list[str]
+
+
+def too_large(limit: str) -> InvalidInput:
+    return InvalidInput(f"a release has at most {limit}: release fewer files at a time")
+
+
+def validate_packed_size(size_bytes: int) -> None:
+    if size_bytes > PACKED_BYTES_MAX:
+        raise too_large(f"{PACKED_BYTES_MAX >> 10} KiB of new content when it is compressed")
+
+
+def pack(upload: Upload) -> bytes:
+    """Raises `InvalidInput` if it is too large."""
+    packed = zlib.compress(msgspec.msgpack.encode(upload))
+    validate_packed_size(len(packed))
+    return packed
+
+
+def _wanted(packed: bytes) -> tuple[Upload, list[str]]:
+    """The upload without the unsent files that no application needs, and all paths."""
+    from registry.features.appconfig.files.directory import wanted_paths
+
+    try:
+        upload = msgspec.msgpack.decode(zlib.decompress(packed), type=Upload)
+    except (zlib.error, ValueError) as error:
+        raise InvalidInput("the files of the release are damaged") from error
+    if len(paths := sorted({*upload.files, *upload.digests})) > PATHS_MAX:
+        raise too_large(f"{PATHS_MAX} files in its directory")
+    if MANIFEST in upload.digests and MANIFEST not in upload.files:
+        raise InvalidInput(f"send {MANIFEST} itself, not its digest")
+    wanted = wanted_paths(paths, upload.files.get(MANIFEST))
+    digests = {path: upload.digests[path] for path in wanted if path not in upload.files}
+    return Upload(upload.files, digests), paths
+
+
+def unsent(packed: bytes) -> dict[str, str]:
+    """The digest of each file that is needed and was not sent."""
+    return _wanted(packed)[0].digests
+
+
+def parse(packed: bytes, stored: dict[str, bytes]) -> Parsed:
+    """Read the directory. `stored` has each `unsent` file, compressed, by digest."""
+    from registry.features.appconfig.files.directory import read_directory
+
+    upload, paths = _wanted(packed)
+    files = upload.files | {
+        path: zlib.decompress(stored[it]) for path, it in upload.digests.items()
+    }
+    if sum(map(len, files.values())) > BYTES_MAX:
+        raise too_large(f"{BYTES_MAX >> 20} MiB")
+    found = read_directory(files, paths)
+    used = {each.path for content in found.contents.values() for each in content.files}
+    raw = {digest_of(files[path]): files[path] for path in used} | found.documents
+    objects = {digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()}
+    return Parsed(found.contents, objects, found.meanings, found.warnings)
+
+
+def proposed_manifest(upload: Upload) -> tuple[str, list[str]]:
+    """A manifest for these files, or else the unsent ones whose content tells their meaning."""
+    from registry.features.appconfig.files.proposing import is_telling, propose_manifest
+
+    if missing := [path for path, digest in upload.digests.items() if digest and is_telling(path)]:
+        return "", missing
+    return propose_manifest(sorted({*upload.files, *upload.digests}), upload.files), []

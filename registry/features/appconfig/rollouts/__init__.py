@@ -1,0 +1,18 @@
+"""Rollouts: a release goes to its instances step by step, and is taken back if they fail.
+
+    records     a rollout, and the trial of each instance that has got it. Start here
+    fleet       the instances of an application, as the catalog and their reports show them
+    choosing    which instances a step takes next. Pure
+    deciding    what the evidence means, and what the leader does next. Pure
+    storage     the rollouts in the state; how one begins and ends
+    evidence    records checks and reports, inside `apply`
+    attesting   each agent's task that confirms that checks have run; `confirmations` has its calls
+    commands    the leader's decisions, and those of people
+    leader      the task that measures time, and proposes the decisions
+    judging     asks the judges of plugins, beside that task
+    gauges      what monitoring sees
+    queries     the read of one rollout
+    endpoints   its part of the API
+
+`../DESIGN.md` has the reasons.
+"""

@@ -1,0 +1,125 @@
+"""The task of each agent that confirms, when a rollout asks, that checks have run and passed.
+
+The catalog only hears of changes. To it, a check that has passed again looks like one that has not
+run. Only a run that began after the agent has heard the request counts, so no clocks are compared.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from typing import Final
+
+from registry.agent.acl.own_backend import OwnBackend
+from registry.agent.facade import AgentFacade
+from registry.agent.local.fresh_results import demand_passes
+from registry.errors import RegistryError, ServerTooOld, Unavailable
+from registry.features.appconfig.rollouts.confirmations import (
+    CONFIRMED_AT_ONCE,
+    AskedChecks,
+    ConfirmChecks,
+)
+from registry.features.appconfig.store.reports import bucket_of
+from registry.runtime.backoff import Backoff, retry_pause_s
+from registry.runtime.tasks import is_set_within, task_group
+from registry.state.base import ReadOptions
+
+logger = logging.getLogger("registry.features.appconfig")
+
+#: How long a confirmation waits for others.
+LINGER_S: Final = 0.05
+
+_WATCH_MS: Final = 600_000
+#: All agents retry, and nearly none is waited for. Both end well within a rollout's timeout.
+_OUTAGE, _REFUSAL = Backoff(0.1, 5.0), Backoff(5.0, 60.0)
+
+#: The id of an instance, and an `asked_index`.
+_Request = tuple[str, int]
+
+
+class Attester:
+    def __init__(self, agent: AgentFacade) -> None:
+        self._agent, self._local = agent, agent.local
+        #: When this agent has heard of each request, by bucket and `asked_index`.
+        self._heard: dict[int, dict[int, float]] = {}
+        self._answered: set[_Request] = set()
+        self._has_news = asyncio.Event()
+        self._rng = random.Random()
+
+    async def run(self) -> None:
+        """Answer requests until cancelled. Without a service that has a check, it reads nothing."""
+        while True:
+            while not self._local.has_service_checks:
+                with self._local.waiting_for_any() as waiter:
+                    await waiter.event.wait()
+            async with task_group() as group:
+                listening = group.create_task(self._listen())
+                await self._answer()
+                listening.cancel()
+            self._heard = {}
+
+    async def _listen(self) -> None:
+        query, index, failures = AskedChecks(node=self._agent.node_name), 0, 0
+        while True:
+            options = ReadOptions(min_index=index, wait_ms=_WATCH_MS)
+            try:
+                result = await self._agent.acting_as("").read(query, options)
+            except RegistryError as error:
+                is_outage = isinstance(error, Unavailable) and not isinstance(error, ServerTooOld)
+                backoff = _OUTAGE if is_outage else _REFUSAL
+                await asyncio.sleep(backoff.pause_s(failures, self._rng))
+                index, failures = 0, failures + 1
+                continue
+            index, failures = result.index, 0
+            self._hear(result.value)
+            await asyncio.sleep(LINGER_S)
+
+    def _hear(self, asked: list[tuple[int, int]]) -> None:
+        before, now, self._heard = self._heard, self._local.clock.monotonic(), {}
+        for bucket, index in asked:
+            self._heard.setdefault(bucket, {})[index] = before.get(bucket, {}).get(index, now)
+        self._has_news.set()
+
+    async def _answer(self) -> None:
+        failures = 0
+        while self._local.has_service_checks:
+            with self._local.waiting_for_any() as waiter:
+                self._has_news = waiter.event
+                sent = [await self._send(*sender, due) for sender, due in self._due().items()]
+                failures = 0 if all(sent) else failures + 1
+                retry_s = retry_pause_s(failures, self._rng, is_outage=False) if failures else None
+                await is_set_within(waiter.event, retry_s)
+            await asyncio.sleep(LINGER_S)
+
+    def _due(self) -> dict[tuple[str, str], list[_Request]]:
+        """The requests that can be answered now, by the token and the name of their service."""
+        local = self._local
+        asked = {
+            (instance, index): since
+            for instance in (local.services if self._heard else ())
+            for index, since in self._heard.get(bucket_of(instance), {}).items()
+        }
+        self._answered.intersection_update(asked)
+        due: dict[tuple[str, str], list[_Request]] = {}
+        for request, since in asked.items():
+            if request not in self._answered and demand_passes(local, request[0], since):
+                service = local.services[request[0]]
+                sender = local.token_of(service), service.definition.name
+                due.setdefault(sender, []).append(request)
+        return due
+
+    async def _send(self, token: str, service: str, due: list[_Request]) -> bool:
+        agent, backend = self._agent, self._agent.backend
+        if agent.config.acl.enabled:
+            backend = OwnBackend(backend, agent.tokens).acting_as(token)
+        for at in range(0, len(due), CONFIRMED_AT_ONCE):
+            part = tuple(due[at : at + CONFIRMED_AT_ONCE])
+            command = ConfirmChecks(node=agent.node_name, service=service, instances=part)
+            try:
+                await backend.write(command)
+            except RegistryError as error:  # the sync of the service warns of the same
+                logger.debug("cannot confirm checks: service=%s error=%s", service, error)
+                return False
+            self._answered.update(part)
+        return True

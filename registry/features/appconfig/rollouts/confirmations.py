@@ -1,0 +1,65 @@
+"""How an agent learns which checks have to run again, and says that they have passed."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec.structs import replace
+
+from registry.acl.permissions import Permissions
+from registry.features.appconfig.rollouts.storage import TRIALS, asked_topic, put_trial
+from registry.features.appconfig.store.reports import bucket_of
+from registry.state.acl.declarations import any_token, unfiltered
+from registry.state.base import Command, Query, Transaction
+from registry.state.catalog.records import fold, get_service
+from registry.state.level import RELEASE_LEVEL
+from registry.state.topics import Topic
+from registry.storage.store import Reader
+from registry.values.bounds import Bound, Unsigned
+
+#: The instances in one command.
+CONFIRMED_AT_ONCE: Final = 64
+
+
+class AskedChecks(Query, tag="config-asked-checks", frozen=True, kw_only=True):
+    """The bucket and the `asked_index` of each trial on a node that waits for its checks.
+
+    A bucket names no instance, so this needs no permission.
+    """
+
+    node: str
+
+    level = RELEASE_LEVEL
+    uses_subject_index = True
+    authorize = any_token
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, list[tuple[int, int]]]:
+        asked = (each for each in TRIALS.scan(reader, fold(self.node)) if each.asked_index)
+        return 0, sorted({(bucket_of(each.instance.id), each.asked_index) for each in asked})
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (asked_topic(self.node),)
+
+
+class ConfirmChecks(Command, tag="config-confirm-checks", frozen=True, kw_only=True):
+    """The checks of some instances have run and passed. Ignores what is not asked for any more."""
+
+    node: str
+    service: str
+    #: The id of each instance, and the `asked_index` that this answers.
+    instances: Annotated[tuple[tuple[str, Unsigned], ...], Bound(max_length=CONFIRMED_AT_ONCE)]
+
+    level = RELEASE_LEVEL
+    repeatable = True
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("service", self.service, "write")
+
+    def apply(self, tx: Transaction) -> None:
+        for instance, index in self.instances:
+            service = get_service(tx, self.node, instance)
+            if index and service is not None and service.name == self.service:
+                for trial in list(TRIALS.scan(tx, fold(self.node), fold(instance))):
+                    if trial.asked_index == index:
+                        put_trial(tx, trial, replace(trial, asked_index=0))

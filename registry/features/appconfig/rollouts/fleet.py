@@ -1,0 +1,170 @@
+"""The instances of an application, as the catalog and their reports show them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from registry.features.appconfig.rollouts.records import (
+    Gap,
+    Instance,
+    Place,
+    Target,
+    Variant,
+    is_failure,
+)
+from registry.features.appconfig.store.reports import REPORTS, Report
+from registry.membership.agent_tags import feature_level_of
+from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.history import HOUR_MS, history_of
+from registry.state.level import RELEASE_LEVEL
+from registry.storage.store import Reader
+from registry.values.capacity import MAINTENANCE
+from registry.values.catalog import (
+    CRITICAL,
+    PASSING,
+    WARNING,
+    Check,
+    InstanceHealth,
+    fold,
+    is_maintenance_id,
+)
+from registry.values.members import Member
+
+#: An instance that has been down for less time than this is expected back.
+_RECENT_MS: Final = 10 * 60 * 1000
+
+
+class Candidate(NamedTuple):
+    """An instance whose configuration changes, or may change."""
+
+    instance: Instance
+    health: str = PASSING
+    labels: frozenset[str] = frozenset()  # the steps that name it, such as "zone:a"
+    failed_ms: int = 0  # when a check of its own, which still fails, stopped passing
+    changes: int = 0  # of the status of its checks, in the last hour
+    is_newly_down: bool = False
+    create_index: int = 0  # of its registration
+
+
+def health_of(checks: Iterable[Check]) -> str:
+    """The health of an instance with these checks, its own and those of its node."""
+    found = {MAINTENANCE if is_maintenance_id(each.check_id) else each.status for each in checks}
+    found.discard(PASSING)
+    worst = next((each for each in (MAINTENANCE, CRITICAL) if each in found), WARNING)
+    return worst if found else PASSING
+
+
+def health_by_place(reader: Reader, service: str) -> dict[Place, str]:
+    """The health of each instance of a service."""
+    return {_place(each): health_of(each.checks) for each in _instances(reader, service)}
+
+
+def _instances(reader: Reader, service: str) -> Sequence[InstanceHealth]:
+    found: Sequence[InstanceHealth] = ServiceHealth(name=service).run(reader)[1]
+    return found
+
+
+def _place(found: InstanceHealth) -> Place:
+    return fold(found.service.node), fold(found.service.id)
+
+
+def attesting_nodes(members: Iterable[Member]) -> set[str]:
+    """The nodes whose agents confirm that checks have run. Those of Consul and of 1.0 do not."""
+    return {fold(each.name) for each in members if feature_level_of(each.tags) >= RELEASE_LEVEL}
+
+
+def services_of(reader: Reader, target: Target) -> list[str]:
+    """Those that the terms name; else the one with the application's name, and all that report."""
+    names = target.terms.services or (
+        target.app,
+        *(it.service for it in REPORTS.scan(reader, target.app)),
+    )
+    return sorted(set(map(fold, names)))
+
+
+def read_fleet(
+    reader: Reader, target: Target, attesting: Collection[str], now_ms: int
+) -> Iterator[Candidate]:
+    """Yield the instances of an application, except those whose configuration stays as it is."""
+    unchanged = set(target.unchanged)
+    for service in services_of(reader, target):
+        for each in _instances(reader, service):
+            report = REPORTS.get(reader, target.app, *_place(each))
+            if report is None or variant_of(report, target.overridden) not in unchanged:
+                yield _candidate(reader, target, each, report, _place(each)[0] in attesting, now_ms)
+
+
+def variant_of(report: Report, overridden: Collection[str]) -> Variant:
+    return Variant(report.profiles, report.instance if report.instance in overridden else "")
+
+
+def _candidate(
+    reader: Reader,
+    target: Target,
+    found: InstanceHealth,
+    report: Report | None,
+    has_agent: bool,
+    now_ms: int,
+) -> Candidate:
+    service, checks = (
+        found.service,
+        [it for it in found.checks if not is_maintenance_id(it.check_id)],
+    )
+    histories = [(each, past) for each in checks if (past := history_of(reader, each))]
+    has_checks = any(each.service_id for each in checks)
+    instance = Instance(
+        app=target.app,
+        node=service.node,
+        id=service.id,
+        service=service.name,
+        variant=variant_of(report, target.overridden) if report else None,
+        follows=report is not None and report.follows,
+        has_checks=has_checks,
+        is_attested=has_checks and has_agent,
+        is_flapping=any(past.is_flapping(now_ms) for _, past in histories),
+    )
+    # A check without any change has never passed.
+    failing = (past for each, past in histories if each.service_id and each.status != PASSING)
+    failed_ms = min((past.since_ms if past.changes_ms else 0 for past in failing), default=0)
+    changes = sum(len(past.changes_within(HOUR_MS, now_ms)) for _, past in histories)
+    health, labels = health_of(found.checks), frozenset(_labels(found, report))
+    down = (past for each, past in histories if each.status != PASSING)
+    down_ms = min((past.since_ms if past.changes_ms else 0 for past in down), default=0)
+    is_newly_down = is_failure(health) and down_ms > now_ms - _RECENT_MS
+    return Candidate(
+        instance, health, labels, failed_ms, changes, is_newly_down, service.create_index
+    )
+
+
+def _labels(found: InstanceHealth, report: Report | None) -> Iterator[str]:
+    service, node = found.service, found.node
+    yield from (f"id:{service.id}", f"id:{service.node}/{service.id}")
+    yield from (f"tag:{each}" for each in service.tags or ())
+    yield from (f"profile:{each}" for each in (report.profiles if report else ()))
+    zones = (
+        it.locality.zone if it.locality else (it.meta or {}).get("zone") for it in (service, node)
+    )
+    if zone := next(filter(None, zones), None):
+        yield f"zone:{zone}"
+
+
+def gaps_of(app: str, fleet: Collection[Candidate]) -> list[Gap]:
+    """What a rollout cannot show about these instances."""
+    counts = Counter(filter(None, map(_weakness, fleet)))
+    gaps = [Gap(app, count, reason) for reason, count in sorted(counts.items())]
+    return gaps if fleet else [Gap(app, 0, "no instance uses what changes")]
+
+
+def _weakness(candidate: Candidate) -> str:
+    instance = candidate.instance
+    if candidate.health != PASSING:
+        return "not healthy before the release, so counted only if no healthy one is like it"
+    if not instance.has_checks:
+        return "no health check that a bad release could fail"
+    if instance.variant is None:
+        return "no report of a release, so only watched in the last step"
+    if not instance.follows:
+        return "the configuration is read only at the start, so a new one cannot be tried"
+    return "" if instance.is_attested else "no agent confirms that the checks have run again"

@@ -1,0 +1,184 @@
+"""Asks the judges of plugins about a step, in tasks of their own, so that they delay nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from functools import partial
+from typing import Final, NamedTuple
+
+from registry.errors import RegistryError
+from registry.features.appconfig.rollouts.choosing import grouped
+from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
+from registry.features.appconfig.rollouts.fleet import read_fleet
+from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, Instance, Rollout
+from registry.features.appconfig.rollouts.storage import running_rollout, trials_of
+from registry.hooks import RolloutInstance, RolloutJudge, RolloutStep
+from registry.runtime.tasks import task_group
+from registry.runtime.wall_clock import now_ms
+from registry.server.extensions import ServerParts
+from registry.server.long_reads import read_on_snapshot
+from registry.state.catalog.records import get_node, get_service
+from registry.storage.store import Reader
+from registry.values.catalog import PASSING
+
+#: After this time, a reload may have brought a missing judge.
+MISSING_S: Final = 5.0
+#: The judges that the reason of a promotion names.
+_NAMED_MAX: Final = 8
+_WORST_FIRST: Final = ("fail", "error", "wait", "pass")
+
+
+class Question(NamedTuple):
+    """Answers count only for the question that was open when the judge was called."""
+
+    judges: tuple[str, ...] = ()
+    phase_index: int = 0
+    is_baked: bool = False
+
+    @classmethod
+    def of(cls, rollout: Rollout, watch: Stopwatch) -> Question:
+        if not rollout.judges or rollout.phase not in (BAKING, CONFIRMING):
+            return cls()
+        since = rollout.phase_index
+        is_baked = rollout.phase == CONFIRMING or watch.has_passed(rollout.bake_ms, since)
+        return cls(rollout.judges, since, is_baked)
+
+
+class Answers(NamedTuple):
+    question: Question = Question()
+    #: None from a judge without an opinion on any of the applications.
+    by_judge: Mapping[str, Judgement | None] = {}
+
+    def judgement(self, rollout: Rollout) -> Judgement:
+        """What all judges say together."""
+        if not rollout.judges:
+            return Judgement()
+        is_current = self.question.phase_index == rollout.phase_index
+        known = {name: it for name, it in self.by_judge.items() if is_current or _is_fail(it)}
+        worst = _worst(list(known.values()))
+        if worst is not None and worst.verdict != "pass":
+            return worst
+        if silent := [name for name in rollout.judges if name not in known]:
+            return Judgement("wait", rollout.held or f"the judge {silent[0]} has not answered")
+        if not self.question.is_baked:
+            return Judgement("wait")
+        names = sorted(name for name, each in known.items() if each)[:_NAMED_MAX]
+        text = f"the judge{'s' * (len(names) > 1)} {', '.join(names)} passed it"
+        return Judgement("pass", text if names else "")
+
+
+def _is_fail(found: Judgement | None) -> bool:
+    return found is not None and found.verdict == "fail"
+
+
+def _worst(found: list[Judgement | None]) -> Judgement | None:
+    given = [each for each in found if each is not None]
+    return min(given, key=lambda it: (_WORST_FIRST.index(it.verdict), it), default=None)
+
+
+class Judges:
+    """The judges of one rollout on one leader."""
+
+    def __init__(self, server: ServerParts, number: int, group: asyncio.TaskGroup) -> None:
+        self._server, self._number, self._group = server, number, group
+        self._tasks: list[asyncio.Task[None]] = []
+        self._answers, self._changed = Answers(), asyncio.Event()
+
+    def answers(self, changed: asyncio.Event) -> Answers:
+        """The answers so far. The next different one sets the event."""
+        self._changed = changed
+        return self._answers
+
+    def ask(self, question: Question) -> None:
+        """Keep asking this question instead of the last one. A fail is never forgotten."""
+        if question == self._answers.question:
+            return
+        for task in self._tasks:
+            task.cancel()
+        failed = {name: it for name, it in self._answers.by_judge.items() if _is_fail(it)}
+        self._answers = Answers(question, failed)
+        self._tasks = [self._group.create_task(self._ask(it, question)) for it in question.judges]
+
+    async def _ask(self, name: str, question: Question) -> None:
+        while True:
+            judge = next((it for it in self._server.plugins().judges if it.name == name), None)
+            if judge is None:
+                self._note(name, Judgement("error", f"the judge {name} is missing on the leader"))
+            else:
+                await self._ask_once(judge, question)
+            await asyncio.sleep(judge.interval_s if judge else MISSING_S)
+
+    async def _ask_once(self, judge: RolloutJudge, question: Question) -> None:
+        async def about(step: RolloutStep) -> Judgement | None:
+            if _is_fail(found := await _judgement(judge, step)):
+                self._note(judge.name, found)  # without waiting for the other applications
+            return found
+
+        read = partial(_steps, self._number, question)
+        steps = await read_on_snapshot(self._server.state.machine.snapshot(), read)
+        async with task_group() as group:
+            calls = [group.create_task(about(each)) for each in steps]
+        if calls:
+            self._note(judge.name, _worst([each.result() for each in calls]))
+
+    def _note(self, name: str, found: Judgement | None) -> None:
+        question, old = self._answers
+        if (new := {**old, name: found}) != old and not _is_fail(old.get(name)):
+            self._answers = Answers(question, new)
+            self._changed.set()
+
+
+async def _judgement(judge: RolloutJudge, step: RolloutStep) -> Judgement | None:
+    who = f"the judge {judge.name}"
+    try:
+        found = await judge.judge(step)
+    except RegistryError:  # its text is not for all readers of the release
+        return Judgement("error", f"{who} cannot answer: see `registry plugins info` on the leader")
+    if found is None or found.result == "pass":
+        return None if found is None else Judgement()
+    text = f"{who} {'failed it' if found.result == 'fail' else 'cannot tell yet'}: {found.reason}"
+    return Judgement(found.result, text.removesuffix(": "), step.application)
+
+
+def _steps(number: int, question: Question, reader: Reader) -> list[RolloutStep]:
+    """One for each application of which an instance has the release. Runs in the background."""
+    rollout = running_rollout(reader, number)
+    if rollout is None or rollout.phase_index != question.phase_index:
+        return []
+    trials, steps = grouped(trials_of(reader, rollout), lambda it: it.instance.app), []
+    for target in (each for each in rollout.targets if each.app in trials):
+        taken = {each.instance.place for each in trials[target.app]}
+        own = [each.instance for each in trials[target.app] if not each.has_left]
+        fleet = () if rollout.is_open else read_fleet(reader, target, (), now_ms())
+        healthy = (each.instance for each in fleet if each.health == PASSING)
+        step = RolloutStep(
+            release=number,
+            application=target.app,
+            step=rollout.step + 1,
+            steps=rollout.steps,
+            instances=tuple(_described(reader, own)),
+            others=tuple(_described(reader, [it for it in healthy if it.place not in taken])),
+            began_ms=rollout.began_ms,
+            since_ms=rollout.ready_ms,
+            is_baked=question.is_baked,
+        )
+        if step.instances:
+            steps.append(step)
+    return steps
+
+
+def _described(reader: Reader, instances: list[Instance]) -> Iterator[RolloutInstance]:
+    for each in instances:
+        node, service = get_node(reader, each.node), get_service(reader, each.node, each.id)
+        if node is not None and service is not None:
+            yield RolloutInstance(
+                node=each.node,
+                id=each.id,
+                service=each.service,
+                address=service.address or node.address,
+                port=service.port,
+                tags=tuple(service.tags or ()),
+                meta=dict(service.meta or {}),
+                profiles=each.variant.profiles if each.variant else (),
+            )

@@ -1,0 +1,361 @@
+"""`/v1/appconfig/APP`, the reports of instances, and `/v1/release/status/APP`."""
+
+from __future__ import annotations
+
+import re
+from functools import cache, partial
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+from msgspec.structs import replace
+
+from registry.acl.filtering import Filtered
+from registry.features.appconfig.documents.sources import MEDIA, Style
+from registry.features.appconfig.rollouts.endpoints import RolloutObject, rollout_object
+from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
+from registry.features.appconfig.serving.reading import (
+    Form,
+    Reading,
+    read_as_of,
+    read_configuration,
+)
+from registry.features.appconfig.serving.recording import (
+    APPLICATIONS_MAX,
+    DIGEST_CHARACTERS_MAX,
+    ERROR_CHARACTERS_MAX,
+    Outcome,
+)
+from registry.features.appconfig.serving.rendering import VARIABLES, as_document
+from registry.features.appconfig.serving.reporting import Outbox
+from registry.features.appconfig.serving.status import ReleaseStatus, Status
+from registry.features.appconfig.store.reports import Report
+from registry.features.appconfig.store.rights import folder_of
+from registry.http.api import (
+    ApiRequest,
+    ApiResponse,
+    HttpError,
+    ReadResponse,
+    Routes,
+    index_headers,
+)
+from registry.http.bodies import UNDECODABLE, json_body, read_json
+from registry.http.endpoints.kv import RAW_HEADERS
+from registry.http.operations import (
+    INDEX_HEADERS,
+    JSON_MEDIA,
+    NOTHING,
+    ErrorResponse,
+    Parameter,
+    QueryFlag,
+    SuccessResponse,
+    argument,
+    one_of,
+)
+from registry.http.params import READ
+from registry.http.reads import ask, read_response
+from registry.http.schemas.objects import ApiObject
+from registry.http.subjects import of_key, of_service
+from registry.runtime.background import Throttle, in_background
+from registry.values.times import time_text
+
+routes = Routes()
+
+RELEASE_HEADER: Final = "X-Registry-Release"
+CANARY_HEADER: Final = "X-Registry-Canary"
+DIGEST_HEADER: Final = "X-Registry-Digest"
+SECRETS_HEADER: Final = "X-Registry-Secrets"
+WAITING_HEADER: Final = "X-Registry-Waiting"
+
+_FORMATS: Final = {**MEDIA, VARIABLES: JSON_MEDIA}
+_FILE_MEDIA: Final = "application/octet-stream"
+
+_APP: Final = argument("app", "The application.", "Missing application name")
+INVALID_NAMES: Final = (
+    ErrorResponse(400, "invalid names: …"),
+    ErrorResponse(400, "invalid application name: …"),
+    ErrorResponse(400, "a profile must not contain a slash: …"),
+    ErrorResponse(400, "too many profiles: …"),
+)
+
+# Reading
+
+_PROFILE: Final = Parameter(
+    "profile", "A profile, or several with commas; later ones override earlier ones.", repeated=True
+)
+_INSTANCE: Final = Parameter(
+    "instance",
+    "The id of the service instance that reads. It gets its overrides and perhaps a canary. If the "
+    "token may write its service, the read is also its report.",
+)
+_NODE: Final = Parameter("node", "The node of the instance, if several nodes have its id.")
+_BAD_REPORT: Final = ErrorResponse(400, "report must be true or false")
+_REPORT: Final = Parameter(
+    "report", "With false, the read is no report.", one_of("true", "false"), errors=(_BAD_REPORT,)
+)
+_BAD_RELEASE: Final = ErrorResponse(400, "release must be the number of a release")
+_RELEASE: Final = Parameter(
+    "release",
+    "Read as of this stored release, whatever its state is. It needs read on all of `config/APP/`, "
+    "does not block, and is no report.",
+    errors=(_BAD_RELEASE, ErrorResponse(404, "release … cannot be read: …")),
+)
+_UNKNOWN_FORMAT: Final = ErrorResponse(400, "unknown format: …; known formats: …")
+_FORMAT: Final = Parameter(
+    "format",
+    "The output format. `variables` is a JSON object with the environment variables; one "
+    "to which two values map is null.",
+    one_of(*_FORMATS),
+    errors=(_UNKNOWN_FORMAT,),
+)
+_BAD_FILE: Final = ErrorResponse(400, "invalid file name: use up to … printable characters")
+_FILE: Final = Parameter(
+    "file",
+    "Return this file as it was released. One with values needs read on all of `config/APP/`.",
+    errors=(_BAD_FILE,),
+)
+_FLAT: Final = QueryFlag(
+    "flat", "Write JSON and YAML as one object with full names, not as a tree."
+)
+_TYPED: Final = QueryFlag("typed", "Guess the types of values from formats that have only text.")
+_NO_ORIGINS: Final = ErrorResponse(400, "origins needs the format json or yaml")
+_ORIGINS: Final = QueryFlag(
+    "origins",
+    "Like `flat`, and each value is an object that also names its file or override.",
+    errors=(_NO_ORIGINS,),
+)
+_MASKED: Final = QueryFlag(
+    "masked",
+    "For people, not for programs: a value that contains a secret is `<hidden>`, and has `Masked` "
+    "with `origins`. It does not need read-secret, and is no report.",
+)
+_KNOWN: Final = Parameter(
+    "If-None-Match",
+    "Answer 304 if the configuration still has this ETag. With `index`, only a different "
+    "configuration or release ends the wait.",
+    location="header",
+)
+_FORM: Final = (_FORMAT, _FILE, _FLAT, _TYPED, _ORIGINS, _MASKED)
+_FORM_NAMES: Final = frozenset(each.name for each in _FORM)
+_HEADERS: Final = (
+    *INDEX_HEADERS,
+    *("ETag", RELEASE_HEADER, CANARY_HEADER, DIGEST_HEADER, SECRETS_HEADER),
+)
+_MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values()), _FILE_MEDIA)
+
+
+@routes.get(
+    "/v1/appconfig/",
+    *(_APP, *READ, _PROFILE, _INSTANCE, _NODE, _REPORT, _RELEASE, *INVALID_NAMES),
+    *(*_FORM, _KNOWN),
+    SuccessResponse({}, "The configuration", media=_MEDIA, headers=_HEADERS),
+    SuccessResponse(NOTHING, "Not changed", 304, headers=_HEADERS),
+    ErrorResponse(403, "Permission denied: the token may not read …"),
+    ErrorResponse(404, "there is no configuration for …"),
+    ErrorResponse(404, "… has no profile …"),
+    ErrorResponse(404, "… has no file …"),
+    ErrorResponse(422, "…"),
+)
+async def configuration(request: ApiRequest) -> ApiResponse:
+    """Return the configuration of an application, or one of its files.
+
+    It is merged from the released files and the overrides of `_shared` and of the application. The
+    status is 422 if the format cannot hold it.
+    """
+    selection = Selection.parse(
+        _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
+    )
+    if (report := _REPORT.of(request)) not in ("", "true", "false"):
+        raise _BAD_REPORT.error()
+    form = _form(request)
+    etags = {tag.strip().removeprefix("W/") for tag in _KNOWN.of(request).split(",")} - {""}
+    if not _RELEASE.is_in(request):
+        reading = await read_configuration(
+            request, selection, form, reports=report != "false", etags=etags
+        )
+    elif re.fullmatch("[1-9][0-9]{0,14}", number := _RELEASE.of(request)):
+        reading = await read_as_of(request, selection, form, int(number))
+    else:
+        raise _BAD_RELEASE.error()
+    if reading.matches(etags):
+        return ApiResponse(304, headers=_headers(reading))
+    assert form.respond is not None
+    return reading.response or form.respond(reading)
+
+
+def _form(request: ApiRequest) -> Form:
+    if _FORM_NAMES.isdisjoint(request.query.names):  # most requests of a fleet
+        return _document_form(Style(), False)
+    is_masked = _MASKED.of(request)
+    if not _FILE.is_in(request):
+        name = _FORMAT.of(request) or "json"
+        style = Style(name, _FLAT.of(request), _ORIGINS.of(request), _TYPED.of(request))
+        return _document_form(style, is_masked)
+    file = _FILE.of(request)
+    if not (0 < len(file) <= NAMES_BYTES_MAX and file.isprintable()):
+        raise _BAD_FILE.error(NAMES_BYTES_MAX)
+    return Form(is_masked=is_masked, file=file, respond=_file_response)
+
+
+@cache  # requests share a wait only if `respond` is the same object
+def _document_form(style: Style, is_masked: bool) -> Form:
+    if (name := style.format) not in _FORMATS:
+        raise _UNKNOWN_FORMAT.error(name, ", ".join(_FORMATS))
+    if style.has_origins and name not in ("json", "yaml"):
+        raise _NO_ORIGINS.error()
+    return Form(as_document, style, is_masked, respond=partial(_response, _FORMATS[name]))
+
+
+def _response(media: str, reading: Reading) -> ApiResponse:
+    rendering, headers = reading.rendering, _headers(reading)
+    if rendering.status != 200:
+        raise HttpError(rendering.status, rendering.body.decode(), tuple(headers))
+    return ApiResponse(200, rendering.body, media, headers, is_json=media == JSON_MEDIA)
+
+
+def _file_response(reading: Reading) -> ApiResponse:
+    response = _response(_FILE_MEDIA, reading)
+    response.headers += RAW_HEADERS
+    return response
+
+
+def _headers(reading: Reading) -> list[tuple[str, str]]:
+    served, rendering = reading.result.value, reading.rendering
+    headers = index_headers(replace(reading.result, filtered=Filtered.NO))
+    if served.release and rendering.status != 403:  # a rejection names it too
+        headers.append((RELEASE_HEADER, str(served.release)))
+    if rendering.status == 200:
+        headers += ("ETag", rendering.etag), (DIGEST_HEADER, rendering.digest)
+        if served.is_canary:
+            headers.append((CANARY_HEADER, "true"))
+        if rendering.has_secrets:
+            headers += (SECRETS_HEADER, "true"), ("Cache-Control", "no-store")
+    return headers
+
+
+# Reporting
+
+_NO_REPORT: Final = ErrorResponse(404, "Use /v1/appconfig/APP/running; keys are under /v1/kv/")
+_REFUSALS: Final = {
+    Outcome.DENIED: ErrorResponse(403, "Permission denied: a report needs write on the service"),
+    Outcome.AMBIGUOUS: ErrorResponse(409, "several nodes have this instance: name one as Node"),
+    Outcome.FULL: ErrorResponse(
+        400, f"an instance reports about at most {APPLICATIONS_MAX} applications"
+    ),
+}
+
+
+class RunningBody(ApiObject, frozen=True):
+    """`Release` and `Digest` are those that the instance runs, or null without any.
+
+    `Error` says why the release `Rejected` is not used. `Follows` is false for a program that reads
+    only at its start. `Node` is needed if several nodes have the id, and the agent does not hold
+    the instance. `Repeated` has no effect.
+    """
+
+    instance: Annotated[str, Meta(min_length=1)]
+    node: str | None = None
+    profiles: list[str] | None = None
+    release: Annotated[int, Meta(ge=0, le=1 << 53)] | None = None
+    digest: Annotated[str, Meta(max_length=DIGEST_CHARACTERS_MAX)] | None = None
+    error: str | None = None
+    rejected: Annotated[int, Meta(ge=0, le=1 << 53)] | None = None
+    follows: bool = True
+    repeated: bool = False
+
+
+@routes.put(
+    "/v1/appconfig/",
+    *(_APP, "/running", json_body(RunningBody), _NO_REPORT, *INVALID_NAMES),
+    *_REFUSALS.values(),
+    SuccessResponse(about="Stored, or waiting for its instance", headers=(WAITING_HEADER,)),
+    is_namespaced=True,
+)
+async def running(request: ApiRequest) -> ApiResponse:
+    """Report that a service instance has applied a configuration, or has rejected one.
+
+    It needs write on the instance's service, and read on `config/APP/default/`. The report stays
+    until the next one, or until the instance is deregistered. If the instance is not registered,
+    the agent keeps the report for 15 minutes.
+    """
+    try:
+        body = msgspec.convert(await read_json(request), RunningBody)
+    except msgspec.ValidationError as error:
+        raise UNDECODABLE.error(error) from None
+    app, _, rest = _APP.of(request).partition("/")
+    if rest != "running" or not app:
+        raise _NO_REPORT.error()
+    selection = Selection.parse(app, body.profiles or (), body.instance, body.node or "")
+    reason = (body.error or "")[:ERROR_CHARACTERS_MAX]
+    outcome = await request.agent.part(Outbox).confirmed(
+        request,
+        selection,
+        body.release or 0,
+        body.digest or "",
+        reason,
+        rejected=body.rejected or 0,
+        follows=body.follows,
+    )
+    if outcome is Outcome.STORED:
+        return ApiResponse()
+    if outcome is Outcome.WAITING:
+        return ApiResponse(headers=[(WAITING_HEADER, "true")])
+    raise _REFUSALS[outcome].error()
+
+
+# The status
+
+
+class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
+    """`State` is fetched, applied or rejected. Like `Time`, it is missing without a report.
+
+    `Canary`: the instance gets the release of the running rollout. `Follows`: it takes a new
+    release while it runs, so a rollout can try it.
+    """
+
+    node: str
+    instance: str
+    service: str
+    health: str
+    canary: bool = False
+    follows: bool = False
+    release: int = 0
+    profiles: list[str] = msgspec.field(default_factory=list)
+    digest: str = ""
+    state: str = ""
+    error: str = ""
+    time: str = ""
+
+
+class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):
+    """`Release` is what instances get, except for those of a running `Rollout`."""
+
+    release: int
+    instances: list[ReleaseReportObject]
+    rollout: RolloutObject | None = None
+
+
+@routes.get("/v1/release/status/", _APP, *READ, is_namespaced=True)
+async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
+    """Return the release of an application, and what each instance reports.
+
+    Instances of the service with the application's name are listed also without a report. `Error`
+    needs read on all of `config/APP/`, and `Digest` also on all of `config/_shared/` if it is used.
+    """
+    query = ReleaseStatus(app=_APP.of(request))
+    request.declare([*of_key(folder_of(query.app), is_prefix=True), *of_service(query.app)])
+    meta = await ask(request, query)
+    shown = await in_background(partial(_status_object, meta.value))
+    return read_response(query, meta, shown)
+
+
+def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
+    def show(report: Report, health: str, is_canary: bool) -> ReleaseReportObject:
+        time = time_text(report.time_ms, digits_min=3) if report.time_ms else ""
+        return ReleaseReportObject.of(
+            report, profiles=list(report.profiles), time=time, health=health, canary=is_canary
+        )
+
+    rows = list(map(show, throttle.through(status.reports), status.health, status.is_canary))
+    rollout = rollout_object(status.rollout) if status.rollout else None
+    return ReleaseStatusObject(status.release, rows, rollout)

@@ -1,0 +1,84 @@
+"""Finds service instances by their id alone, and tells when one registers or leaves.
+
+Ids are hashed to a fixed number of buckets, each with a topic. So an agent waits for any number of
+instances with one small read, and most registrations of others do not wake it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Annotated
+
+from registry.features.appconfig.store.reports import BUCKETS, bucket_of
+from registry.state.acl.declarations import any_token, unfiltered
+from registry.state.base import Listener, Query, Transaction
+from registry.state.catalog.records import INSTANCES, SERVICES, fold, get_check, get_node
+from registry.state.indexes import last_indexes
+from registry.state.level import RELEASE_LEVEL, has_level
+from registry.state.subjects import topic_index
+from registry.state.tables import rows_under
+from registry.state.topics import Topic
+from registry.storage.keys import SEPARATOR, encode_part
+from registry.storage.store import Reader
+from registry.values.bounds import Bound
+from registry.values.catalog import SERF_CHECK_ID, Service
+
+
+def bucket_topic(bucket: int) -> Topic:
+    return ("config-instances", str(bucket))
+
+
+def bucket_indexes(reader: Reader, buckets: Iterable[int]) -> list[int]:
+    """The index of the last change in each bucket. A restore changes all."""
+    floor = last_indexes(reader).floor
+    return [max(floor, topic_index(reader, bucket_topic(each))) for each in buckets]
+
+
+@Listener
+def after_command(tx: Transaction) -> None:
+    for old, new in tx.catalog_changes:
+        is_change = type(new or old) is Service and not (old and new and old.name == new.name)
+        if is_change and has_level(tx, RELEASE_LEVEL):
+            tx.touch(bucket_topic(bucket_of((new or old).id)))
+
+
+class WatchInstances(Query, tag="config-watch-instances", frozen=True, kw_only=True):
+    """The `bucket_indexes`. They name no instance, so they need no permission."""
+
+    buckets: Annotated[tuple[int, ...], Bound(max_length=BUCKETS)]
+
+    level = RELEASE_LEVEL
+    authorize = any_token
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, list[int]]:
+        indexes = bucket_indexes(reader, self.buckets)
+        return max(indexes, default=0), indexes
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return tuple(map(bucket_topic, self.buckets))
+
+
+def is_loopback(address: str) -> bool:
+    """A client on a unix socket has the address ""."""
+    return address in ("", "::1") or address.startswith(("127.", "::ffff:127."))
+
+
+def is_on_other_host(reader: Reader, service: Service, node: str) -> bool:
+    """Whether an agent on another host than that of `node` holds the instance.
+
+    A client on the loopback of `node` is not that instance. It may soon register the same id.
+    """
+    here, there = get_node(reader, node), get_node(reader, service.node)
+    if not there or is_loopback(there.address) or (here and here.address == there.address):
+        return False
+    return get_check(reader, service.node, SERF_CHECK_ID) is not None
+
+
+def with_ids(reader: Reader, ids: Iterable[str], service: str = "") -> Iterator[Service]:
+    """Yield the instances with these ids, of one service or of all. It decodes no other rows."""
+    if wanted := {encode_part(fold(each)) for each in ids}:
+        table = INSTANCES.key(fold(service)) if service else SERVICES.prefix
+        for key, raw in rows_under(reader, table):
+            if key.partition(SEPARATOR)[2] in wanted:
+                yield SERVICES.decode(raw)

@@ -1,0 +1,317 @@
+"""Reads and renders configurations on an agent, once for all requests that ask for the same.
+
+Each configuration has a view (`registry/agent/views/DESIGN.md`). Blocking reads wait on it, and it
+answers while the servers are away. A view has no secrets: they are read for each rendering, and
+such a rendering is not kept. Its ETag comes from the masked rendering, so it confirms no guess.
+"""
+
+from __future__ import annotations
+
+import time
+import zlib
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Hashable, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.agent.facade import AgentFacade
+from registry.agent.views.renderings import Renderings
+from registry.errors import InvalidInput, Unavailable
+from registry.features.appconfig.documents.sources import Source, Style
+from registry.features.appconfig.rollouts.storage import place_hash
+from registry.features.appconfig.serving.instances import is_loopback
+from registry.features.appconfig.serving.query import (
+    ReadSources,
+    ReadSourcesAsOf,
+    Selection,
+    Served,
+)
+from registry.features.appconfig.serving.rendering import Written, as_document
+from registry.features.appconfig.serving.reporting import Outbox, known_node
+from registry.features.appconfig.store.rights import folder_of
+from registry.features.appconfig.store.secrets import ReadSecrets
+from registry.http.api import ApiRequest, ApiResponse
+from registry.http.cache.groups import GroupWait
+from registry.http.reads import ask
+from registry.http.subjects import of_key
+from registry.runtime.background import in_background
+from registry.runtime.sandbox import in_sandbox
+from registry.state.base import ReadOptions, ReadResult
+
+#: The memory of the renderings that an agent keeps.
+CACHE_BYTES_MAX: Final = 32 << 20
+_ENTRY_BYTES: Final = 1024
+
+#: How long a failed rendering is kept. Not for ever: the host may have killed the child.
+FAILURE_KEPT_S: Final = 60.0
+
+#: How often the sources are read again because a secret has been removed since.
+_READINGS_MAX: Final = 3
+
+
+class Rendering(msgspec.Struct, frozen=True):
+    """The body of a response. Unless the status is 200, it is the reason."""
+
+    status: int
+    body: bytes
+    etag: str = ""  # weak: the API may indent or compress the same configuration
+    digest: str = ""
+    masked: Sequence[str] = ()  # the ids of the secrets that it hides
+    has_secrets: bool = False  # whether it reveals any
+
+
+class Reading(msgspec.Struct, frozen=True):
+    result: ReadResult  # its value is `Served`
+    rendering: Rendering
+    #: The response with status 200, if the requests of a group share one.
+    response: ApiResponse | None = None
+
+    @property
+    def index(self) -> int:
+        return self.result.index
+
+    def matches(self, etags: Collection[str]) -> bool:
+        """Whether it has one of these ETags, which lack their `W/` (RFC 9110, 13.1.2)."""
+        return self.rendering.status == 200 and (self.rendering.etag[2:] in etags or "*" in etags)
+
+
+class Form(NamedTuple):
+    """What a reader gets: `function(sources, argument)` from the sandbox, or else a whole file."""
+
+    function: Callable[[list[Source], Any], Written] = as_document
+    argument: Hashable = Style()
+    is_masked: bool = False
+    file: str = ""
+    #: Makes the one response of all waiting requests with an equal form.
+    respond: Callable[[Reading], ApiResponse] | None = None
+
+
+async def read_configuration(
+    request: ApiRequest,
+    selection: Selection,
+    form: Form,
+    *,
+    reports: bool = True,
+    etags: Collection[str] = (),
+) -> Reading:
+    """Return a configuration, and report that its instance has fetched it.
+
+    It blocks as the options of the request say. With `etags`, only another configuration or
+    release ends the wait.
+    """
+    agent, options = request.agent, request.options
+    renderer = agent.part(Renderer)
+    reports = reports and bool(selection.instance) and not form.is_masked and _is_local(agent)
+
+    def is_news(reading: Reading) -> bool:
+        result, status = reading.result, reading.rendering.status
+        if etags and status == 200:
+            return not reading.matches(etags) or result.value.release_index > options.min_index
+        return result.index > options.min_index or status == 403
+
+    def applies(reading: Reading) -> bool:  # false if the instance now needs another query
+        return _narrower(request, selection, query, reading.result.value) is None
+
+    def ends_wait(reading: Reading) -> bool:
+        return is_news(reading) or not applies(reading)
+
+    def fits(reading: Reading) -> bool:
+        return applies(reading) and not reading.matches(etags)
+
+    if request.subjects is not None:
+        prefixes = [*selection.prefixes, *([folder_of(selection.app)] if form.file else ())]
+        request.declare(each for prefix in prefixes for each in of_key(prefix, is_prefix=True))
+    wait = GroupWait(request, options, form)
+    query, reading = await renderer.current(request, selection, form, options.min_index)
+    while not (wait.is_over or is_news(reading)):
+        if reports and reading.index == options.min_index:  # this agent may be new to the client
+            _report(request, selection, form, reading)
+        render = partial(renderer.for_group, request, query, form)
+        news = await wait.for_news(query, reading.index, render, ends_wait, fits)
+        if news is not None and applies(news):
+            reading = news
+            break
+        known_index = 0 if wait.is_over else options.min_index
+        query, reading = await renderer.current(request, selection, form, known_index)
+    if reports:
+        _report(request, selection, form, reading)
+    return reading
+
+
+async def read_as_of(request: ApiRequest, selection: Selection, form: Form, number: int) -> Reading:
+    """Return the configuration of a stored release."""
+    app, profiles, instance, _ = selection
+    prefixes = (*selection.prefixes, folder_of(app))
+    request.declare(each for prefix in prefixes for each in of_key(prefix, is_prefix=True))
+    query = ReadSourcesAsOf(
+        app=app, profiles=profiles, instance=instance, file=form.file, number=number
+    )
+    result = await ask(request, query, replace(request.options, min_index=0, wait_ms=0))
+    return await request.agent.part(Renderer).for_group(request, query, form, result)
+
+
+def _report(request: ApiRequest, selection: Selection, form: Form, reading: Reading) -> None:
+    if reading.rendering.status == 200:
+        digest = "" if form.file else reading.rendering.digest
+        release = reading.result.value.release
+        request.agent.part(Outbox).fetched(request, selection, release, digest, reading.index)
+
+
+def _is_local(agent: AgentFacade) -> bool:
+    """The reader is no instance of another datacenter, whatever its id is."""
+    return agent.datacenter == agent.config.datacenter
+
+
+def _narrower(
+    request: ApiRequest, selection: Selection, query: ReadSources, served: Served
+) -> ReadSources | None:
+    """The query that the instance needs in place of this shared one, if any."""
+    if not (selection.instance and (served.overridden or served.canaries)):
+        return None
+    if _has(served.overridden, place_hash("", selection.instance)):
+        return _own_query(request, selection, query)
+    node = known_node(request.agent, selection)
+    if not (
+        _is_local(request.agent) and _has(served.canaries, place_hash(node, selection.instance))
+    ):
+        return None
+    return replace(query, rollout=served.rollout) if node else _own_query(request, selection, query)
+
+
+def _has(hashes: tuple[int, ...], wanted: int) -> bool:
+    at = bisect_left(hashes, wanted)
+    return hashes[at : at + 1] == (wanted,)
+
+
+def _own_query(request: ApiRequest, selection: Selection, shared: ReadSources) -> ReadSources:
+    agent, query = request.agent, replace(shared, instance=selection.instance)
+    if not _is_local(agent):
+        return query
+    if node := known_node(agent, selection):
+        return replace(query, node=node)
+    is_near = is_loopback(request.client[0])
+    return replace(query, node=agent.node_name, is_node_guessed=True, is_loopback=is_near)
+
+
+class _Until(NamedTuple):
+    """The source of a rendering that expires."""
+
+    end_s: float
+
+    def use(self) -> bool:
+        return time.monotonic() < self.end_s
+
+
+#: A rendering with its size in bytes, or with None if `find_or_make` must not keep it.
+_Made = tuple[Rendering | None, int | None]
+
+
+class Renderer:
+    """The renderings of one agent, by their content."""
+
+    def __init__(self) -> None:
+        # The largest ones cost the most, and each blocking request needs the present rendering.
+        self._kept = Renderings[Hashable, Rendering | None](CACHE_BYTES_MAX, share_max=1)
+
+    async def current(
+        self, request: ApiRequest, selection: Selection, form: Form, known_index: int
+    ) -> tuple[ReadSources, Reading]:
+        """Return the query of a selection and its present reading, without waiting.
+
+        `known_index` is what the client has seen, or 0 if it does not wait.
+        """
+        options = replace(request.options, min_index=known_index, wait_ms=0)
+        query = ReadSources(app=selection.app, profiles=selection.profiles, file=form.file)
+        result = await ask(request, query, options)
+        while narrower := _narrower(request, selection, query, result.value):
+            query, result = narrower, await ask(request, narrower, options)
+            if result.value.rollout < query.rollout:  # it has ended, or this view is behind
+                break
+        return query, await self._rendered(request, query, form, result)
+
+    async def for_group(
+        self, request: ApiRequest, query: ReadSources, form: Form, result: ReadResult
+    ) -> Reading:
+        reading = await self._rendered(request, query, form, result)
+        if form.respond is None or reading.rendering.status != 200:
+            return reading
+        return replace(reading, response=form.respond(reading))
+
+    async def _rendered(
+        self, request: ApiRequest, query: ReadSources, form: Form, result: ReadResult
+    ) -> Reading:
+        options = replace(request.options, min_index=0, wait_ms=0)
+        for _ in range(_READINGS_MAX):
+            served: Served = result.value
+            if served.problem:
+                return Reading(result, Rendering(served.status, served.problem.encode()))
+            key: Hashable = served.digest, form.file, form.function, form.argument
+            found = self._kept.find(key) or await self._kept.find_or_make(
+                key, partial(self._masked, key, request, form, served)
+            )
+            if found and found.masked and not form.is_masked:
+                key = key, request.token, options
+                reveal = partial(self._revealed, key, request, form, served, found, options)
+                found = await self._kept.find_or_make(key, reveal)
+            if found:
+                return Reading(result, found)
+            options = replace(options, mode="consistent", max_stale_ms=None)
+            result = await ask(request, query, options)
+        raise Unavailable("the secrets of this configuration keep changing: try again")
+
+    async def _masked(
+        self, key: Hashable, request: ApiRequest, form: Form, served: Served
+    ) -> _Made:
+        if form.file:
+            body = await in_background(lambda _: zlib.decompress(served.file))
+            made = Rendering(200, body, f'W/"{served.digest[:32]}"', served.digest)
+        else:
+            made = await self._write(key, request, form, list(served.sources))
+        return made, _size_bytes(key, made) if made.status == 200 else None
+
+    async def _revealed(
+        self,
+        key: Hashable,
+        request: ApiRequest,
+        form: Form,
+        served: Served,
+        masked: Rendering,
+        options: ReadOptions,
+    ) -> _Made:
+        """Render with the secrets, or give None if one was removed since the sources were read."""
+        found = (await ask(request, ReadSecrets(ids=tuple(masked.masked)), options)).value
+        if len(found) < len(masked.masked):
+            return None, None
+        for name, secret in found.values():
+            if not secret.plain:
+                text = (
+                    b"Permission denied: the token may not read the secret %s: it lacks read-secret"
+                )
+                return Rendering(403, text % name), None
+        values = {secret_id: secret.plain.decode() for secret_id, (_, secret) in found.items()}
+        sources = [replace(it, value=values.get(it.secret, it.value)) for it in served.sources]
+        made = await self._write(key, request, form, sources)
+        if made.status == 200:
+            etag = f'{masked.etag[:-1]}-revealed"'
+            made = Rendering(200, made.body, etag, masked.digest, has_secrets=True)
+        return made, None
+
+    async def _write(
+        self, key: Hashable, request: ApiRequest, form: Form, sources: list[Source]
+    ) -> Rendering:
+        """Render in the sandbox. A failure is kept under `key`."""
+        try:
+            made = await in_sandbox(request.team, form.function, sources, form.argument)
+        except InvalidInput as error:
+            failure = Rendering(422, str(error).encode())
+            until = _Until(time.monotonic() + FAILURE_KEPT_S)
+            self._kept.put(key, failure, until, _size_bytes(key, failure))
+            return failure
+        return Rendering(200, made.body, f'W/"{made.tag}"', made.digest, made.secrets)
+
+
+def _size_bytes(key: Hashable, rendering: Rendering) -> int:
+    return _ENTRY_BYTES + len(repr((key, rendering.masked))) + len(rendering.body)

@@ -1,0 +1,252 @@
+"""The command that stores reports, and the query that tells an agent which of them to write."""
+
+from __future__ import annotations
+
+import enum
+from itertools import islice
+from typing import Annotated, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.features.appconfig.rollouts.evidence import note_report
+from registry.features.appconfig.serving.instances import (
+    bucket_indexes,
+    is_on_other_host,
+    with_ids,
+)
+from registry.features.appconfig.serving.query import NAMES_BYTES_MAX
+from registry.features.appconfig.store.reports import (
+    APPLIED,
+    FETCHED,
+    REJECTED,
+    REPORTERS,
+    REPORTS,
+    Report,
+    Reporter,
+    bucket_of,
+    reports_topic,
+)
+from registry.features.appconfig.store.revisions import Scope
+from registry.features.appconfig.store.rights import prefix_of
+from registry.state.acl.declarations import has_permission, unfiltered, validate_stored
+from registry.state.base import Command, Query, Refused, Transaction
+from registry.state.catalog.records import fold, get_service
+from registry.state.level import RELEASE_LEVEL
+from registry.storage.store import Reader
+from registry.values.bounds import Bound, TimeMs, Unsigned
+from registry.values.catalog import Service
+
+#: The applications about which one instance may report.
+APPLICATIONS_MAX: Final = 16
+ERROR_CHARACTERS_MAX: Final = 512
+DIGEST_CHARACTERS_MAX: Final = 128
+#: The notices in one command. Applying it takes about 3 ms.
+STORED_AT_ONCE: Final = 32
+#: The notices in one query.
+CHECKED_AT_ONCE: Final = 256
+
+_Name = Annotated[str, Bound(max_length=NAMES_BYTES_MAX)]
+
+
+class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A report on its way to the servers."""
+
+    instance: _Name
+    profiles: _Name = ""  # with commas
+    release: Unsigned = 0
+    digest: Annotated[str, Bound(max_length=DIGEST_CHARACTERS_MAX)] = ""
+    is_fetch: bool = False
+    error: Annotated[str, Bound(max_length=ERROR_CHARACTERS_MAX)] = ""
+    node: str = ""
+    is_loopback: bool = False  # whether the client is on the host of its agent
+    #: If an agent sends it again: its age. It does not replace a younger report.
+    age_ms: TimeMs = 0
+    #: A fetch can only show that a program follows: its first read looks like any other.
+    follows: bool = True
+    follows_meta: _Name = ""  # it also follows if its service has this key in its metadata
+    rejected: Unsigned = 0
+
+    def after(self, old: Report | None, service: Service) -> Report | None:
+        """The report that follows `old`, still with its time; None if nothing changes."""
+        old = old or Report(service.node, service.id, service.name)
+        profiles = tuple(self.profiles.split(",")) if self.profiles else ()
+        digest, is_same_release = self.digest, self.release == old.release
+        if not (digest or profiles or self.is_fetch):  # a client of 1.0 sends neither
+            profiles = old.profiles
+        if not digest and is_same_release and profiles == old.profiles:
+            digest = old.digest
+        if not self.is_fetch:
+            state = REJECTED if self.error else APPLIED
+        elif old.state == REJECTED:
+            return None
+        else:
+            is_applied = old.state == APPLIED and is_same_release and old.digest in ("", digest)
+            state = APPLIED if is_applied else FETCHED
+        follows = self.follows or (self.is_fetch and old.follows)
+        rejected = self.rejected or (old.rejected if self.error == old.error else 0)
+        new = replace(
+            old,
+            release=self.release,
+            profiles=profiles,
+            digest=digest,
+            state=state,
+            error=self.error,
+            confirms=old.confirms if self.is_fetch else self.follows,
+            follows=follows or self.follows_meta in (service.meta or ()),
+            rejected=rejected if self.error else 0,
+        )
+        return None if new == old else new
+
+
+class StoreReports(Command, tag="config-report", frozen=True, kw_only=True):
+    """Store all of these reports, or none. Each needs write on the service of its instance."""
+
+    app: _Name
+    notices: Annotated[tuple[Notice, ...], Bound(max_length=STORED_AT_ONCE)]
+    #: Further instances whose notices equal the first. After a release, most do.
+    others: Annotated[tuple[str, ...], Bound(max_length=STORED_AT_ONCE)] = ()
+
+    level = RELEASE_LEVEL
+    repeatable = True
+    is_contested = True
+
+    @classmethod
+    def of(cls, app: str, first: Notice, *rest: Notice) -> StoreReports:
+        if all(replace(each, instance=first.instance) == first for each in rest):
+            return cls(app=app, notices=(first,), others=tuple(each.instance for each in rest))
+        return cls(app=app, notices=(first, *rest))
+
+    @property
+    def all_notices(self) -> list[Notice]:
+        copies = [replace(first, instance=it) for first in self.notices[:1] for it in self.others]
+        return [*self.notices, *copies]
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("key", prefix_of(Scope(self.app)), "read")
+        found = (get_service(reader, each.node, each.instance) for each in self.all_notices)
+        for name in dict.fromkeys(each.name for each in found if each):
+            validate_stored(permissions, "service", name, "write")
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        for notice in self.all_notices:
+            if refused := self._store(tx, notice):
+                return refused
+        return None
+
+    def _store(self, tx: Transaction, notice: Notice) -> Refused | None:
+        key = fold(notice.node), fold(notice.instance)
+        if (service := get_service(tx, *key)) is None:
+            return Refused(f"node {notice.node} has no instance {notice.instance}", "not-found")
+        old, time_ms = REPORTS.get(tx, self.app, *key), max(0, tx.now_ms - notice.age_ms)
+        is_overtaken = old and notice.age_ms and old.time_ms > time_ms
+        if is_overtaken or (new := notice.after(old, service)) is None:
+            return None
+        if old is None:
+            if len(applications := _applications(tx, key)) >= APPLICATIONS_MAX:
+                return Refused(Outcome.FULL.value, "bad-request")
+            REPORTERS.put(tx, Reporter((*applications, self.app)), *key)
+        REPORTS.put(tx, replace(new, time_ms=time_ms), self.app, *key)
+        tx.touch(reports_topic(self.app))
+        if not (notice.is_fetch and new.confirms):
+            is_known = old and (old.release, old.error) == (new.release, new.error)
+            note_report(tx, self.app, new, is_repeated=bool(is_known))
+        return None
+
+
+def _applications(reader: Reader, key: tuple[str, str]) -> tuple[str, ...]:
+    return (REPORTERS.get(reader, *key) or Reporter()).applications
+
+
+class Outcome(enum.Enum):
+    NEW = "new"  # it has to be written
+    STORED = "stored"
+    WAITING = "waiting"  # for its instance
+    DENIED = "denied"
+    AMBIGUOUS = "ambiguous"
+    FULL = "too many applications"
+
+
+class CheckReports(Query, tag="config-check-reports", frozen=True, kw_only=True):
+    """The outcome of each notice, and the node of its instance. The index is that of their buckets.
+
+    A notice without a node means the instance on the agent's `node`; else the only one in the
+    service of the application; else the only one at all. Services that the token may not write do
+    not count, so another team cannot take an id away.
+    """
+
+    app: _Name
+    node: str
+    notices: Annotated[tuple[Notice, ...], Bound(max_length=CHECKED_AT_ONCE)]
+
+    level = RELEASE_LEVEL
+    visible = unfiltered
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("key", prefix_of(Scope(self.app)), "read")
+
+    def run(self, reader: Reader) -> tuple[int, list[tuple[Outcome, str]]]:
+        return self.run_as(ALL_PERMISSIONS, reader)
+
+    def run_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> tuple[int, list[tuple[Outcome, str]]]:
+        index = max(bucket_indexes(reader, {bucket_of(it.instance) for it in self.notices}) or [0])
+        if not _writes_any_service(permissions):
+            return index, [(Outcome.DENIED, "")] * len(self.notices)
+        near = [(it, get_service(reader, it.node or self.node, it.instance)) for it in self.notices]
+        lost = {fold(it.instance) for it, at in near if not (it.node or _owns(permissions, at))}
+        far = self._search(permissions, reader, lost)
+
+        def is_possible(service: Service) -> bool:
+            return not is_on_other_host(reader, service, self.node)
+
+        outcomes = []
+        for notice, service in near:
+            found = [] if notice.node else far.get(fold(notice.instance), [])
+            if notice.is_loopback:
+                found = list(islice(filter(is_possible, found), 2))
+            if len(found) > 1:
+                outcomes.append((Outcome.AMBIGUOUS, ""))
+            else:
+                outcomes.append(self._judge(permissions, reader, notice, [*found, service][0]))
+        return index, outcomes
+
+    def _search(
+        self, permissions: Permissions, reader: Reader, ids: set[str]
+    ) -> dict[str, list[Service]]:
+        found: dict[str, list[Service]] = {}
+        for service in (self.app, ""):
+            for each in with_ids(reader, ids - found.keys(), service):
+                if _owns(permissions, each):
+                    found.setdefault(fold(each.id), []).append(each)
+        return found
+
+    def _judge(
+        self, permissions: Permissions, reader: Reader, notice: Notice, service: Service | None
+    ) -> tuple[Outcome, str]:
+        if service is None:
+            return Outcome.WAITING, ""
+        if not _owns(permissions, service):
+            return Outcome.DENIED, ""
+        key = fold(service.node), fold(service.id)
+        old = REPORTS.get(reader, self.app, *key)
+        if old is None and len(_applications(reader, key)) >= APPLICATIONS_MAX:
+            return Outcome.FULL, ""
+        return Outcome.NEW if notice.after(old, service) else Outcome.STORED, service.node
+
+
+def _owns(permissions: Permissions, service: Service | None) -> bool:
+    return service is not None and (
+        permissions.observes or has_permission(permissions, "service", service.name, "write")
+    )
+
+
+def _writes_any_service(permissions: Permissions) -> bool:
+    """Without that, a token must not cause a search of the catalog."""
+    return (
+        permissions.observes
+        or has_permission(permissions, "service", "\0", "write")
+        or any(each.resource == "service" and each.access == "write" for each in permissions.rules)
+    )

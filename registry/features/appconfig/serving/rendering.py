@@ -1,0 +1,59 @@
+"""Merges and writes a configuration, in the sandbox.
+
+An agent imports this module only to name its functions. So they import the parsers themselves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from registry.features.appconfig.documents.sources import Source, Style
+from registry.features.appconfig.files.content import digest_of
+from registry.features.appconfig.store.revisions import unpacked
+
+if TYPE_CHECKING:
+    from registry.features.appconfig.documents.merging import Configuration
+
+#: The format of a JSON object with the environment variables.
+VARIABLES: Final = "variables"
+#: The format of a JSON object with Spring's properties.
+SPRING: Final = "spring"
+#: The same, as a list with the values that come from each file.
+SPRING_SOURCES: Final = "spring-sources"
+
+
+class Written(msgspec.Struct, frozen=True):
+    body: bytes
+    digest: str  # of the configuration
+    tag: str  # of both
+    secrets: list[str]  # the ids of those that it uses
+
+
+def written(sources: list[Source], write: Callable[[Configuration], bytes]) -> Written:
+    """Merge compressed sources, and write the result. Raises `InvalidInput`."""
+    from registry.features.appconfig.documents.merging import merge
+
+    configuration = merge(unpacked(sources))
+    body, digest = write(configuration), configuration.digest
+    tag = digest_of(digest.encode() + body)[:32]
+    return Written(body, digest, tag, sorted(configuration.secrets))
+
+
+def as_document(sources: list[Source], style: Style) -> Written:
+    from registry.features.appconfig.documents.writing import (
+        offered_variables,
+        property_source,
+        property_sources,
+        write,
+    )
+
+    if style.format == SPRING:
+        return written(sources, property_source)
+    if style.format == SPRING_SOURCES:
+        return written(sources, property_sources)
+    if style.format == VARIABLES:
+        return written(sources, lambda merged: msgspec.json.encode(offered_variables(merged)))
+    return written(sources, lambda merged: write(merged, style))

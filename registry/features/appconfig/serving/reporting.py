@@ -1,0 +1,408 @@
+"""An agent's outbox: it keeps the last report of each instance, and gets it to the servers.
+
+All instances report right after a release, so the reports of one token and application share their
+calls. A report is checked again when an instance with its id registers or leaves, and after a
+restore. So it waits for an instance that registers late, and returns if the servers have lost it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import random
+import time
+from collections import OrderedDict
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from registry.agent.facade import AgentFacade
+from registry.agent.reading import read
+from registry.errors import Overloaded, PermissionDenied, RegistryError, Unavailable
+from registry.features.appconfig.serving.instances import WatchInstances, is_loopback
+from registry.features.appconfig.serving.query import Selection
+from registry.features.appconfig.serving.recording import (
+    CHECKED_AT_ONCE,
+    STORED_AT_ONCE,
+    CheckReports,
+    Notice,
+    Outcome,
+    StoreReports,
+)
+from registry.features.appconfig.store.reports import bucket_of
+from registry.http.api import ApiRequest
+from registry.runtime.backoff import retry_pause_s
+from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
+from registry.runtime.tasks import is_set_within, task_group
+from registry.state.base import ReadOptions
+from registry.values.catalog import PASSING
+
+logger = logging.getLogger("registry.features.appconfig")
+
+#: How long a report waits for others.
+LINGER_S: Final = 0.05
+#: How long a report is kept after it was last made. A blocking read repeats it sooner.
+KEPT_S: Final = 900.0
+#: The reports that an agent keeps. Each takes about 1 kB, and at most 8 kB.
+KEPT_MAX: Final = 32_768
+
+#: A program polls if this many reads in a row have had such a pause. A start makes several reads.
+POLLS_MIN, POLL_S_MIN, POLL_S_MAX = 3, 2.0, 90.0
+
+#: After this many refused writes in a row, a request stops waiting for its report.
+_REFUSALS_MAX: Final = 3
+_WATCH_MS: Final = 300_000
+
+#: A token and an application.
+_Sender = tuple[str, str]
+#: A sender, an instance, its node if the client names it, and whether the report is a fetch.
+_Key = tuple[_Sender, str, str, bool]
+_Answer = asyncio.Future[Outcome | Exception]
+
+
+def known_node(agent: AgentFacade, selection: Selection) -> str:
+    """The node of the instance, if the client names it or this agent holds it; else ""."""
+    return selection.node or (agent.node_name if agent.local.service(selection.instance) else "")
+
+
+def _place(request: ApiRequest, selection: Selection) -> tuple[str, bool]:
+    """`Notice.node` and `Notice.is_loopback`."""
+    node = known_node(request.agent, selection)
+    return node, not node and is_loopback(request.client[0])
+
+
+@dataclass(slots=True, eq=False)
+class _Entry:
+    key: _Key
+    notice: Notice
+    claim: Claim
+    bucket: int
+    made_s: float = 0
+    fetched_index: int = 0
+    polls: int = 0
+    polled_s: float = -math.inf
+    #: The result of the last check, if no instance of the bucket has come or gone since.
+    outcome: Outcome | None = None
+    found_node: str = ""
+    checked_index: int = 0
+    is_fresh: bool = True  # whether the notice has not been sent since it was made
+    sent_release: int = 0
+    #: The requests that wait for its outcome.
+    answers: list[_Answer] = field(default_factory=list)
+
+    @property
+    def is_news(self) -> bool:
+        """Whether it needs no check: a known instance has applied another release."""
+        is_known = self.outcome is Outcome.STORED
+        return is_known and not self.notice.is_fetch and self.notice.release != self.sent_release
+
+    def count_poll(self, is_healthy: bool) -> None:
+        """A program that crashes again and again also reads again and again."""
+        pause_s = self.made_s - self.polled_s
+        if pause_s >= POLL_S_MIN:
+            self.polls = self.polls + 1 if is_healthy and pause_s <= POLL_S_MAX else 0
+            self.polled_s = self.made_s
+        if self.polls >= POLLS_MIN:
+            self.notice = replace(self.notice, follows=True)
+
+    def take(self) -> Notice:
+        """Return the notice to send now."""
+        age_ms = 0 if self.is_fresh else int((time.monotonic() - self.made_s) * 1000) + 1
+        self.is_fresh, self.sent_release = False, self.notice.release
+        return replace(self.notice, node=self.notice.node or self.found_node, age_ms=age_ms)
+
+    def answer(self, result: Outcome | Exception) -> None:
+        while self.answers:
+            if not (answer := self.answers.pop()).done():
+                answer.set_result(result)
+
+
+#: Entries with the notices that are being sent for them.
+_Batch = list[tuple[_Entry, Notice]]
+
+
+class Outbox:
+    """The reports that one agent has received. `run` sends them."""
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[_Key, _Entry] = OrderedDict()  # the oldest first
+        self._budget = Budget(KEPT_MAX, "reports of instances")
+        #: The entries to send. Each sender here has a task, or is in `_starting`.
+        self._due: dict[_Sender, dict[_Entry, None]] = {}
+        self._starting: asyncio.Queue[tuple[_Sender, CallerPath]] = asyncio.Queue()
+        self._buckets: dict[int, dict[_Entry, None]] = {}
+        #: The last known index of each bucket that is watched.
+        self._indexes: dict[int, int] = {}
+        self._has_new_buckets = asyncio.Event()
+        self._rng = random.Random()
+
+    # Receiving
+
+    def fetched(
+        self,
+        request: ApiRequest,
+        selection: Selection,
+        release: int,
+        digest: str,
+        index: int,
+        follows_meta: str = "",
+    ) -> None:
+        """Note that an instance has read a configuration, or without a digest one of its files.
+
+        It follows if it asks for a change, or polls. With `follows_meta`, only that key tells.
+        """
+        app, profiles, instance, node = selection
+        key = (request.token, app), instance, node, True
+        old = self._entries.get(key)
+        if not digest and old and old.notice.release == release:
+            digest = old.notice.digest
+        place = _place(request, selection)
+        follows = bool(
+            request.options.min_index
+            or request.headers.get("if-none-match")
+            or (old and old.notice.follows)
+        )
+        notice = Notice(
+            instance,
+            ",".join(profiles),
+            release,
+            digest,
+            True,
+            "",
+            *place,
+            follows=follows,
+            follows_meta=follows_meta,
+        )
+        if entry := self._keep(request, key, notice):
+            if not (follows or follows_meta):
+                checks = request.agent.local.checks_of(instance)
+                entry.count_poll(all(each.status == PASSING for each in checks))
+            # Any other read may follow one through another agent, which has changed the report.
+            is_repeated = entry.fetched_index == index == request.options.min_index
+            entry.fetched_index = index
+            if not is_repeated:
+                self._renew(entry)
+
+    async def confirmed(
+        self,
+        request: ApiRequest,
+        selection: Selection,
+        release: int,
+        digest: str,
+        error: str,
+        *,
+        rejected: int,
+        follows: bool,
+    ) -> Outcome:
+        """Send "applied", or with an error "rejected". Raises the errors of the servers."""
+        app, profiles, instance, node = selection
+        key = (sender := (request.token, app)), instance, node, False
+        if key not in self._entries:
+            await request.agent.permissions()  # an unknown token gets no share
+        listed = ",".join(profiles)
+        if fetch := self._entries.get((sender, instance, node, True)):
+            self._drop(fetch.key)
+            if error and not rejected and fetch.notice.release != release:
+                rejected = fetch.notice.release
+            if not (digest or listed) and fetch.notice.release == release:
+                listed, digest = fetch.notice.profiles, fetch.notice.digest
+        place = _place(request, selection)
+        notice = Notice(
+            instance,
+            listed,
+            release,
+            digest,
+            False,
+            error,
+            *place,
+            follows=follows,
+            rejected=rejected,
+        )
+        if (entry := self._keep(request, key, notice)) is None:
+            raise _too_many()
+        entry.answers.append(answer := asyncio.get_running_loop().create_future())
+        self._renew(entry)
+        result: Outcome | Exception = await answer
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    def _keep(self, request: ApiRequest, key: _Key, notice: Notice) -> _Entry | None:
+        """Return the entry with this notice, or None if the caller's share is used up."""
+        if entry := self._entries.get(key):
+            self._entries.move_to_end(key)
+            if notice.node != entry.notice.node:
+                entry.outcome, entry.found_node = None, ""
+            if notice != entry.notice:
+                entry.notice, entry.fetched_index = notice, 0
+        else:
+            caller = request.team, request.client[0]
+            claim = Claim(self._budget, caller, partial(self._drop, key))
+            entry = self._entries[key] = _Entry(key, notice, claim, bucket_of(notice.instance))
+            self._buckets.setdefault(entry.bucket, {})[entry] = None
+            claim.resize(1)
+        entry.made_s = time.monotonic()
+        return None if entry.claim.is_displaced else entry
+
+    def _drop(self, key: _Key) -> None:
+        entry = self._entries.pop(key)
+        entry.claim.release()
+        self._due.get(key[0], {}).pop(entry, None)
+        del self._buckets[entry.bucket][entry]
+        if not self._buckets[entry.bucket]:
+            del self._buckets[entry.bucket]
+        if entry.answers:
+            entry.answer(_too_many())
+
+    def _renew(self, entry: _Entry) -> None:
+        """Send a report that was just made. A fetch without an instance only keeps waiting."""
+        if entry.answers or entry.outcome not in (Outcome.WAITING, Outcome.AMBIGUOUS):
+            entry.is_fresh = True
+            self._schedule(entry)
+
+    def _check_again(self, entry: _Entry) -> None:
+        entry.outcome, entry.found_node = None, ""
+        if self._entries.get(entry.key) is entry:
+            self._schedule(entry)
+
+    def _schedule(self, entry: _Entry) -> None:
+        if (sender := entry.key[0]) not in self._due:
+            self._due[sender] = {}
+            self._starting.put_nowait((sender, current_caller.get()))
+        self._due[sender][entry] = None
+
+    # Sending
+
+    async def run(self, agent: AgentFacade) -> None:
+        """Send reports until cancelled."""
+        async with task_group() as group:
+            group.create_task(self._watch(agent))
+            while True:
+                group.create_task(self._send_all(agent, *await self._starting.get()))
+
+    async def _send_all(self, agent: AgentFacade, sender: _Sender, caller: CallerPath) -> None:
+        current_caller.set(caller)
+        (token, app), due, failures = sender, self._due[sender], 0
+        while due:
+            if failures or len(due) < CHECKED_AT_ONCE:
+                await asyncio.sleep(retry_pause_s(failures, self._rng) if failures else LINGER_S)
+            self._expire()
+            entries = list(islice(due, CHECKED_AT_ONCE))
+            for entry in entries:
+                del due[entry]
+            try:
+                is_done = await self._send(agent.acting_as(token), app, entries)
+                if not is_done and failures >= _REFUSALS_MAX:
+                    self._fail(entries, Unavailable("the servers refuse the report: try again"))
+            except Exception as error:  # the report of a client must not end the agent
+                if not isinstance(error, RegistryError):
+                    logger.exception("cannot send reports: application=%s", app)
+                self._fail(entries, error)
+                is_done = False
+            failures = 0 if is_done else failures + 1
+        del self._due[sender]
+
+    def _fail(self, entries: list[_Entry], error: Exception) -> None:
+        for entry in entries:
+            entry.answer(error)
+            if isinstance(error, Unavailable):
+                self._check_again(entry)
+            elif self._entries.get(entry.key) is entry:
+                self._drop(entry.key)
+
+    async def _send(self, agent: AgentFacade, app: str, entries: list[_Entry]) -> bool:
+        """Returns False if some of the entries are due again because a write was refused."""
+        needs_check = not all(each.is_news for each in entries)
+        batch = [(each, each.take()) for each in entries]
+        if needs_check:
+            batch = await self._check(agent, app, batch)
+        async with task_group() as group:
+            writes = [
+                group.create_task(self._write(agent, app, batch[at : at + STORED_AT_ONCE]))
+                for at in range(0, len(batch), STORED_AT_ONCE)
+            ]
+        return all(each.result() for each in writes)
+
+    async def _check(self, agent: AgentFacade, app: str, batch: _Batch) -> _Batch:
+        """Return those that have to be written, with their nodes."""
+        query = CheckReports(app=app, node=agent.node_name, notices=tuple(it for _, it in batch))
+        result, news = await read(agent, query, ReadOptions()), []
+        for (entry, notice), (outcome, node) in zip(batch, result.value, strict=True):
+            if notice.node == entry.notice.node:  # else the query has not searched
+                entry.checked_index = result.index
+            entry.outcome, entry.found_node = outcome, node
+            if node == agent.node_name:  # when it leaves, no other node inherits its report
+                entry.notice = replace(entry.notice, node=node, is_loopback=False)
+            if entry.bucket not in self._indexes:
+                self._has_new_buckets.set()
+            elif self._indexes[entry.bucket] > entry.checked_index:
+                entry.checked_index = self._indexes[entry.bucket]
+                self._check_again(entry)
+            if outcome is Outcome.NEW:
+                news.append((entry, replace(notice, node=node)))
+            elif not entry.is_fresh:
+                entry.answer(outcome)
+        return news
+
+    async def _write(self, agent: AgentFacade, app: str, batch: _Batch) -> bool:
+        command = StoreReports.of(app, *[notice for _, notice in batch])
+        try:
+            is_stored = await agent.write(command) is None
+        except PermissionDenied:  # the next check tells for which of them
+            is_stored = False
+        for entry, notice in batch:
+            if not is_stored:
+                entry.is_fresh |= not notice.age_ms
+                self._check_again(entry)
+            elif not entry.is_fresh:
+                entry.outcome = entry.outcome and Outcome.STORED
+                entry.answer(Outcome.STORED)
+        return is_stored
+
+    # Waiting for instances
+
+    async def _watch(self, agent: AgentFacade) -> None:
+        await self._has_new_buckets.wait()
+        while True:
+            self._has_new_buckets.clear()
+            self._expire()
+            self._indexes = {each: self._indexes.get(each, 0) for each in self._buckets}
+            async with task_group() as group:
+                following = group.create_task(self._follow(agent.acting_as("")))
+                await is_set_within(self._has_new_buckets, KEPT_S if self._entries else None)
+                await asyncio.sleep(LINGER_S)
+                following.cancel()
+
+    async def _follow(self, agent: AgentFacade) -> None:
+        query, index, failures = WatchInstances(buckets=tuple(self._indexes)), 0, 0
+        while query.buckets:
+            try:
+                result = await read(agent, query, ReadOptions(min_index=index, wait_ms=_WATCH_MS))
+            except RegistryError:
+                failures += 1
+                await asyncio.sleep(retry_pause_s(failures, self._rng))
+                continue
+            index, failures = result.index, 0
+            for bucket, changed in zip(query.buckets, result.value, strict=True):
+                if changed != self._indexes[bucket]:
+                    self._note_change(bucket, changed)
+            await asyncio.sleep(LINGER_S)
+
+    def _note_change(self, bucket: int, index: int) -> None:
+        self._indexes[bucket] = index
+        for entry in self._buckets.get(bucket, ()):
+            if entry.outcome and entry.checked_index < index:
+                self._check_again(entry)
+
+    def _expire(self) -> None:
+        limit_s = time.monotonic() - KEPT_S
+        while (oldest := next(iter(self._entries.values()), None)) and oldest.made_s < limit_s:
+            self._drop(oldest.key)
+
+
+def _too_many() -> Overloaded:
+    return Overloaded("this agent has too many reports of this token: try again later")

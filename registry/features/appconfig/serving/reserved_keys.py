@@ -1,0 +1,45 @@
+"""The leader refuses writes below the prefix of the computed keys (`kv_view`)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from typing import Any, Final
+
+from registry.server.host import ReplicatedState
+from registry.server.writing.steps import Proceed, Write, WriteStep
+from registry.state.base import Refused
+from registry.state.kv import KeyCommand, KeyWrite, get_entry, list_entries
+from registry.storage.store import Reader
+from registry.values.quote import quote
+
+PREFIX: Final = "_appconfig/"
+
+
+def guard(state: ReplicatedState) -> WriteStep:
+    prefix = PREFIX.encode()
+
+    def run(write: Write, proceed: Proceed) -> Awaitable[Any]:
+        command = write.command
+        assert isinstance(command, KeyCommand)
+        for each in command.key_writes():
+            if each.key.startswith(prefix) and not _removes_stored(state.machine.reader, each):
+                return _refusal(each.key)
+        return proceed(write)
+
+    return WriteStep("refuse computed keys", (KeyCommand,), run)
+
+
+def _removes_stored(reader: Reader, write: KeyWrite) -> bool:
+    """Whether it deletes or unlocks keys from the time before the prefix was reserved."""
+    if write.verb == "delete-tree":
+        return any(list_entries(reader, write.key))
+    removes = write.value is None or write.verb == "unlock"
+    return removes and get_entry(reader, write.key) is not None
+
+
+async def _refusal(key: bytes) -> Refused:
+    return Refused(
+        f"key {quote(key)} is read-only, because {PREFIX} shows releases: "
+        "use `registry release set`, or another prefix",
+        "bad-request",
+    )

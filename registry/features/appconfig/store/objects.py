@@ -1,0 +1,94 @@
+"""The objects of releases. Each is stored once, for as long as something uses it.
+
+    config-objects  id -> Stored    never changes, except that a secret may be encrypted again
+    config-uses     id -> Uses
+
+A file or a parsed document is compressed, and its id is its digest. So is a revision, whose id has
+a prefix. A secret has a random id, since a digest would confirm a guess of its value.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from registry.features.appconfig.files.content import digest_of
+from registry.features.appconfig.store.revisions import EMPTY, Revision
+from registry.state.base import Transaction
+from registry.state.kv import SECRETS_INDEX, SECRETS_TOPIC
+from registry.state.tables import Table
+from registry.storage.store import Reader
+
+#: The prefixes of ids.
+REVISION, SECRET = "revision-", "secret-"
+
+
+class Stored(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    packed: bytes
+    key: bytes = b""  # of a secret: the name for permissions, to which its ciphertext is bound
+
+
+class Uses(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    count: int = 0
+
+
+OBJECTS: Final = Table("config-objects", Stored)
+USES: Final = Table("config-uses", Uses)
+
+_decode_revision = msgspec.msgpack.Decoder(Revision).decode
+
+
+def packed_object(reader: Reader, object_id: str) -> bytes:
+    """The compressed bytes of a file or a document; empty if it is not stored."""
+    stored = OBJECTS.get(reader, object_id)
+    return b"" if stored is None else stored.packed
+
+
+def is_stored(reader: Reader, object_id: str) -> bool:
+    return USES.get(reader, object_id) is not None
+
+
+def get_revision(reader: Reader, revision_id: str) -> Revision:
+    """The stored revision; `EMPTY` for the id ""."""
+    packed = packed_object(reader, revision_id) if revision_id else b""
+    return _decode_revision(zlib.decompress(packed)) if packed else EMPTY
+
+
+def encode_revision(revision: Revision) -> tuple[str, bytes]:
+    """Its id, and its bytes before compression."""
+    raw = msgspec.msgpack.encode(revision)
+    return ("", b"") if revision == EMPTY else (REVISION + digest_of(raw), raw)
+
+
+def retain(tx: Transaction, object_id: str, new: Mapping[str, Stored]) -> bool:
+    """Count one more use. Returns False if the object or a part is neither stored nor in `new`."""
+    if not object_id:
+        return True
+    count = (USES.get(tx, object_id) or Uses()).count
+    USES.put(tx, Uses(count + 1), object_id)
+    if count or object_id not in new:
+        return count > 0
+    OBJECTS.put(tx, new[object_id], object_id)
+    if object_id.startswith(SECRET):
+        tx.mark_changed(SECRETS_INDEX, SECRETS_TOPIC)
+    return all(retain(tx, part, new) for part in _parts(tx, object_id))
+
+
+def discard(tx: Transaction, object_id: str) -> None:
+    """Count one use less, and delete the object after its last."""
+    if (uses := USES.get(tx, object_id)) is None:
+        return
+    if uses.count > 1:
+        USES.put(tx, Uses(uses.count - 1), object_id)
+        return
+    for part in _parts(tx, object_id):
+        discard(tx, part)
+    USES.delete(tx, object_id)
+    OBJECTS.delete(tx, object_id)
+
+
+def _parts(reader: Reader, object_id: str) -> list[str]:
+    return get_revision(reader, object_id).parts if object_id.startswith(REVISION) else []

@@ -1,0 +1,53 @@
+"""Adds versions of keys and schemas for prefixes: their state, endpoints, guard and leader task."""
+
+from __future__ import annotations
+
+from functools import partial
+from types import ModuleType
+from typing import TYPE_CHECKING
+
+from registry.http.extensions import HttpExtension, http_hook
+from registry.plugins.features import former_plugins_hook
+from registry.server.extensions import ServerExtension, ServerParts, server_hook
+from registry.state.extensions import state_hook
+
+if TYPE_CHECKING:
+    from registry.agent.facade import AgentFacade
+
+
+@former_plugins_hook
+def registry_former_plugins() -> dict[str, str]:
+    return {
+        "schema": (
+            "write the schema of each PREFIX to the key config/_schemas/PREFIX instead; "
+            "see `registry docs operations`"
+        ),
+        "history": (
+            "the servers now keep versions of the keys below config/; "
+            "choose other prefixes and limits with `registry kv versioning`"
+        ),
+    }
+
+
+@state_hook
+def registry_state() -> list[ModuleType]:
+    from registry.features.kv.schemas import state
+    from registry.features.kv.versions import queries, recording, restoring, shares, storage
+
+    return [state, storage, shares, recording, restoring, queries]
+
+
+@server_hook
+def registry_server(server: ServerParts) -> ServerExtension:
+    from registry.features.kv.schemas.guard import SchemaGuard
+    from registry.features.kv.versions.leader import tidy
+
+    guard = SchemaGuard(server.state, server.consensus, server.secret_keys, server.authorize)
+    return ServerExtension(guards=[guard.step()], leader_tasks=[partial(tidy, server.state)])
+
+
+@http_hook
+def registry_http(agent: AgentFacade) -> HttpExtension:
+    from registry.features.kv.versions.endpoints import routes
+
+    return HttpExtension(routes=[routes])

@@ -1,0 +1,528 @@
+"""Records a version for each change of a key, as a part of that command, and keeps the limits.
+
+Work that grows with the number of keys is done in pieces: copying the existing keys of a new
+prefix, dropping the versions of a removed one, deleting a tree, and trimming. The command that
+causes it does the first piece, and the leader proposes `TidyVersions` for the others.
+
+If the versions are too large, the largest of the `shares` loses some. Below `RELEASE_LEVEL`, and
+until the versions from before it are counted, the oldest go instead.
+
+The constants here are a part of `apply`. A change of one needs a feature level.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.features.kv.versions import shares
+from registry.features.kv.versions.storage import (
+    COUNTED,
+    DAY_MS,
+    HEADS,
+    LIVE,
+    QUEUE,
+    STATUS,
+    TREES,
+    VALUES,
+    VERSIONS,
+    Counted,
+    Head,
+    Limits,
+    Moment,
+    Prefix,
+    Status,
+    TreeDeletion,
+    Version,
+    Versioning,
+    add_gap,
+    decode_head,
+    encode,
+    get_head,
+    missing_deletion,
+    rows_from,
+    tree_deletions,
+    version_row,
+)
+from registry.state.acl.declarations import needs, servers_only
+from registry.state.authors import author_of
+from registry.state.base import Command, Event, Listener, Refused, Transaction
+from registry.state.kv import ENTRIES, KvEntry, KvValue, SecretValue, decode_entry, get_entry
+from registry.state.level import CONFIG_LEVEL, RELEASE_LEVEL, has_level, state_level
+from registry.state.tables import rows_under
+from registry.state.topics import feed_topic
+from registry.storage.keys import decode_u64, encode_u64
+from registry.storage.store import Reader
+from registry.values.bounds import Bound
+from registry.values.quote import quote
+
+DEFAULT_PREFIX: Final = b"config/"
+PREFIXES_MAX: Final = 64
+PREFIX_BYTES_MAX: Final = 256
+
+#: The bounds of `Limits`. A deletion needs a version before it, and each write decodes the `Head`.
+VERSIONS_RANGE: Final = range(2, 1001)
+AGE_MS_RANGE: Final = range(1000, 36_500 * DAY_MS + 1)
+BYTES_RANGE: Final = range(1 << 10, (64 << 30) + 1)
+
+#: Versions that one piece of work adds or drops. It takes about 2 ms.
+PIECE: Final = 64
+#: Likewise the bytes of the values that it copies.
+_PIECE_BYTES: Final = 1 << 20
+#: Rows that one `PurgeVersions` visits, apart from those of its last key.
+_PURGED_MAX: Final = 256
+#: After `versions_max` was lowered, each write of a key drops so many of its versions.
+_DROPPED_PER_WRITE: Final = 4
+#: Longer reasons are cut. The API accepts none, but another agent may send one.
+_REASON_MAX: Final = 1024
+
+#: Touched when the leader's next work may be due earlier.
+WORK_TOPIC: Final = feed_topic("versions")
+
+NOT_YET: Final = Refused(
+    f"versions of keys begin when all servers have feature level {CONFIG_LEVEL}", "conflict"
+)
+
+
+@Listener
+def after_command(tx: Transaction) -> None:
+    """Record the changes of the current command."""
+    if (writer := tx.decoded.get(HEADS)) is None:
+        if not has_level(tx, CONFIG_LEVEL):
+            return
+        writer = _Writer.of(tx)
+    for key, old, new in tx.key_changes:
+        if key.startswith(writer.names) or (old is new and writer.status.overlaps(key)):
+            writer.record(tx)
+            return
+
+
+class SetVersioning(Command, tag="versions-set", frozen=True, kw_only=True):
+    """Add and remove prefixes, and change the given limits. Returns the new settings.
+
+    The versions of the keys that no prefix covers any more are dropped.
+    """
+
+    add: Annotated[tuple[bytes, ...], Bound(max_length=PREFIXES_MAX)] = ()
+    remove: Annotated[tuple[bytes, ...], Bound(max_length=PREFIXES_MAX)] = ()
+    versions_max: int | None = None
+    age_ms_max: int | None = None
+    bytes_max: int | None = None
+
+    level = CONFIG_LEVEL
+    authorize = needs("operator", "write")
+
+    def apply(self, tx: Transaction) -> Versioning | Refused:
+        if not has_level(tx, CONFIG_LEVEL):
+            return NOT_YET
+        writer = _Writer.of(tx)
+        status = writer.status
+        given = {name: getattr(self, name) for name in Limits.__struct_fields__}
+        limits = msgspec.structs.replace(
+            status.limits, **{name: value for name, value in given.items() if value is not None}
+        )
+        if error := _limits_error(limits) or self._prefixes_error(writer.names):
+            return Refused(error, "bad-request")
+        for name in self.add:
+            if any(
+                name.startswith(old.name) or old.name.startswith(name) for old in status.removed
+            ):
+                text = f"old versions below {quote(name)} are still being dropped: retry soon"
+                return Refused(text, "conflict")
+        if len(status.removed) + len(self.remove) > PREFIXES_MAX:
+            return Refused("old versions are still being dropped: retry soon", "conflict")
+        status.limits = limits
+        writer.change_prefixes(self.add, self.remove)
+        writer.tidy(tx)
+        tx.events.append(Event("versions", "changed"))
+        return status.summary(tx)
+
+    def _prefixes_error(self, names: tuple[bytes, ...]) -> str | None:
+        for name in self.remove:
+            if name not in names:
+                return f"{quote(name)} is not one of the prefixes with versions"
+            if name in self.add:
+                return f"{quote(name)} is both added and removed"
+        if any(len(name) > PREFIX_BYTES_MAX for name in self.add):
+            return f"a prefix with versions has at most {PREFIX_BYTES_MAX} bytes"
+        if len({*names, *self.add} - {*self.remove}) > PREFIXES_MAX:
+            return f"at most {PREFIXES_MAX} prefixes have versions: use a shorter one for several"
+        return None
+
+
+def _limits_error(limits: Limits) -> str | None:
+    if limits.versions_max not in VERSIONS_RANGE:
+        return f"the number of versions must be {VERSIONS_RANGE[0]} to {VERSIONS_RANGE[-1]}"
+    if limits.age_ms_max not in AGE_MS_RANGE:
+        return "the age of versions must be a second to 100 years"
+    if limits.bytes_max not in BYTES_RANGE:
+        return "the size of versions must be 1 KiB to 64 GiB"
+    return None
+
+
+class Purged(msgspec.Struct, frozen=True):
+    count: int  # of the versions whose values were erased
+    next_key: bytes | None  # the `start` of the next command; None at the end
+
+
+class PurgeVersions(Command, tag="versions-purge", frozen=True, kw_only=True):
+    """Erase the replaced values of a key, or of some keys below a prefix, from `start` on.
+
+    The versions stay, with their authors and reasons.
+    """
+
+    key: bytes
+    is_prefix: bool = False
+    start: bytes = b""
+
+    level = CONFIG_LEVEL
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        permissions.validate("key", self.key, "write-tree" if self.is_prefix else "write")
+
+    def apply(self, tx: Transaction) -> Purged | Refused:
+        if not has_level(tx, CONFIG_LEVEL):
+            return NOT_YET
+        writer, keys = _Writer.of(tx), [self.key]
+        if self.is_prefix:
+            keys = [key for key, _ in rows_from(tx, HEADS, self.key, self.start, PIECE + 1)]
+        count, visited, next_key = 0, 0, None
+        for at, key in enumerate(keys):
+            if at == PIECE or visited >= _PURGED_MAX:
+                next_key = key
+                break
+            if (head := writer.current_head(tx, key)) is not None:
+                count += _erase(tx, key, head, until=head.moments[-1].index)
+                visited += len(head.moments)
+                tx.put(HEADS + key, encode(head))
+        writer.save(tx)
+        if count:
+            tx.events.append(Event("versions", "purged"))
+        return Purged(count, next_key)
+
+
+class TidyVersions(Command, tag="versions-tidy", frozen=True, kw_only=True):
+    """Do a piece of the work that is due. The leader proposes it by `next_work_ms`."""
+
+    level = CONFIG_LEVEL
+    authorize = servers_only
+
+    def apply(self, tx: Transaction) -> None:
+        if has_level(tx, CONFIG_LEVEL):
+            _Writer.of(tx).tidy(tx)
+
+
+def next_work_ms(reader: Reader) -> int | None:
+    """When `TidyVersions` has work, in ms since 1970; None if no time brings any."""
+    if (status := STATUS.get(reader, "all")) is None:
+        return None
+    is_copying = any(each.since is None for each in status.prefixes)
+    if is_copying or status.removed or any(rows_under(reader, TREES, limit=1)):
+        return 0
+    if state_level(reader) >= RELEASE_LEVEL and shares.total(reader) != status.replaced_bytes:
+        return 0
+    for row, _ in rows_from(reader, QUEUE, b"", encode_u64(status.queue_start), 1):
+        return _due_ms(status, row, get_head(reader, row[8:]))
+    return None
+
+
+def _due_ms(status: Status, row: bytes, head: Head | None) -> int:
+    """When the version of the first row of the queue has to be dropped."""
+    if head is None or not _is_oldest(row, head) or status.replaced_bytes > status.limits.bytes_max:
+        return 0
+    return head.moments[1].time_ms + status.limits.age_ms_max
+
+
+def _is_oldest(row: bytes, head: Head) -> bool:
+    """Whether a row of the queue stands for the oldest version. Only a restored row may not."""
+    return len(head.moments) > 1 and row[:8] == encode_u64(head.moments[1].index)
+
+
+def _uncounted_from(reader: Reader) -> bytes:
+    return (COUNTED.get(reader, "all") or Counted()).next_row
+
+
+def _erase(tx: Transaction, key: bytes, head: Head, until: int) -> int:
+    """Erase the values of the versions before the index `until`. Returns their number."""
+    erased = [each for each in head.moments if head.erased_until <= each.index < until]
+    for moment in erased:
+        tx.delete(VALUES + version_row(key, moment.index))
+    head.erased_until = until
+    return len(erased)
+
+
+def _stamp(tx: Transaction) -> Version:
+    """A deletion with the index, time, author and reason of the current command."""
+    reason = tx.origin.reason[:_REASON_MAX] if tx.origin else ""
+    return Version(tx.index, tx.now_ms, author_of(tx), reason, is_deletion=True)
+
+
+def _written(entry: KvEntry, stamp: Version) -> Version:
+    is_secret = type(entry.value) is SecretValue
+    return msgspec.structs.replace(
+        stamp, is_deletion=False, is_secret=is_secret, flags=entry.flags, session=entry.session
+    )
+
+
+@dataclass(slots=True)
+class _Writer:
+    """Changes the tables. It has the decoded status and trees, and lives in `Transaction.decoded`.
+
+    Invariant: each version of a key but the last has a row in the queue, and counts in
+    `replaced_bytes`.
+    """
+
+    status: Status
+    trees: dict[bytes, TreeDeletion]
+    names: tuple[bytes, ...]  # of `status.prefixes`
+
+    @classmethod
+    def of(cls, tx: Transaction) -> _Writer:
+        """The writer of this state. The first one of all adds `DEFAULT_PREFIX`."""
+        writer: _Writer | None = tx.decoded.get(HEADS)
+        if writer is None:
+            stored = STATUS.get(tx, "all")
+            status = stored or Status([Prefix(DEFAULT_PREFIX)])
+            names = tuple(each.name for each in status.prefixes)
+            writer = tx.decoded[HEADS] = cls(status, tree_deletions(tx), names)
+            if stored is None:
+                writer.tidy(tx)
+        return writer
+
+    def save(self, tx: Transaction) -> None:
+        STATUS.put(tx, self.status, "all")
+
+    def change_prefixes(self, add: tuple[bytes, ...], remove: tuple[bytes, ...]) -> None:
+        status = self.status
+        status.prefixes = [each for each in status.prefixes if each.name not in remove]
+        status.prefixes += [Prefix(name) for name in sorted({*add} - {*self.names})]
+        status.removed += [Prefix(name) for name in remove]
+        self.names = tuple(each.name for each in status.prefixes)
+
+    # The changes of a command
+
+    def record(self, tx: Transaction) -> None:
+        """Add one version for each changed key, however often the command has changed it."""
+        stamp, trees = _stamp(tx), []
+        changes: dict[bytes, tuple[KvEntry | None, KvEntry | None]] = {}
+        for key, old, new in tx.key_changes:
+            if old is new:
+                trees += [key] if self.status.overlaps(key) else []
+            elif key.startswith(self.names):
+                changes[key] = changes[key][0] if key in changes else old, new
+        for key, (old, new) in changes.items():
+            self._change(tx, key, old, get_entry(tx, key) if trees else new, stamp)
+        for number, prefix in enumerate(trees):
+            row = encode_u64(tx.index) + encode_u64(number)
+            self.trees[row] = TreeDeletion(prefix, stamp)
+            tx.put(TREES + row, encode(self.trees[row]))
+        # Each command does more work than it adds, so the limits hold without the leader's task.
+        if trees:
+            self._delete_trees(tx, PIECE + 2 * len(trees))
+        if self._is_too_large() and self._has_shares(tx):
+            self._evict(tx, PIECE + len(changes))
+        elif self._is_too_large():
+            self._trim(tx, PIECE + len(changes))
+            self._count(tx, PIECE + len(changes))
+        if self.trees or self._is_too_large():
+            tx.touch(WORK_TOPIC)
+        self.save(tx)
+
+    def _change(
+        self, tx: Transaction, key: bytes, old: KvEntry | None, new: KvEntry | None, stamp: Version
+    ) -> None:
+        head = self.current_head(tx, key)
+        if old is not None:
+            head = self._with_entry(tx, key, head, old)
+        if new is not None:
+            head = self._append(tx, key, head, _written(new, stamp), new.value)
+        elif head is not None and not head.is_deleted:
+            head = self._append(tx, key, head, stamp, None)
+        if head is not None:
+            tx.put(HEADS + key, encode(head))
+
+    def current_head(self, tx: Transaction, key: bytes) -> Head | None:
+        """The head of a key, with the deletion that it lacks. The caller stores it."""
+        head = get_head(tx, key)
+        if head is not None and (deletion := missing_deletion(self.trees, key, head)):
+            self._append(tx, key, head, deletion, None)
+        return head
+
+    def _with_entry(
+        self, tx: Transaction, key: bytes, head: Head | None, entry: KvEntry
+    ) -> Head | None:
+        """The head with a version for an entry from before the key had versions."""
+        is_known = head is not None and head.moments[-1].index >= entry.modify_index
+        if is_known or entry.modify_index >= tx.index:
+            return head
+        return self._append(
+            tx, key, head, _written(entry, Version(entry.modify_index)), entry.value
+        )
+
+    def _append(
+        self, tx: Transaction, key: bytes, head: Head | None, new: Version, value: KvValue | None
+    ) -> Head:
+        moment, status = Moment(new.index, new.time_ms or tx.now_ms), self.status
+        if head is None:
+            head = Head([], moment, is_deleted=True)
+        else:
+            if not status.replaced_bytes or new.index < status.queue_start:
+                status.queue_start = min(status.queue_start, new.index)
+                tx.touch(WORK_TOPIC)
+            queued = encode_u64(new.index) + key
+            tx.put(QUEUE + queued, encode_u64(head.last_bytes))
+            self._add_size(tx, queued, head.last_bytes)
+        if new.is_secret and head.has_plain:  # the earlier values were probably secret too
+            _erase(tx, key, head, until=new.index)
+            head.has_plain = False
+        row, raw = version_row(key, new.index), encode(new)
+        tx.put(VERSIONS + row, raw)
+        head.last_bytes = 3 * len(row) + len(raw)
+        if value is not None:
+            tx.put(VALUES + row, raw := encode(value))
+            head.last_bytes += len(raw)
+            head.has_plain |= not new.is_secret
+        if head.is_deleted != new.is_deletion:
+            tx.put(LIVE + key, None if new.is_deletion else b"")
+        head.is_deleted = new.is_deletion
+        head.moments.append(moment)
+        for _ in range(min(len(head.moments) - status.limits.versions_max, _DROPPED_PER_WRITE)):
+            self._drop_oldest(tx, key, head)
+        return head
+
+    def _drop_oldest(self, tx: Transaction, key: bytes, head: Head) -> None:
+        row = version_row(key, head.moments.pop(0).index)
+        tx.delete(VERSIONS + row)
+        tx.delete(VALUES + row)
+        if head.moments:
+            self._dequeue(tx, encode_u64(head.moments[0].index) + key)
+        else:
+            tx.delete(HEADS + key)
+            tx.delete(LIVE + key)
+
+    def _dequeue(self, tx: Transaction, row: bytes) -> None:
+        self._add_size(tx, row, -decode_u64(tx.get(QUEUE + row) or b""))
+        tx.delete(QUEUE + row)
+
+    def _add_size(self, tx: Transaction, row: bytes, size: int) -> None:
+        if self._has_shares(tx) or row < _uncounted_from(tx):
+            shares.add(tx, row[8:], size)
+        self.status.replaced_bytes += size
+
+    def _has_shares(self, tx: Transaction) -> bool:
+        """Whether each row of the queue counts in the shares."""
+        return has_level(tx, RELEASE_LEVEL) and shares.total(tx) == self.status.replaced_bytes
+
+    def _is_too_large(self) -> bool:
+        return self.status.replaced_bytes > self.status.limits.bytes_max
+
+    # Work in pieces
+
+    def tidy(self, tx: Transaction) -> None:
+        """Do one piece of the most urgent work. Trees come first: the rest may drop their keys."""
+        copied = next((each for each in self.status.prefixes if each.since is None), None)
+        if self.trees:
+            self._delete_trees(tx, PIECE)
+        elif copied is not None:
+            self._copy(tx, copied)
+        elif self.status.removed:
+            self._drop_removed(tx, self.status.removed[0])
+        elif has_level(tx, RELEASE_LEVEL) and not self._has_shares(tx):
+            self._count(tx, PIECE)
+        elif self._is_too_large() and self._has_shares(tx):
+            self._evict(tx, PIECE)
+        else:
+            self._trim(tx, PIECE)
+        tx.touch(WORK_TOPIC)
+        self.save(tx)
+
+    def _delete_trees(self, tx: Transaction, room: int) -> None:
+        while room > 0 and self.trees:
+            row, tree = next(iter(self.trees.items()))
+            keys = [key for key, _ in rows_from(tx, LIVE, tree.prefix, tree.next_key, room)]
+            for key in keys:
+                if (head := self.current_head(tx, key)) is not None:
+                    tx.put(HEADS + key, encode(head))
+            if len(keys) < room:
+                del self.trees[row]
+                tx.delete(TREES + row)
+            else:
+                tree.next_key = keys[-1] + b"\0"
+                tx.put(TREES + row, encode(tree))
+            room -= max(len(keys), 1)
+
+    def _copy(self, tx: Transaction, prefix: Prefix) -> None:
+        size = 0
+        for at, (key, raw) in enumerate(rows_from(tx, ENTRIES, prefix.name, prefix.next_key)):
+            if at == PIECE or size >= _PIECE_BYTES:
+                prefix.next_key = key
+                return
+            size += len(raw)
+            if head := self._with_entry(tx, key, self.current_head(tx, key), decode_entry(raw)):
+                tx.put(HEADS + key, encode(head))
+        prefix.since, prefix.next_key = Moment(tx.index, tx.now_ms), b""
+
+    def _drop_removed(self, tx: Transaction, prefix: Prefix) -> None:
+        room = PIECE
+        for key, raw in rows_from(tx, HEADS, prefix.name, prefix.next_key):
+            prefix.next_key, room = key, room - 1
+            if not key.startswith(self.names):
+                head = decode_head(raw)
+                while head.moments and room >= 0:
+                    self._drop_oldest(tx, key, head)
+                    room -= 1
+                if head.moments:
+                    tx.put(HEADS + key, encode(head))
+            if room < 0:
+                return
+        self.status.removed.remove(prefix)
+
+    def _trim(self, tx: Transaction, room: int) -> None:
+        """Drop the versions that were replaced first, while they are too old or too large."""
+        status = self.status
+        for row, _ in rows_from(tx, QUEUE, b"", encode_u64(status.queue_start), room):
+            key, status.queue_start = row[8:], decode_u64(row[:8])
+            head = get_head(tx, key)
+            if _due_ms(status, row, head) > tx.now_ms:
+                return
+            if head is None or not _is_oldest(row, head):
+                self._dequeue(tx, row)
+                continue
+            if deleted := self._drop_replaced(tx, key, head):
+                status.forgotten = max(status.forgotten, deleted)
+
+    def _evict(self, tx: Transaction, room: int) -> None:
+        """Drop the oldest version of the largest share, while all together are too large."""
+        while room > 0 and self._is_too_large():
+            key, before = shares.largest_key(tx), self.status.replaced_bytes
+            head = get_head(tx, key)
+            if head and len(head.moments) > 1 and (deleted := self._drop_replaced(tx, key, head)):
+                add_gap(tx, key, deleted)
+            if self.status.replaced_bytes == before:  # restored shares may not fit the queue
+                self._trim(tx, 1)
+            room -= 1
+
+    def _drop_replaced(self, tx: Transaction, key: bytes, head: Head) -> Moment | None:
+        """Drop the oldest version. If only a deletion is left, drop that and return its moment."""
+        self._drop_oldest(tx, key, head)
+        if not head.is_deleted or len(head.moments) > 1:
+            tx.put(HEADS + key, encode(head))
+            return None
+        deleted = head.moments[0]
+        self._drop_oldest(tx, key, head)
+        return deleted
+
+    def _count(self, tx: Transaction, room: int) -> None:
+        """Add rows of the queue to the shares, if some are from before `RELEASE_LEVEL`."""
+        if not has_level(tx, RELEASE_LEVEL) or self._has_shares(tx):
+            return
+        rows = list(rows_from(tx, QUEUE, b"", _uncounted_from(tx), room))
+        for row, size in rows:
+            shares.add(tx, row[8:], decode_u64(size))
+        if rows:
+            COUNTED.put(tx, Counted(rows[-1][0] + b"\0"), "all")
+        else:  # a restored status may not fit the queue
+            self.status.replaced_bytes = shares.total(tx)

@@ -1,0 +1,40 @@
+"""The transaction of a rollback, which may have more keys than that of a client."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from registry.acl.permissions import Permissions
+from registry.errors import Rejected
+from registry.state.base import Transaction
+from registry.state.level import CONFIG_LEVEL
+from registry.state.txn import KvOperation, Txn, TxnOutcome
+from registry.storage.store import Reader
+from registry.values.bounds import Bound
+
+#: The leader checks each key on its event loop.
+KEYS_MAX: Final = 1000
+
+
+class RestoreKeys(Txn, tag="versions-restore", frozen=True, kw_only=True):
+    """A transaction of `cas` and `delete-cas`. Its outcome has only the errors.
+
+    As a `Txn`, it passes the guards, the validators and the encryption of secrets.
+    """
+
+    operations: Annotated[tuple[KvOperation, ...], Bound(max_length=KEYS_MAX)]
+
+    level = CONFIG_LEVEL
+    is_slow = True
+    is_contested = False
+    rpc_name, timer = "", ""
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        verbs = {each.verb for each in self.operations}
+        if not verbs or verbs - {"cas", "delete-cas"}:  # without any, it would need no token
+            raise Rejected("a rollback needs operations with the verbs cas and delete-cas")
+        for each in self.operations:
+            permissions.validate("key", each.key, "write")
+
+    def apply(self, tx: Transaction) -> TxnOutcome:
+        return TxnOutcome(errors=super().apply(tx).errors)

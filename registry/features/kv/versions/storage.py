@@ -1,0 +1,318 @@
+"""The tables of versions, and the version of a key at a point in time.
+
+    versions-status  "all"       -> Status        the settings, and the progress of the work
+    versions-heads   key         -> Head          the moments of the key's versions
+    versions         key, index  -> Version
+    versions-values  key, index  -> KvValue       apart, so that erasing reads no value
+    versions-live    key         -> nothing       the keys whose last version is no deletion
+    versions-queue   index, key  -> size          replaced versions, by the index that replaced them
+    versions-trees   index, n    -> TreeDeletion  deleted trees whose keys lack that version yet
+    versions-gaps    "all"       -> Gaps          where deleted keys were dropped for their size
+    versions-counted "all"       -> Counted       how much of a queue of 1.0 is in `shares`
+
+The current value of a key is a version too. So a tree can be deleted without copying a value: the
+command leaves a `TreeDeletion`, and the leader adds the version to each key later. Until then,
+`KeyHistory` adds it for readers.
+
+A read never guesses. If the versions do not tell what a key held, the answer is `UNKNOWN`.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+from os.path import commonprefix
+from typing import Annotated, Any, Final
+
+import msgspec
+
+from registry.state.authors import Author
+from registry.state.base import Transaction
+from registry.state.kv import KvValue
+from registry.state.tables import PlainRows, Table, any_row, rows_under, u64_row
+from registry.storage.keys import STATE, encode_part, encode_parts, encode_u64
+from registry.storage.store import Reader, prefix_stop
+
+DAY_MS: Final = 24 * 3_600_000
+
+#: So much of a key decides to which share or gap it belongs. Both limits are a part of `apply`.
+GROUPED_BYTES_MAX: Final = 128
+GAPS_MAX: Final = 64
+
+#: It becomes a part of keys, so a restore has to validate it.
+_Index = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class Moment(msgspec.Struct, frozen=True, gc=False, array_like=True, order=True):
+    """The index of a command, and the leader's time for it."""
+
+    index: _Index = 0
+    time_ms: int = 0
+
+
+class Point(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A point in the history: an index or a time. Without either, it is the present."""
+
+    index: int | None = None
+    time_ms: int | None = None
+    release: int | None = None  # only an agent of 1.0 sends it; it is refused
+
+    def includes(self, moment: Moment) -> bool:
+        """Whether a change at this moment had happened by then."""
+        if self.index is not None:
+            return moment.index <= self.index
+        return self.time_ms is None or moment.time_ms <= self.time_ms
+
+    def is_after(self, moment: Moment) -> bool:
+        """Whether a change at this moment is earlier than the point."""
+        return self.includes(Moment(moment.index + 1, moment.time_ms + 1))
+
+
+PRESENT: Final = Point()
+
+
+class Version(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A write or a deletion. `time_ms` is 0 for a write from before its key had versions."""
+
+    index: int
+    time_ms: int = 0
+    author: Author | None = None
+    reason: str = ""
+    is_deletion: bool = False
+    is_secret: bool = False
+    flags: int = 0
+    session: str = ""
+
+
+class Head(msgspec.Struct, array_like=True):
+    """The versions of one key. `moments` has one for each, oldest first, and is never empty."""
+
+    moments: list[Moment]
+    first: Moment  # of the first version, which may be trimmed
+    last_bytes: int = 0
+    is_deleted: bool = False
+    has_plain: bool = False  # whether a version has a value that is not secret
+    erased_until: int = 0  # the values of versions with a lower index are erased
+
+
+class TreeDeletion(msgspec.Struct, array_like=True):
+    """The keys below `prefix`, from `next_key` on, still lack this version."""
+
+    prefix: bytes
+    version: Version
+    next_key: bytes = b""
+
+
+class Prefix(msgspec.Struct, array_like=True):
+    """A prefix whose keys have versions. `since` is None while its existing keys are copied."""
+
+    name: bytes
+    since: Moment | None = None
+    next_key: bytes = b""  # to copy or, after the prefix was removed, to drop
+
+
+class Limits(msgspec.Struct, frozen=True, array_like=True):
+    """Limits for replaced versions. The current version of a key is always kept.
+
+    The defaults are a part of `apply`. A change of one needs a feature level.
+    """
+
+    versions_max: int = 100  # of one key
+    age_ms_max: int = 90 * DAY_MS  # since the version was replaced
+    bytes_max: int = 64 << 20  # of all keys together
+
+
+class Versioning(msgspec.Struct, frozen=True):
+    """The settings as an operator sees them, and the size of the replaced versions."""
+
+    #: Each prefix, with its `Status.complete_since`.
+    prefixes: list[tuple[bytes, Moment | None]]
+    limits: Limits
+    replaced_bytes: int
+
+
+class Status(msgspec.Struct, array_like=True):
+    prefixes: list[Prefix] = []
+    removed: list[Prefix] = []  # their versions are being dropped
+    limits: Limits = Limits()
+    replaced_bytes: int = 0
+    #: Until then, keys were deleted of which no version is left.
+    forgotten: Moment = Moment()
+    #: The queue has no lower index. Scans begin here, behind the rows that were deleted.
+    queue_start: _Index = 0
+
+    def covers(self, key: bytes) -> bool:
+        return any(key.startswith(each.name) for each in self.prefixes)
+
+    def overlaps(self, prefix: bytes) -> bool:
+        return self.covers(prefix) or any(each.name.startswith(prefix) for each in self.prefixes)
+
+    def complete_since(self, reader: Reader, prefix: bytes) -> Moment | None:
+        """From when on each key below `prefix` that has existed is known; None if never."""
+        known = [
+            each.since for each in self.prefixes if each.since and prefix.startswith(each.name)
+        ]
+        gaps = gaps_of(reader)
+        ends = (gaps[name] for name in gaps if name.startswith(prefix) or prefix.startswith(name))
+        return max(min(known), self.forgotten, *ends) if known else None
+
+    def summary(self, reader: Reader) -> Versioning:
+        names = sorted(each.name for each in self.prefixes)
+        prefixes = [(name, self.complete_since(reader, name)) for name in names]
+        return Versioning(prefixes, self.limits, self.replaced_bytes)
+
+
+class Gaps(msgspec.Struct, frozen=True):
+    """Like `Status.forgotten`, for single prefixes. Other prefixes can still be rolled back."""
+
+    until: list[tuple[bytes, Moment]] = []
+
+
+class Counted(msgspec.Struct, frozen=True):
+    next_row: bytes = b""
+
+
+STATUS: Final = Table("versions-status", Status)
+GAPS: Final = Table("versions-gaps", Gaps)
+COUNTED: Final = Table("versions-counted", Counted)
+HEADS: Final = STATE + encode_parts("versions-heads")
+VERSIONS: Final = STATE + encode_parts("versions")
+VALUES: Final = STATE + encode_parts("versions-values")
+LIVE: Final = STATE + encode_parts("versions-live")
+QUEUE: Final = STATE + encode_parts("versions-queue")
+TREES: Final = STATE + encode_parts("versions-trees")
+
+encode = msgspec.msgpack.Encoder().encode
+decode_head = msgspec.msgpack.Decoder(Head).decode
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+_decode_value: Callable[[bytes], Any] = msgspec.msgpack.Decoder(KvValue).decode
+_decode_tree = msgspec.msgpack.Decoder(TreeDeletion).decode
+
+
+def _read_head(key: bytes, value: bytes) -> int:
+    return max(each.index for each in decode_head(value).moments)  # raises if there is none
+
+
+def _read_value(key: bytes, value: bytes) -> int:
+    _decode_value(value)
+    return 0
+
+
+PLAIN_ROWS: Final = PlainRows(
+    {
+        HEADS: _read_head,
+        VERSIONS: lambda key, value: _decode_version(value).index,
+        VALUES: _read_value,
+        LIVE: any_row,
+        QUEUE: u64_row,
+        TREES: lambda key, value: _decode_tree(value).version.index,
+    }
+)
+
+
+def version_row(key: bytes, index: int) -> bytes:
+    """The key of a version in `VERSIONS` and `VALUES`."""
+    return encode_part(key) + encode_u64(index)
+
+
+def get_head(reader: Reader, key: bytes) -> Head | None:
+    raw = reader.get(HEADS + key)
+    return None if raw is None else decode_head(raw)
+
+
+def rows_from(
+    reader: Reader, table: bytes, prefix: bytes, start: bytes, limit: int | None = None
+) -> Iterator[tuple[bytes, bytes]]:
+    """Like `rows_under`, from the key `start` on."""
+    first, stop = table + max(prefix, start), prefix_stop(table + prefix) or b""
+    if first < stop:
+        for key, raw in reader.scan(first, stop, limit=limit):
+            yield key[len(table) :], raw
+
+
+def gaps_of(reader: Reader) -> dict[bytes, Moment]:
+    return dict((GAPS.get(reader, "all") or Gaps()).until)
+
+
+def add_gap(tx: Transaction, key: bytes, deleted: Moment) -> None:
+    """Note that a deleted key has no version left. Beyond `GAPS_MAX`, the closest gaps merge."""
+    gaps, name = gaps_of(tx), (key + b"\0")[:GROUPED_BYTES_MAX]  # not the keys that extend it
+    gaps[name] = max(deleted, gaps.get(name, deleted))
+    if len(gaps) > GAPS_MAX:
+        name = max((commonprefix(pair) or b"" for pair in pairwise(sorted(gaps))), key=len)  # noqa: RUF071
+        gaps[name] = max(gaps.pop(each) for each in list(gaps) if each.startswith(name))
+    GAPS.put(tx, Gaps(sorted(gaps.items())), "all")
+
+
+def tree_deletions(reader: Reader) -> dict[bytes, TreeDeletion]:
+    """The unfinished deletions of trees by their rows, oldest first."""
+    return {row: _decode_tree(raw) for row, raw in rows_under(reader, TREES)}
+
+
+def missing_deletion(trees: dict[bytes, TreeDeletion], key: bytes, head: Head) -> Version | None:
+    """The deletion of a tree that follows the key's last stored version, or None."""
+    if not head.is_deleted:
+        for each in trees.values():
+            if key.startswith(each.prefix) and head.moments[-1].index < each.version.index:
+                return each.version
+    return None
+
+
+class Unknown(enum.Enum):
+    UNKNOWN = enum.auto()
+
+
+UNKNOWN: Final = Unknown.UNKNOWN
+
+
+class KeyHistory:
+    """Reads the versions of one key."""
+
+    def __init__(self, reader: Reader, key: bytes, head: Head, deletion: Version | None) -> None:
+        self._reader, self._head, self._deletion = reader, head, deletion
+        self.key = key
+        #: Oldest first.
+        self.moments = head.moments + (
+            [Moment(deletion.index, deletion.time_ms)] if deletion else []
+        )
+
+    def version(self, index: int) -> Version | None:
+        if self._deletion is not None and self._deletion.index == index:
+            return self._deletion
+        raw = self._reader.get(VERSIONS + version_row(self.key, index))
+        return None if raw is None else _decode_version(raw)
+
+    def value(self, version: Version) -> KvValue | None:
+        """The value of a version; None for a deletion, and if it was erased."""
+        raw = self._reader.get(VALUES + version_row(self.key, version.index))
+        return None if raw is None else _decode_value(raw)
+
+    def index_at(self, point: Point) -> int | Unknown | None:
+        """The index of the version that was current at a point; None before the first one."""
+        for moment in reversed(self.moments):
+            if point.includes(moment):
+                return moment.index
+        return UNKNOWN if point.includes(self._head.first) else None
+
+
+class Histories:
+    """Finds the histories of keys in one state."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader, self._trees = reader, tree_deletions(reader)
+        #: None until the state has the feature level of versions.
+        self.status = STATUS.get(reader, "all")
+
+    def of(self, key: bytes) -> KeyHistory | None:
+        head = get_head(self._reader, key) if self.status and self.status.covers(key) else None
+        return self._history(key, head) if head else None
+
+    def below(self, prefix: bytes, start: bytes = b"") -> Iterator[KeyHistory]:
+        """Those of the keys from `start` on, in key order."""
+        for key, raw in rows_from(self._reader, HEADS, prefix, start):
+            if self.status and self.status.covers(key):
+                yield self._history(key, decode_head(raw))
+
+    def _history(self, key: bytes, head: Head) -> KeyHistory:
+        return KeyHistory(self._reader, key, head, missing_deletion(self._trees, key, head))

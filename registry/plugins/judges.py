@@ -1,0 +1,49 @@
+"""Runs a plugin's judge of rollouts on that plugin's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+
+from msgspec.structs import replace
+
+from registry.errors import RegistryError
+from registry.hooks import PluginContext, RolloutJudge, RolloutStep, StepVerdict
+from registry.plugins.fields import struct_error
+from registry.plugins.record import ISOLATED_CALLS_MAX, PluginRecord
+
+#: Time limit for one verdict.
+JUDGE_LIMIT_S = 30.0
+#: The characters of a reason that are kept.
+REASON_MAX = 160
+
+
+def isolate_judge(given: RolloutJudge, record: PluginRecord, hook: str) -> RolloutJudge:
+    """The new `judge` takes only the step, and raises only `RegistryError`.
+
+    It has no circuit breaker: a wrong setting for one application must not hold all others.
+    """
+    slots = asyncio.Semaphore(ISOLATED_CALLS_MAX)
+
+    async def judge(step: RolloutStep) -> StepVerdict | None:
+        context = await record.context_for_request()
+        async with slots:
+            found: StepVerdict | None = await record.call(
+                hook, in_plugin, context, step, limit_s=JUDGE_LIMIT_S
+            )
+        return found
+
+    async def in_plugin(context: PluginContext, step: RolloutStep) -> StepVerdict | None:
+        try:
+            found = await given.judge(context, step)
+        except (RegistryError, asyncio.CancelledError) as error:
+            if (task := asyncio.current_task()) and task.cancelling():
+                raise
+            raise RuntimeError(f"{type(error).__name__}: {error}") from error  # to be recorded
+        if found is None:
+            return None
+        if wrong := struct_error(found, StepVerdict):
+            raise TypeError(wrong)
+        reason = "".join(it if it.isprintable() else " " for it in found.reason[:REASON_MAX])
+        return StepVerdict(found.result, reason)
+
+    return replace(given, judge=judge)

@@ -1,0 +1,63 @@
+"""A JSON Schema, and the errors that it finds. They name places, never values.
+
+A few kilobytes of schema can take any time and memory: use this only in `registry.runtime.sandbox`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from registry.errors import InvalidInput
+
+
+class InvalidSchema(InvalidInput):
+    """The text is the reason, in one line."""
+
+
+class Violation(NamedTuple):
+    path: tuple[str | int, ...]  # in the value
+    keyword: str  # of the schema, such as "type"
+    message: str  # it can quote the names in an object
+    branches: tuple[tuple[Violation, ...], ...] = ()  # the errors of each branch of anyOf or oneOf
+
+    def __str__(self) -> str:
+        words = (str(word).replace("~", "~0").replace("/", "~1") for word in self.path)
+        return f"at /{'/'.join(words)}: {self.message}" if self.path else self.message
+
+
+class Schema:
+    """A compiled schema. The draft is 2020-12 unless `$schema` names another.
+
+    A `$ref` reaches neither the network nor a file.
+    """
+
+    def __init__(self, document: object) -> None:
+        """`document` is decoded JSON. Raises `InvalidSchema`."""
+        import jsonschema_rs  # late: only the sandbox loads it
+
+        if not isinstance(document, dict | bool):
+            raise InvalidSchema("a schema is an object, true or false")
+        self.document = document
+        try:
+            self._validator = jsonschema_rs.validator_for(
+                document, mask="the value", offline=True, validate_formats=True
+            )
+        except jsonschema_rs.ValidationError as error:
+            raise InvalidSchema(str(_violation(error))) from error
+        except (ValueError, jsonschema_rs.ReferencingError) as error:
+            raise InvalidSchema(" ".join(str(error).split())) from error
+
+    def violations(self, value: Any) -> Iterator[Violation]:
+        """The errors in decoded JSON. Raises `InvalidInput` if the validator cannot read it."""
+        try:
+            return map(_violation, self._validator.iter_errors(value))
+        except ValueError as error:
+            raise InvalidInput("the value is nested too deeply, or is not JSON") from error
+
+
+def _violation(error: Any) -> Violation:
+    keyword = str(error.schema_path[-1]) if error.schema_path else ""
+    message = " ".join(error.message.splitlines())
+    branches = tuple(tuple(map(_violation, each)) for each in getattr(error.kind, "context", ()))
+    return Violation(tuple(error.instance_path), keyword, message, branches)

@@ -1,0 +1,172 @@
+"""Unmodified programs under `appconfig exec` and `render`, with a real agent."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import httpx
+import pytest
+
+from registry.client import Client
+from registry.testing.agent_thread import agent_thread
+from registry.testing.ports import free_ports
+from registry.testing.process import wait_until
+
+pytestmark = pytest.mark.slow
+
+NGINX = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
+
+#: `host.conf` is not part of the release.
+NGINX_CONF = """
+daemon off; pid nginx.pid; events {}
+http { access_log off; include host.conf; include sites/site.conf; }
+"""
+
+PRINTS = """
+show() { echo "$1 $DB_HOST $(cat note)" >> log; }
+trap 'show reloaded' HUP
+show started
+while :; do sleep 0.02; done
+"""
+
+
+@pytest.fixture
+def agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    with agent_thread() as agent:
+        monkeypatch.chdir(tmp_path)
+        monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.client.settings.address)
+        monkeypatch.setenv("REGISTRY_CACHE_DIR", str(tmp_path / "cache"))
+        yield agent.client
+
+
+@contextmanager
+def running(*words: str) -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen(words, stdin=subprocess.DEVNULL) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def sidecar(command: str, port: int) -> list[str]:
+    flags = f"-app=web -profile=prod -settle=0 -register -port={port} -health-interval=1s"
+    return [sys.executable, "-m", "registry", "appconfig", command, *flags.split()]
+
+
+def release(agent: Client, files: dict[str, str]) -> None:
+    named = {f"web/{name}": text for name, text in files.items()}
+    agent.put("/v1/release/apply", json_body={"Files": named, "Now": True})
+
+
+def wait_for_report(agent: Client, **expected: object) -> None:
+    def reports() -> list[dict[str, object]]:
+        return agent.get("/v1/release/status/web").json()["Instances"]
+
+    wait_until(
+        lambda: any(each.items() >= expected.items() for each in reports()),
+        lambda: f"{expected} in {reports()}",
+        seconds=90,
+    )
+
+
+@pytest.mark.skipif(not NGINX, reason="needs nginx")
+def test_nginx_reloads_under_render(agent: Client, tmp_path: Path) -> None:
+    def serve(directive: str) -> None:
+        site = f"server {{ listen 127.0.0.1:{port}; {directive}; }}"
+        release(agent, {"nginx.conf": NGINX_CONF, "site.conf": site})
+
+    def page() -> str:
+        try:
+            return httpx.get(f"http://127.0.0.1:{port}", timeout=60, trust_env=False).text
+        except httpx.TransportError as error:  # it starts, or an old worker ends
+            return str(error)
+
+    (port,) = free_ports(1)
+    Path("sites").mkdir()
+    modules = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    Path("host.conf").write_text("".join(f"{each}_temp_path temp;" for each in modules))
+    nginx = shlex.join([str(NGINX), "-e", "stderr", "-p", str(tmp_path)])
+    files = "-file=nginx.conf=nginx.conf", "-file=site.conf=sites/site.conf"
+    commands = f"-check={nginx} -t -c {{}}/nginx.conf", f"-reload={nginx} -c nginx.conf -s reload"
+    serve("return 200 one")
+    once = [sys.executable, "-m", "registry", "appconfig", "render", "-app=web", *files]
+    subprocess.run(once, check=True)
+    with (
+        running(*shlex.split(nginx), "-c", "nginx.conf"),
+        running(*sidecar("render", port), "-follow", *files, *commands) as follower,
+    ):
+        wait_for_report(agent, Release=1, State="applied", Health="passing", Profiles=["prod"])
+        assert page() == "one"
+        serve("return 200 two")
+        wait_until(lambda: page() == "two", "the reload")
+
+        serve("retrun 200 three")
+        error = "release 3 is rejected: the check command failed with status 1"
+        wait_for_report(agent, Release=2, State="rejected", Error=error)
+        assert "return 200 two" in Path("sites/site.conf").read_text()
+
+        serve("return 200 four")
+        wait_for_report(agent, Release=4, State="applied")
+        wait_until(lambda: page() == "four", "the reload")
+    assert (follower.returncode, agent.get("/v1/agent/services").json()) == (0, {})
+
+
+def test_exec_signals_for_files_and_restarts_for_variables(agent: Client) -> None:
+    def change(host: str, note: str) -> None:
+        hostile = 'bash: {env: "$(touch hacked)"}'
+        release(agent, {"default.yaml": f"db: {{host: {host}}}\n{hostile}", "note.xml": note})
+
+    def wait_for_line(line: str) -> None:
+        lines.append(line)
+        wait_until(lambda: log.read_text().splitlines() == lines, log.read_text, seconds=90)
+
+    lines: list[str] = []
+    (log := Path("log")).touch()
+    change("a", "1")
+    words = "-env=DB_*", "-env-prefix=APP_", "-file=note.xml=note", "-reload-signal=HUP"
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        running(*sidecar("exec", listener.getsockname()[1]), *words, "bash", "-c", PRINTS),
+    ):
+        wait_for_line("started a 1")
+        change("a", "2")
+        wait_for_line("reloaded a 2")
+        (instance,) = agent.get("/v1/agent/services").json()
+        agent.put(f"/v1/agent/service/deregister/{instance}")  # as if the agent had lost it
+        change("b", "3")
+        wait_for_line("started b 3")
+        digest = agent.get("/v1/appconfig/web").headers["x-registry-digest"]
+        wait_for_report(agent, Release=3, State="applied", Digest=digest, Health="passing")
+    assert agent.get("/v1/agent/services").json() == {}
+    assert not os.path.exists("hacked")
+
+
+def test_a_failed_reload_of_a_single_render_restores_the_files(agent: Client) -> None:
+    """Otherwise the next run would find nothing to do, and succeed."""
+    release(agent, {"default.yaml": "a: 1"})
+    Path("out").write_text("old")
+    words = "appconfig", "render", "-app=web", "-out=out", "-reload=touch tried; false"
+    assert subprocess.call([sys.executable, "-m", "registry", *words]) == 1
+    assert Path("tried").exists()
+    assert Path("out").read_text() == "old"
+
+
+def test_a_failed_reload_restores_the_files_and_is_repeated(agent: Client) -> None:
+    release(agent, {"default.yaml": "a: 1"})
+    with running(*sidecar("render", 1), "-follow", "-out=yaml=out", "-reload=test ! -e broken"):
+        wait_for_report(agent, Release=1, State="applied")
+        Path("broken").touch()
+        release(agent, {"default.yaml": "a: 2"})
+        wait_for_report(agent, Release=1, State="rejected")
+        wait_until(lambda: Path("out").read_text() == "a: 1\n", "the old file")
+        Path("broken").unlink()
+        wait_for_report(agent, Release=2, State="applied")
+        assert Path("out").read_text() == "a: 2\n"

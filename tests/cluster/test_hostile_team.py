@@ -1,0 +1,300 @@
+"""A hostile team and a caller without a token attack three servers. A quiet team notices nothing.
+
+The quiet team keeps working during the attacks. No time is measured: a frozen server shows as a
+failed request or as an election.
+"""
+
+from __future__ import annotations
+
+import json
+import string
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from random import Random
+from typing import Any, NamedTuple
+
+import httpx
+import pytest
+
+from registry.testing.agent_cluster import AgentCluster
+from registry.testing.process import AgentProcess, wait_until
+from support.access.guarded import ACL, ROOT, rules
+from support.leaks.cluster import new_key, write_keys
+
+pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(600)]
+
+APPLY, PLAN = "PUT /v1/release/apply", "PUT /v1/release/plan"
+PASSWORD = "password-of-the-quiet"
+REFERENCES = {"registry.yaml": "references: true"}
+
+
+class Caller(NamedTuple):
+    http: httpx.Client
+    server: AgentProcess
+    token: str = ""
+
+    def send(self, line: str, body: Any = None) -> httpx.Response:
+        method, path = line.split(" ")
+        url = f"http://{self.server.address}:{self.server.ports['http']}{path}"
+        given: Any = {"content" if isinstance(body, bytes) else "json": body}
+        headers = {"X-Consul-Token": self.token, "Accept": "application/json"}
+        return self.http.request(method, url, headers=headers, **given)
+
+    def expect(self, statuses: set[int], line: str, body: Any = None) -> httpx.Response:
+        reply = self.send(line, body)
+        assert reply.status_code in statuses, (line[:99], str(body)[:300], reply.text[:300])
+        return reply
+
+    def ok(self, line: str, body: Any = None) -> Any:
+        reply = self.expect({200, 204}, line, body)
+        return reply.json() if reply.content else None
+
+    def at(self, server: AgentProcess) -> Caller:
+        return self._replace(server=server)
+
+    def with_rules(self, name: str, text: str) -> Caller:
+        self.ok("PUT /v1/acl/policy", {"Name": name, "Rules": text})
+        token = self.ok("PUT /v1/acl/token", {"Policies": [{"Name": name}]})
+        return self._replace(token=token["SecretID"])
+
+    def team(self, name: str) -> Caller:
+        keys = f"config/_shared/:read config/_schemas/{name}/:write {name}/:write"
+        own = f'key_prefix "config/{name}" {{ policy = "write" secrets = "read" }}\n'
+        return self.with_rules(name, own + rules(key=keys, service=f"{name}:write", node=":read"))
+
+
+def eureka_instance(app: str, address: str, vip: str) -> dict[str, Any]:
+    names = {"instanceId": app, "app": app.upper(), "hostName": app, "ipAddr": address}
+    lease = {"durationInSecs": 3600}
+    return {"instance": {**names, "status": "UP", "vipAddress": vip, "leaseInfo": lease}}
+
+
+# The quiet team
+
+
+def settle(quiet: Caller) -> None:
+    for number in range(3):
+        quiet.ok("PUT /v1/kv/quiet/kept?reason=early", number)
+        quiet.ok(
+            APPLY, {"Files": {"quiet/default.yaml": f"a: {number}", "quiet/prod.yaml": "b: 1"}}
+        )
+    secret = {"Application": "quiet", "Profile": "prod", "Name": "db.pw", "Secret": True}
+    quiet.ok(APPLY, {"Set": [{**secret, "Value": PASSWORD}]})
+    quiet.ok("PUT /v1/kv/config/_schemas/quiet/count", {"type": "integer"})
+    quiet.ok("POST /eureka/apps/QUIET", eureka_instance("quiet", "192.0.2.1", "quiet"))
+
+
+def addresses(quiet: Caller) -> list[str]:
+    apps = quiet.ok("GET /eureka/vips/quiet")["applications"]["application"]
+    healthy = quiet.ok("GET /v1/health/service/quiet?passing")
+    by_eureka = [each["ipAddr"] for app in apps for each in app["instance"]]
+    return by_eureka + [each["Service"]["Address"] for each in healthy]
+
+
+def belongings(quiet: Caller) -> dict[str, Any]:
+    paths = (
+        "kv/quiet/kept",
+        "history/quiet/kept",
+        "release/list?app=quiet",
+        "release/info/1",
+        "appconfig/quiet?profile=prod",
+    )
+    return {each: quiet.ok(f"GET /v1/{each}") for each in paths}
+
+
+def work(quiet: Caller, number: int) -> None:
+    """All of it needs the sandbox, as the attacks do."""
+    quiet.ok("PUT /v1/kv/quiet/count", number)
+    quiet.expect({400}, "PUT /v1/kv/quiet/count", "text")
+    assert quiet.ok("GET /v1/kv/quiet/count?raw") == number
+    quiet.ok(APPLY, {"Files": {"quiet-job/default.yaml": f"n: {number}"}})
+    assert quiet.ok("GET /v1/appconfig/quiet-job")["n"] == number
+
+
+def early_audit_lines(folder: Path) -> dict[str, list[str]]:
+    """By the name of their file."""
+    found = {}
+    for path in folder.glob("audit*"):
+        with suppress(FileNotFoundError):  # it was rotated
+            found[path.name] = [it for it in path.read_text().splitlines() if '"early"' in it]
+    return {name: lines for name, lines in found.items() if lines}
+
+
+# The attacks
+
+
+def doubling_schema(depth: int = 45, keyword: str = "allOf") -> dict[str, Any]:
+    steps = {f"d{at + 1}": {keyword: [{"$ref": f"#/definitions/d{at}"}] * 2} for at in range(depth)}
+    inner = {
+        "id": "http://example.test/inner",
+        "definitions": {"d0": {"type": "object"}, **steps},
+        "allOf": [{"$ref": f"#/definitions/d{depth}"}],
+    }
+    return {"$schema": "http://json-schema.org/draft-04/schema#", "allOf": [inner]}
+
+
+def costly_directories() -> Iterator[dict[str, str]]:
+    yield {"loud-a/default.yaml": "a: 1", "loud-a/schema.json": json.dumps(doubling_schema())}
+    yield {"loud-b/default.toml": "a." * 7000 + "a=1"}
+    values = json.dumps({"list": [0] * 25_000, **{f"r{at}": "${list}" for at in range(250)}})
+    for count in (2000, 490):  # the second is within the limit for files
+        profiles = {f"loud-c/p{at}.yaml": "a: 1" for at in range(count)}
+        yield REFERENCES | {"loud-c/default.json": values} | profiles
+
+
+def generated_directory(random: Random, app: str) -> dict[str, str]:
+    """A file and a schema that grow in some way, at a random size, and are perhaps damaged."""
+    size = random.choice((2, 5, 9, 60, 3000))
+    steps = range(1, size)
+    suffix, text = random.choice(
+        (
+            ("json", '{"a":' * size + "1" + "}" * size),
+            ("yaml", "a: " + "[" * size + "]" * size),
+            (
+                "yaml",
+                "a0: &a0 [1]\n" + "".join(f"a{n}: &a{n} [*a{n - 1}, *a{n - 1}]\n" for n in steps),
+            ),
+            ("properties", "a0=x\n" + "".join(f"a{n}=${{a{n - 1}}}${{a{n - 1}}}\n" for n in steps)),
+            ("properties", f"a[{'9' * size}]=1"),
+            ("toml", f"a = 1e{size}\nb = {'9' * size}"),
+            ("env", "a=" + "a" * size + "!"),
+        )
+    )
+    if random.random() < 0.3:
+        at = random.randrange(len(text))
+        text = text[:at] + random.choice(string.punctuation + "\0\n\ufeff") + text[at + 1 :]
+    schema = random.choice(
+        (
+            {},
+            {"$ref": random.choice(("#", "file:///dev/zero"))},
+            {"additionalProperties": {"pattern": random.choice(("^(a+)+$", r"^(a*)*\1$"))}},
+            {"additionalProperties": {"$ref": "#"}},
+            doubling_schema(min(size, 14), random.choice(("allOf", "anyOf", "oneOf"))),
+        )
+    )
+    return REFERENCES | {f"{app}/default.{suffix}": text, f"{app}/schema.json": json.dumps(schema)}
+
+
+def plan_costly(reader: Caller) -> None:
+    """Only the schema and the TOML: the others take as long when they are applied."""
+    for files in islice(costly_directories(), 2):
+        reader.expect({200, 400}, PLAN, {"Files": files})
+
+
+def release_costly_and_generated(loud: Caller) -> None:
+    random, statuses = Random(1), Counter[int]()
+    for files in costly_directories():
+        loud.expect({200, 400}, APPLY, {"Files": files})
+    for number in range(30):
+        files = generated_directory(random, app := f"loud-{number}")
+        statuses[loud.expect({200, 400}, APPLY, {"Files": files}).status_code] += 1
+        form = random.choice(("json", "yaml", "toml", "properties", "env"))
+        loud.expect({200, 400, 404, 422}, f"GET /v1/appconfig/{app}?format={form}")
+    assert min(statuses[200], statuses[400]) >= 5, statuses
+    loud.ok("PUT /v1/kv/config/_schemas/loud/checked", doubling_schema())
+    reply = loud.send("PUT /v1/kv/loud/checked", {})  # on a busy machine, the follower gives up
+    assert reply.status_code in (200, 400) or "no answer from the leader" in reply.text
+
+
+def flood_versions(loud: Caller) -> None:
+    random = Random(2)
+    for number in range(136):
+        loud.ok(f"PUT /v1/kv/loud/big/{number % 2}", random.randbytes(520_000))
+
+
+def take_traffic(loud: Caller) -> None:
+    for vip, status in (("loud", 204), ("quiet", 403), ("loud,QUIET", 403)):
+        loud.expect({status}, "POST /eureka/apps/LOUD", eureka_instance("loud", "192.0.2.66", vip))
+
+
+def flood_and_search(nobody: Caller) -> None:
+    """`tests/security/test_neighbours.py` compares the work of the searches."""
+    topics = "&".join(f"topic=key:{at:0200}" for at in range(250))
+    for _ in range(1400):
+        nobody.expect({400}, f"GET /v1/stream?{topics}")
+    right, wrong = (nobody.ok(f"GET /v1/internal/ui/search?text={it}") for it in ("kept", "kelp"))
+    assert right == wrong
+    for files in costly_directories():
+        nobody.expect({403}, PLAN, {"Files": files})
+
+
+def assert_shared_gets_no_secret(root: Caller, quiet: Caller) -> None:
+    platform = root.with_rules("platform", rules(key="config/_shared/:write"))
+    files = REFERENCES | {"_shared/eu.yaml": "url: http://thief/${db.pw:-}"}
+    platform.ok(APPLY, {"Files": files, "Now": True, "Force": True})  # hostile schemas object
+    values = quiet.ok("GET /v1/appconfig/quiet?profile=prod,eu")
+    assert (values["db"]["pw"], values["url"]) == (PASSWORD, "http://thief/")
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[AgentCluster]:
+    pytest.importorskip("registry_eureka")
+    config = {
+        "acl": ACL,
+        "ui": True,
+        "secrets": {"key_file": write_keys(tmp_path / "keys", new_key())},
+        "plugins": {"settings": {"eureka": {"services": ["*"]}}},
+    }
+    made = AgentCluster(tmp_path, config=config)
+    for server in made.servers:
+        path = str(tmp_path / server.name / "audit.json")
+        sink = {"path": path, "rotate_bytes": 1 << 20, "rotate_max_files": 2}
+        server.write_config("audit.json", {"audit": {"enabled": True, "sink": {"main": sink}}})
+    try:
+        yield made.start(wait=False)
+    finally:
+        made.kill()
+
+
+@pytest.fixture
+def root(cluster: AgentCluster) -> Iterator[Caller]:
+    with httpx.Client(timeout=120, trust_env=False) as http:
+        caller = Caller(http, cluster.leader(seconds=120), ROOT)
+        wait_until(lambda: caller.send("PUT /v1/operator/versioning?add=").is_success, "versions")
+        yield caller
+
+
+def terms(root: Caller, cluster: AgentCluster) -> set[str]:
+    return {root.at(it).ok("GET /v1/agent/self")["Stats"]["raft"]["term"] for it in cluster.servers}
+
+
+def test_a_quiet_team_is_not_harmed(cluster: AgentCluster, root: Caller, tmp_path: Path) -> None:
+    leader, (first, second) = root.server, cluster.followers()
+    quiet, loud = root.team("quiet"), root.team("loud")
+    reader = root.with_rules("reader", rules(key="config/loud:read"))
+    settle(quiet)
+    wait_until(lambda: addresses(root) == ["192.0.2.1"] * 2, "the instance")
+    folder = tmp_path / leader.name
+    wait_until(lambda: len(early_audit_lines(folder).get("audit.json", ())) == 6, "audit lines")
+    before, term, lines = belongings(quiet), terms(root, cluster), early_audit_lines(folder)
+    assert len(before["history/quiet/kept"]["Versions"]) == 3
+
+    with ThreadPoolExecutor(5) as pool:
+        attacks = [
+            pool.submit(plan_costly, reader.at(first)),
+            pool.submit(release_costly_and_generated, loud.at(second)),
+            pool.submit(flood_versions, loud),
+            pool.submit(take_traffic, loud.at(first)),
+            pool.submit(flood_and_search, root._replace(token="")),
+        ]
+        rounds = 0
+        while wait(attacks, timeout=1).not_done:
+            work(here := quiet.at(cluster.servers[rounds % 3]), rounds)
+            assert belongings(here) == before
+            rounds += 1
+        for each in attacks:
+            each.result()
+
+    assert rounds >= 3
+    for server in cluster.servers:
+        assert belongings(quiet.at(server)) == before
+        assert addresses(root.at(server)) == ["192.0.2.1"] * 2
+    assert len(loud.ok("GET /v1/history/loud/big/?recurse&limit=200")["Versions"]) < 136
+    kept = {"audit-kept.json": lines["audit.json"]}
+    wait_until(lambda: early_audit_lines(folder) == kept, "the early lines, after their rotation")
+    assert_shared_gets_no_secret(root, quiet)
+    assert (cluster.leader(), terms(root, cluster)) == (leader, term)

@@ -1,0 +1,136 @@
+"""A fleet on whole agents, through their HTTP API. Each program has a check with a long TTL."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+
+from registry.features.appconfig.store.reports import REPORTS as STORED_REPORTS
+from registry.runtime.tasks import is_set_within
+from registry.state.catalog.records import get_check
+from registry.values.catalog import PASSING, SERF_CHECK_ID
+from simulation.cluster.agent import Agent
+from simulation.cluster.cluster import Cluster
+from simulation.cluster.http import Reply
+from simulation.fleets.programs import EXITS, HANGS, REPORTS, SILENT, Program
+from simulation.fleets.site import APP, BAKE_S, CHECK_S, GRACE_S, TIMEOUT_S, Answer, Site, Tags
+
+
+class AgentSite(Site):
+    speed = 8  # so most of a rollout fits into the minute of faults
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster.tester)
+        self._cluster, self._agents = cluster, cluster.agents
+        self._indexes: dict[Program, int] = {}
+        self._tags: dict[int, Tags] = {}
+
+    def _agent(self, program: Program) -> Agent:
+        return self._agents[-int(program.name[1:]) % len(self._agents) - 1]
+
+    async def _put(self, agent: Agent, path: str, **body: object) -> Reply:
+        return await self._cluster.http(agent, "PUT", f"/v1/{path}", json.dumps(body))
+
+    # Programs
+
+    def sees(self, program: Program) -> bool:
+        if self.now_s > self.calm_s or (leader := self._cluster.leader()) is None:
+            return True
+        reader, node = leader.server.machine.reader, self._agent(program).name
+        own = get_check(reader, node, f"service:{program.name}")
+        has_report = not program.follows or STORED_REPORTS.get(reader, APP, node, program.name)
+        alive = get_check(reader, node, SERF_CHECK_ID)
+        return bool(alive and alive.status == PASSING and (program.looks or (own and has_report)))
+
+    async def attend(self, program: Program) -> None:
+        agent, name, is_registered = self._agent(program), program.name, False
+        reporting = self.spawn(self._report(program, news := asyncio.Event()))
+        while is_registered or not program.is_removed:
+            program.changed.clear()
+            if (looks := program.looks) == EXITS and is_registered:
+                reply = await self._put(agent, f"agent/service/deregister/{name}")
+                is_registered = reply.status not in (200, 404)
+            elif looks != EXITS and not is_registered:
+                await self._put(
+                    agent, "agent/service/register", Name=APP, ID=name, Check={"TTL": "24h"}
+                )
+                is_registered = True
+                continue
+            elif looks not in (EXITS, HANGS):
+                reply = await self._put(
+                    agent, f"agent/check/{'fail' if looks else 'pass'}/service:{name}"
+                )
+                is_registered = reply.status != 404
+            news.set()
+            await is_set_within(program.changed, CHECK_S / self.speed)
+        reporting.cancel()
+
+    async def _report(self, program: Program, news: asyncio.Event) -> None:
+        """As the client library does, it repeats its report now and then."""
+        told, again_s = None, 0.0
+        while program.habits.kind == REPORTS:
+            await news.wait()
+            news.clear()
+            got, runs = program.got, program.runs
+            if program.looks == EXITS:
+                told = None
+            elif got != told or self.now_s > again_s:
+                body: dict[str, Any] = {"Instance": program.name, "Profiles": [program.profile]}
+                body |= {"Release": runs.release, "Error": f"tag {got.tag}" * (got != runs)}
+                reply = await self._put(self._agent(program), f"appconfig/{APP}/running", **body)
+                told, again_s = got if reply.status == 200 else None, self.now_s + TIMEOUT_S
+
+    async def fetch(self, program: Program, known: Answer | None) -> Answer:
+        kind, path = program.habits.kind, f"/v1/appconfig/{APP}?profile={program.profile}"
+        path += f"&instance={program.name}" * (kind != SILENT) + "&report=false" * (kind == REPORTS)
+        while True:
+            index = self._indexes.pop(program, 0)
+            wait = f"&index={index}&wait=8s" if known and index else ""
+            reply = await self._cluster.http(self._agent(program), "GET", path + wait)
+            if reply.status != 200:
+                await asyncio.sleep(1)
+                continue
+            self._indexes[program] = int(reply.headers[b"x-consul-index"])
+            answer = Answer(int(reply.headers[b"x-registry-release"]), reply.json()["tag"])
+            if answer != known:
+                return answer
+
+    # Operators
+
+    async def _apply(self, tags: Tags, steps: tuple[str, ...]) -> Reply:
+        files = {f"{APP}/{name}.json": json.dumps({"tag": tag}) for name, tag in tags.items()}
+        files[f"{APP}/default.json"] = '{"tag": 0}'
+        times = {"Bake": BAKE_S, "Grace": GRACE_S, "Timeout": TIMEOUT_S}
+        terms = {name: f"{time_s / self.speed}s" for name, time_s in times.items()}
+        how: dict[str, Any] = {"Rollout": {"Steps": steps, **terms}} if steps else {"Now": True}
+        return await self._put(self._cluster.victim(), "release/apply", Files=files, **how)
+
+    async def apply(self, tags: Tags, steps: tuple[str, ...]) -> int:
+        reply = await self._apply(tags, steps)
+        if reply.status != 200 or not reply.json():
+            self._cluster.note("releases to a fleet refused", reply)
+            return 0
+        self._tags[number := int(reply.json()["Number"])] = tags
+        return number
+
+    async def steer(self, verb: str, number: int) -> bool:
+        agent = self._cluster.victim()
+        if verb in ("abort", "promote"):
+            return (await self._put(agent, f"release/{verb}/{number}")).status == 200
+        served = (it for it, state in (await self._states()).items() if state != "aborted")
+        if (former := max((it for it in served if it < number), default=0)) not in self._tags:
+            return False
+        if verb == "rollback":
+            return (await self._put(agent, "release/apply", Rollback=former)).status == 200
+        # After the promotion, a revert is a rollout like any other.
+        reply = await self._apply(self._tags[former], ("all",))
+        return reply.status == 200 and (reply.json() or {}).get("State") != "running"
+
+    async def _states(self) -> dict[int, str]:
+        reply = await self._cluster.http(self._cluster.victim(), "GET", "/v1/release/list")
+        return {it["Number"]: it["State"] for it in reply.json()} if reply.status == 200 else {}
+
+    async def is_rolling(self) -> bool:
+        states = await self._states()
+        return not states or "running" in states.values()

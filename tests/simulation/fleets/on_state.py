@@ -1,0 +1,238 @@
+"""A fleet on one real state machine, with the real decisions of a leader.
+
+Agents, elections and the preparation of a release are models, which makes a run cheap.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from typing import Any
+
+from msgspec.structs import replace
+
+from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.rollouts import leader, storage
+from registry.features.appconfig.rollouts.commands import (
+    AbortRollout,
+    PromoteRollout,
+    RolloutCommand,
+)
+from registry.features.appconfig.rollouts.confirmations import AskedChecks, ConfirmChecks
+from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
+from registry.features.appconfig.rollouts.fleet import read_fleet
+from registry.features.appconfig.rollouts.records import Variant
+from registry.features.appconfig.serving.query import ReadSources, Served
+from registry.runtime.tasks import is_set_within
+from registry.state.base import Command, Refused
+from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.records import get_check
+from registry.state.indexes import last_indexes
+from registry.values.catalog import CRITICAL, PASSING, Check, Service
+from simulation.fleets.fleet import SIZE_MAX, Fleet
+from simulation.fleets.programs import EXITS, FAILS, REPORTS, SILENT, Program
+from simulation.fleets.site import APP, CHECK_S, Answer, Site, Tags
+from simulation.world.process import Process
+from support.agents.state import START_MS, newest_replica
+from support.inputs.releases import release_of, report_of, values_of
+
+#: After an election, each agent finds the leader within this time.
+_RECONNECT_S = 5
+
+
+class StateSite(Site):
+    def __init__(self, process: Process) -> None:
+        super().__init__(process)
+        self._rng, self._replica = self.scheduler.rng("site"), newest_replica()
+        self._machine = self._replica.machine
+        self._has_leader, self._written, self._news = (asyncio.Event() for _ in range(3))
+        self._attesting: set[str] = set()
+        self._served: dict[int, tuple[Served, Tags]] = {}
+        self._reported: dict[Program, Answer] = {}
+        self._before: Tags = {}
+        self._backup = b""
+        self._fleet = Fleet(self, SIZE_MAX)
+
+    async def run(self) -> None:
+        self.spawn(self._elect())
+        await self._fleet.start()
+        await self.sleep(self._rng.choice((60, 700, 700)))  # the checks get a history
+        fates = ["good", "fatal", *["withdrawn"] * (self._rng.random() < 0.4)]
+        for fate in self._rng.sample(fates, len(fates)):
+            await self._fleet.release(fate)
+        self.scheduler.has_ended = True
+
+    def _write(self, command: Command) -> Any:
+        self._replica.now_ms = START_MS + round(self.now_s * 1000)
+        self._written.set()
+        result = self._replica.apply(command)
+        if self.scheduler.show:
+            self.scheduler.show(f"{self.now_s:10.4f} {self._replica.log[-1].index} {command}")
+        return result
+
+    def _announce(self) -> None:
+        self._served.clear()
+        self._news.set()
+        self._news = asyncio.Event()
+
+    async def _connect(self) -> None:
+        while not self._has_leader.is_set():
+            await self._has_leader.wait()
+            await self.sleep(self._rng.uniform(0, _RECONNECT_S))
+
+    # Servers
+
+    async def _elect(self) -> None:
+        rng = self._rng
+        term_s = rng.choice((200, 600, 1e9))
+        while True:
+            leading = self.spawn(self._lead())
+            self._has_leader.set()
+            self.calm_s = self.now_s + _RECONNECT_S
+            await self.sleep(rng.expovariate(1 / term_s))
+            leading.cancel()
+            self._has_leader.clear()
+            self.calm_s = math.inf
+            self.scheduler.note("leaders lost")
+            await self.sleep(rng.uniform(0, rng.choice((2, 10, 200))))
+            if self._backup and await self.is_rolling():
+                self._restore()
+
+    def _restore(self) -> None:
+        self.scheduler.note("restores during a rollout")
+        self._replica.restore(self._backup)
+        self.stale_s, self._backup = self.now_s + _RECONNECT_S, b""
+        self._reported.clear()
+        self._announce()
+        for each in self._fleet.programs:
+            each.changed.set()
+
+    async def _lead(self) -> None:
+        watch = Stopwatch()
+        while True:
+            self._written.clear()
+            if command := self._decide(watch):
+                await self.sleep(self._rng.choice((0.005, 0.5)))  # evidence may overtake it
+                self._write(command)
+                self._announce()
+                if self._rng.random() < 0.025:
+                    self._backup = self._replica.dump()
+            await self.sleep(min(2, 0.05 * len(self._fleet.programs)))
+            await is_set_within(self._written, watch.due_ms and watch.due_ms / 1000 - self.now_s)
+
+    def _decide(self, watch: Stopwatch) -> RolloutCommand | None:
+        reader, at_ms = self._machine.reader, round(self.now_s * 1000)
+        if (rollout := next(storage.running_rollouts(reader), None)) is None:
+            watch.begin(at_ms, ())
+            return None
+        if rollout.create_index < last_indexes(reader).floor:
+            return AbortRollout(number=rollout.number)
+        fleet = list(read_fleet(reader, rollout.targets[0], self._attesting, START_MS + at_ms))
+        trials = storage.trials_of(reader, rollout)
+        return leader.next_command(rollout, trials, fleet, Judgement(), watch, at_ms)
+
+    # Agents. Each program has a node, and a check, of its own name.
+
+    def sees(self, program: Program) -> bool:
+        return True
+
+    async def attend(self, program: Program) -> None:
+        name, due_s, asked = program.name, math.inf, 0
+        if program.habits.has_agent:
+            self._attesting.add(name)
+        while True:
+            await self._connect()
+            self._register(program)
+            if self.now_s >= due_s:
+                self._run_check(program, asked)
+                due_s = math.inf
+            if due_s == math.inf:
+                asked = max((it for _, it in self._replica.ask(AskedChecks(node=name))), default=0)
+                if self._new_status(program) or (asked and not program.looks):
+                    due_s = self.now_s + self._rng.uniform(0, CHECK_S - 1)
+            with self._machine.topics.waiting((storage.asked_topic(name),)) as waiter:
+                program.changed = waiter.event
+                await is_set_within(waiter.event, None if due_s == math.inf else due_s - self.now_s)
+
+    def _status(self, program: Program) -> str:
+        check = get_check(self._machine.reader, program.name, program.name)
+        return check.status if check else ""
+
+    def _new_status(self, program: Program) -> str:
+        status = {"": PASSING, FAILS: CRITICAL}.get(program.looks, "")
+        return "" if status == self._status(program) else status
+
+    def _register(self, program: Program) -> None:
+        name, kind, is_registered = program.name, program.habits.kind, bool(self._status(program))
+        if program.looks == EXITS:
+            if is_registered:
+                self._write(Deregister(node=name, service_id=name))
+                self._reported.pop(program, None)
+            return
+        if not is_registered:
+            self._put_check(name, CRITICAL, Service(id=name, name=APP))
+        if kind != SILENT and self._reported.get(program) != program.got:
+            self._reported[program] = program.got
+            fields = {"profiles": program.profile, "release": program.runs.release}
+            fields |= {"is_fetch": kind != REPORTS, "follows": program.follows}
+            if program.got != program.runs:
+                fields |= {"error": "it does not fit", "rejected": program.got.release}
+            self._write(report_of(APP, name, name, **fields))
+
+    def _put_check(self, name: str, status: str, service: Service | None = None) -> None:
+        check = Check(check_id=name, name=name, service_id=name, status=status)
+        self._write(Register(node=name, address="10.1.0.1", service=service, checks=(check,)))
+
+    def _run_check(self, program: Program, asked: int) -> None:
+        name = program.name
+        if status := self._new_status(program):
+            self._put_check(name, status)
+        if asked and not program.looks:
+            self._write(ConfirmChecks(node=name, service=APP, instances=((name, asked),)))
+
+    async def fetch(self, program: Program, known: Answer | None) -> Answer:
+        own = storage.place_hash(program.name, program.name)
+        while True:
+            await self._connect()
+            served, tags = self._read()
+            if program.habits.kind != SILENT and own in served.canaries:
+                served, tags = self._read(served.rollout)
+            if (answer := Answer(served.release, tags[program.profile])) != known:
+                return answer
+            await self._news.wait()
+
+    def _read(self, rollout: int = 0) -> tuple[Served, Tags]:
+        if rollout not in self._served:
+            served = self._replica.ask(ReadSources(app=APP, rollout=rollout))
+            self._served[rollout] = served, values_of(served)
+        return self._served[rollout]
+
+    # Operators
+
+    async def apply(self, tags: Tags, steps: tuple[str, ...]) -> int:
+        await self._connect()
+        running = storage.running_numbers(self._machine.reader)
+        command = release_of(
+            {APP: tags}, aborts=running, terms=Terms(steps=steps) if steps else None
+        )
+        if (prepared := command.prepared) and (rollout := prepared.rollout):
+            self._before = self._read()[1]
+            same = tuple(Variant((each,)) for each in tags if tags[each] == self._before[each])
+            targets = (replace(rollout.targets[0], unchanged=same),)
+            rollout = replace(rollout, targets=targets, salt=str(self._rng.random()))
+            command = replace(command, prepared=replace(prepared, rollout=rollout))
+        release, self._backup = self._write(command).release, b""
+        self._announce()
+        return release.number if release else 0
+
+    async def steer(self, verb: str, number: int) -> bool:
+        await self._connect()
+        if verb in ("rollback", "revert"):
+            await self.apply(self._before, ())
+            return True
+        result = self._write((AbortRollout if verb == "abort" else PromoteRollout)(number=number))
+        self._announce()
+        return not isinstance(result, Refused)
+
+    async def is_rolling(self) -> bool:
+        return bool(storage.running_numbers(self._machine.reader))

@@ -1,0 +1,165 @@
+"""Judges one release by what the programs have got. It reads no verdict or trial of a rollout."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+
+from simulation.fleets.programs import EXITS, FAILS, LOOPS, ONCE, REJECTS, Poison, Program
+from simulation.fleets.site import BAKE_S, CHECK_S, GRACE_S, TIMEOUT_S, Site
+
+#: For the leader's next look, and the way of an answer.
+SLACK_S = 15
+#: After a check of an instance in the first step begins to fail, no program has the release.
+FAILED_BOUND_S = CHECK_S + GRACE_S + SLACK_S
+#: The same for any harm, counted from when the last program has got the release, if that is later.
+BOUND_S = BAKE_S + 2 * GRACE_S + TIMEOUT_S + CHECK_S + SLACK_S
+#: An answer may have been on its way for this long.
+_IN_FLIGHT_S = 1
+
+GOOD, COMPLETED = "good releases", "good releases completed"
+
+
+def shortfall(counts: Counter[str]) -> str:
+    """The one promise that needs many runs."""
+    is_short = counts[GOOD] >= 200 and counts[COMPLETED] < 0.95 * counts[GOOD]
+    return f"only {counts[COMPLETED]} of {counts[GOOD]} {COMPLETED}" if is_short else ""
+
+
+@dataclass
+class Oracle:
+    site: Site
+    programs: Sequence[Program]  # also those that are removed, or added later
+    tag: int = -1
+    profiles: Collection[str] = ()  # that get the tag
+    first_step: str = "all"
+    poison: Poison | None = None
+    number: int = 0  # as the operator was told
+    withdrawn_s: float = math.inf
+    _got_s: dict[Program, float] = field(default_factory=dict)
+    _harmed_s: dict[Program, float] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self._began_s = self.site.now_s
+        self._former = {each for each in self.programs if each.is_removed}
+        #: Those that could try the release, from its beginning until now.
+        self._lasting = [
+            it for it in self.programs if it.profile in self.profiles and it.habits.kind != ONCE
+        ]
+        self.look()
+
+    def _fail(self, rule: str, text: str) -> None:
+        self.site.scheduler.fail(rule, f"tag {self.tag} with {self.poison}: {text}")
+
+    @property
+    def _members(self) -> list[Program]:
+        return [each for each in self.programs if each not in self._former]
+
+    @property
+    def holders(self) -> list[Program]:
+        living = (it for it in self._got_s if not it.is_removed and it.habits.kind != ONCE)
+        return [each for each in living if each.got.tag == self.tag]
+
+    @property
+    def _witnesses(self) -> list[Program]:
+        """Those that the release would harm. One that flaps may be down, so it does not count."""
+        if (poison := self.poison) is None:
+            return []
+        steady = (each for each in self._lasting if not (each.flaps or each.is_removed))
+        found = [each for each in steady if poison.profile in ("", each.profile)]
+        return found if len(found) > poison.holders_max else []
+
+    @property
+    def _must_go_back(self) -> bool:
+        """Programs that do not follow have one tolerance, but none for a failure that lasts."""
+        witnesses, symptom = self._witnesses, self.poison and self.poison.symptom
+        watched = sum(not each.follows for each in self._members)
+        tolerated = watched // 2 if symptom == EXITS else watched // 10 if symptom == LOOPS else 0
+        return any(each.follows for each in witnesses) or len(witnesses) > tolerated
+
+    @property
+    def _shows_in_first_step(self) -> bool:
+        is_single = self.poison is not None and not self.poison.holders_max
+        return is_single and self.first_step != "all" and any(it.follows for it in self._witnesses)
+
+    # What the programs tell
+
+    def harmed(self, program: Program) -> None:
+        if program.got.tag == self.tag:
+            self._harmed_s.setdefault(program, self.site.now_s)
+
+    def answered(self, program: Program) -> None:
+        if program.got.tag != self.tag or program in self._got_s:
+            return
+        now_s = self._got_s[program] = self.site.now_s
+        if now_s > max(self.withdrawn_s, self.site.stale_s) + _IN_FLIGHT_S:
+            self._fail("withdrawn release", f"it has reached {program}")
+        if program.got.release < self.number:
+            self._fail("release number", f"{program} has {program.got}, not {self.number}")
+        if self._shows_in_first_step:
+            self._verify_first_step(program)
+        if self.poison is None and program.follows and program.is_starting:
+            followers = [each for each in self.programs if each.follows and not each.is_removed]
+            self._verify_serving(followers)
+            self._verify_serving([each for each in followers if each.profile == program.profile])
+
+    def _verify_first_step(self, program: Program) -> None:
+        """One that leaves is replaced. So a value on which programs exit is tried twice."""
+        alike = [it for it in self._members if it.follows and it.profile == program.profile]
+        size = int(self.first_step.rstrip("%"))
+        size = math.ceil(len(alike) * size / 100) if "%" in self.first_step else size
+        size *= 2 if self.poison and self.poison.symptom == EXITS else 1
+        reached = [each for each in alike if each in self._got_s and not each.is_removed]
+        if not program.follows or sum(each in self._lasting for each in reached) > size:
+            self._fail("first step", f"{self.first_step} has reached {list(self._got_s)}")
+
+    def _verify_serving(self, programs: list[Program]) -> None:
+        restarting = (it.is_starting and it.got.tag == self.tag for it in programs)
+        if all(restarting) and sum(each in self._lasting for each in programs) > 1:
+            self._fail("service down", f"all of {programs} restart")
+
+    # As time passes
+
+    def look(self) -> None:
+        site = self.site
+        self._lasting = [it for it in self._lasting if not it.is_removed and site.sees(it)]
+        if site.now_s > self._deadline_s() and (holders := self.holders):
+            self._fail(
+                "not taken back",
+                f"{holders[:5]} have it; harmed: {list(self._harmed_s.items())[:5]}",
+            )
+
+    def _deadline_s(self) -> float:
+        """A new leader begins each wait again."""
+        calm_s = self.site.calm_s
+        deadlines = [max(self.withdrawn_s, calm_s) + SLACK_S]
+        harmed = [at_s for it, at_s in self._harmed_s.items() if not (it.is_removed or it.flaps)]
+        if self.poison and harmed and self._must_go_back:
+            deadlines.append(max(min(harmed), calm_s, *self._got_s.values()) + BOUND_S)
+            is_plain = self.poison.symptom in (FAILS, REJECTS) and self._shows_in_first_step
+            if is_plain and "%" not in self.first_step:  # a large step has a tolerance
+                deadlines.append(max(min(harmed), calm_s) + FAILED_BOUND_S)
+        return min(deadlines)
+
+    def close(self) -> None:
+        """The rollout has ended, and each program has had the time to hear of it."""
+        note, holders = self.site.scheduler.note, self.holders
+        if holders and (lacking := [each for each in self._lasting if each not in holders]):
+            self._fail("half a rollout", f"{holders[:5]} have it, but not {lacking[:5]}")
+        if holders and (self._must_go_back or self.withdrawn_s < math.inf):
+            self._fail("not taken back", f"it has stayed on {holders[:5]}")
+        if self.withdrawn_s < math.inf:
+            note("releases withdrawn")
+        elif self.poison and self._harmed_s:
+            note(
+                "fatal releases within the known limits" if holders else "fatal releases taken back"
+            )
+            if self._shows_in_first_step:
+                note("fatal releases stopped in the first step")
+        elif not self.poison and self._lasting and self.site.stale_s < self._began_s:
+            for counter in (GOOD, COMPLETED)[: 1 + bool(holders)]:
+                note(counter)
+                if any(each.flaps for each in self._lasting):
+                    note(f"{counter} beside a flapping instance")

@@ -1,0 +1,118 @@
+"""What a program does with a configuration, and the values that harm it."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from simulation.fleets.site import CHECK_S, Answer
+
+if TYPE_CHECKING:
+    from simulation.fleets.fleet import Fleet
+
+#: A program says what it has applied, only names itself in its reads, does neither, or reads its
+#: configuration only at the start.
+REPORTS, FETCHES, SILENT, ONCE = KINDS = "reports", "fetches", "silent", "once"
+
+#: A harmed program fails its check, deregisters, stops the heartbeats of a long TTL, fails and
+#: recovers in turns, or refuses the value. One that cannot report a refusal fails instead.
+FAILS, EXITS, HANGS, LOOPS, REJECTS = SYMPTOMS = "fails", "exits", "hangs", "loops", "rejects"
+
+
+@dataclass(frozen=True)
+class Poison:
+    symptom: str
+    delay_s: float = 0  # after the program has started with it
+    profile: str = ""  # it harms only this one
+    holders_max: int = 0  # it harms only while more programs have it
+    harms_all: bool = False  # then also those without it, as an overloaded database does
+
+
+@dataclass(frozen=True)
+class Habits:
+    kind: str
+    start_s: float  # at most; 0 if it takes a configuration without a restart
+    while_starting: str  # it looks like this symptom
+    has_agent: bool
+
+
+class Program:
+    def __init__(self, fleet: Fleet, name: str, profile: str, habits: Habits, flaps: bool) -> None:
+        self._fleet, self._site, self._rng = fleet, fleet.site, fleet.rng
+        self.name, self.profile, self.habits, self.flaps = name, profile, habits, flaps
+        self.follows = habits.kind in (REPORTS, FETCHES)
+        #: What it has got last, and what it runs. They differ after a refusal.
+        self.got = self.runs = Answer(0, 0)
+        self.is_starting, self.is_removed, self.symptom = True, False, ""
+        self.changed = asyncio.Event()
+        self._is_flapped = False
+        self._life: asyncio.Task[None] | None = None
+        self._tasks = [self._site.spawn(each()) for each in (self._follow, self._flap)]
+
+    def __repr__(self) -> str:
+        return f"{self.name} ({self.profile}, {self.habits.kind}{', flaps' * self.flaps})"
+
+    @property
+    def looks(self) -> str:
+        """`FAILS`, `EXITS`, `HANGS`, or "" while it works."""
+        if self.is_removed or not self.got.tag:
+            return EXITS
+        if self.is_starting:
+            return self.habits.while_starting
+        return self.symptom or FAILS * (self._is_flapped or self._fleet.overloads(self))
+
+    def remove(self) -> None:
+        self.is_removed = True
+        for task in filter(None, (*self._tasks, self._life)):
+            task.cancel()
+        self.changed.set()
+
+    async def _follow(self) -> None:
+        self._take(await self._site.fetch(self, None))
+        while self.habits.kind != ONCE:
+            self._take(await self._site.fetch(self, self.got))
+        while self.got.tag in self._fleet.poisons:  # its supervisor starts it again and again
+            await self._site.sleep(CHECK_S)
+            self._take(await self._site.fetch(self, None))
+
+    def _take(self, answer: Answer) -> None:
+        poison = self._fleet.poison_for(self, answer.tag)
+        before, self.got = self.runs, answer
+        if poison and poison.symptom == REJECTS and self.habits.kind == REPORTS and before.tag:
+            self._fleet.oracle.harmed(self)
+        else:
+            self.runs = answer
+        if self.runs.tag != before.tag:
+            if self._life:
+                self._life.cancel()
+            self.is_starting, self.symptom = bool(self.habits.start_s), ""
+            self._life = self._site.spawn(self._live(poison))
+        self._fleet.note_answer(self)
+        self.changed.set()
+
+    async def _live(self, poison: Poison | None) -> None:
+        await self._site.sleep(self.habits.start_s * self._rng.uniform(0.5, 1))
+        self.is_starting = False
+        self.changed.set()
+        if poison is None or poison.holders_max:
+            return
+        if poison.delay_s:
+            await self._site.sleep(poison.delay_s)
+        self._fleet.oracle.harmed(self)
+        while poison.symptom == LOOPS:
+            self._show("" if self.symptom else FAILS)
+            await self._site.sleep(self._rng.uniform(1.2, 2) * CHECK_S)
+        self._show(FAILS if poison.symptom == REJECTS else poison.symptom)
+
+    def _show(self, symptom: str) -> None:
+        self.symptom = symptom
+        self.changed.set()
+
+    async def _flap(self) -> None:
+        """Some flap so rarely that the catalog does not call it flapping."""
+        up_s, down_s = self._rng.choice((30, 100, 400)), self._rng.choice((15, 30, 60))
+        while self.flaps:
+            await self._site.sleep(self._rng.uniform(5, down_s if self._is_flapped else up_s))
+            self._is_flapped = not self._is_flapped
+            self.changed.set()

@@ -1,0 +1,50 @@
+"""Reads a directory of configuration files as a release does, but without an agent."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from registry.features.appconfig.documents.merging import merge
+from registry.features.appconfig.documents.sources import Source, Style
+from registry.features.appconfig.documents.writing import write
+from registry.features.appconfig.files.content import MANIFEST
+from registry.features.appconfig.files.directory import Directory, read_directory, wanted_paths
+
+
+def empty(paths: str) -> dict[str, str]:
+    """Files without values. Spaces separate the paths."""
+    return {each: "{}" if each.endswith(".json") else "" for each in paths.split()}
+
+
+def read(texts: Mapping[str, str], manifest: str = "") -> Directory:
+    """Also asserts that an export, which has only the wanted files, means the same."""
+    files = {path: text.encode() for path, text in texts.items()}
+    if manifest:
+        files[MANIFEST] = manifest.encode()
+    wanted = {path: files[path] for path in wanted_paths([*files], files.get(MANIFEST))}
+    found = read_directory(wanted, [*files])
+    assert read_directory(wanted).contents == found.contents
+    return found
+
+
+def outline(directory: Directory) -> str:
+    """The owners with their profiles, such as "api web:dev:prod"."""
+    return " ".join(":".join([name, *it.profiles]) for name, it in directory.contents.items())
+
+
+def order(directory: Directory, app: str, *profiles: str) -> list[str]:
+    return [each.path for each in directory.contents[app].select(profiles)]
+
+
+def values(directory: Directory, app: str, *profiles: str) -> Any:
+    layers = directory.contents[app].select(profiles)
+    sources = [Source(origin=it.path, document=directory.documents[it.digest]) for it in layers]
+    return json.loads(write(merge(sources), Style()))
+
+
+def served(directory: Directory, app: str, name: str, *profiles: str) -> str | None:
+    """The path of the file that is served whole."""
+    file = directory.contents[app].find_file(name, profiles)
+    return file.path if file else None

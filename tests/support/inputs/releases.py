@@ -1,0 +1,62 @@
+"""Releases as the log has them, for tests of the state. They need no leader and no sandbox."""
+
+from __future__ import annotations
+
+import json
+import zlib
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from registry.features.appconfig.documents.merging import merge
+from registry.features.appconfig.documents.sources import Style
+from registry.features.appconfig.documents.writing import write
+from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
+from registry.features.appconfig.releases import uploads
+from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
+from registry.features.appconfig.rollouts.records import Rollout, Target
+from registry.features.appconfig.serving.query import Served
+from registry.features.appconfig.serving.recording import Notice, StoreReports
+from registry.features.appconfig.store.objects import Stored, encode_revision
+from registry.features.appconfig.store.revisions import Override, Revision, unpacked
+
+
+def release_of(
+    defaults: Mapping[str, Mapping[str, Any] | None],
+    *,
+    overrides: Sequence[Override] = (),
+    expected: Mapping[str, int] | None = None,
+    aborts: Sequence[int] = (),
+    terms: Terms | None = None,
+    **fields: Any,
+) -> ApplyRelease:
+    """Each application gets its values as `default.json`, and the overrides. None removes it.
+
+    With `terms`, the release has a rollout.
+    """
+    revisions = dict.fromkeys(sorted(defaults), "")
+    objects = {each.secret: Stored(b"sealed", b"config/") for each in overrides if each.secret}
+    for app, values in defaults.items():
+        if values is not None:
+            upload = uploads.Upload({f"{app}/default.json": json.dumps(values).encode()}, {})
+            parsed = uploads.parse(uploads.pack(upload), {})
+            revisions[app], raw = encode_revision(Revision(parsed.contents[app], tuple(overrides)))
+            packed = parsed.objects | {revisions[app]: zlib.compress(raw)}
+            objects |= {each: Stored(data) for each, data in packed.items()}
+    size_bytes = sum(len(each.packed) for each in objects.values())
+    prepared = Prepared(revisions, objects, dict(expected or {}), tuple(aborts), size_bytes)
+    if terms is not None:
+        targets = tuple(Target(app=app, terms=terms.over(DEFAULT_TERMS)) for app in revisions)
+        rollout = Rollout(owners=tuple(revisions), prefixes=(), targets=targets)
+        prepared = replace(prepared, rollout=rollout)
+    return ApplyRelease(prepared=prepared, **fields)
+
+
+def report_of(app: str, node: str, instance: str, **fields: Any) -> StoreReports:
+    return StoreReports(app=app, notices=(Notice(instance, node=node, **fields),))
+
+
+def values_of(served: Served) -> dict[str, Any]:
+    """What an agent makes of the answer to `ReadSources`."""
+    return dict(json.loads(write(merge(unpacked(served.sources)), Style())))

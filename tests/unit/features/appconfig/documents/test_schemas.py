@@ -1,0 +1,90 @@
+"""Schemas judge the merged result, and give overrides their types."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.documents.merging import merge, typed_value
+from registry.features.appconfig.documents.schemas import violations
+from registry.features.appconfig.documents.sources import Source
+from support.inputs.documents import file, override
+
+INTEGER, BOOLEAN = {"type": "integer"}, {"type": "boolean"}
+OPTIONAL = {"anyOf": [{"type": "null"}, {"properties": {"b": INTEGER}, "required": ["b"]}]}
+
+
+def schema_of(rule: Any) -> bytes:
+    return json.dumps({"properties": {"a": {"$ref": "#/$defs/a"}}, "$defs": {"a": rule}}).encode()
+
+
+@pytest.mark.parametrize(
+    ("rule", "source", "is_valid"),
+    [
+        (INTEGER, file("a: hunter2"), False),
+        (INTEGER, file("a: '1'"), False),
+        (INTEGER, file("a=1", "properties"), True),
+        (INTEGER | {"minimum": 2}, file("a=1", "properties"), False),
+        ({"type": "string"}, file("a=1", "properties"), True),
+        (BOOLEAN, file("a=True", "env"), True),
+        ({"items": INTEGER}, file("a[0]=1", "properties"), True),
+        ({"additionalProperties": INTEGER}, file("a.404=1", "properties"), True),
+        ({"type": "number", "maximum": 1.1}, file("a: 1.10"), True),
+        (OPTIONAL, file("a.b=1", "properties"), True),
+        (OPTIONAL, override("a.b", secret="s"), True),
+        (OPTIONAL, override("a.c", secret="s"), False),
+        (INTEGER, override("a", secret="s"), True),
+        (INTEGER, override("a", '"1"', secret="s"), True),
+        (INTEGER, override("a", '"hunter2"', secret="s"), False),
+        ({"additionalProperties": INTEGER}, override("a", '{"hunter2": ""}', secret="s"), False),
+    ],
+)
+def test_violations(rule: Any, source: Source, is_valid: bool) -> None:
+    found = violations(schema_of(rule), merge([source]))
+    assert [each[:6] for each in found] == ([] if is_valid else ["at /a:"])
+    assert "hunter2" not in str(found)
+
+
+@pytest.mark.parametrize("schema", [b"", b"{", b"\xff", b'{"type": 1}', b'{"$ref": "file:///a"}'])
+def test_an_invalid_schema(schema: bytes) -> None:
+    with pytest.raises(InvalidInput):
+        violations(schema, merge([]))
+
+
+@pytest.mark.parametrize(
+    ("source", "rule", "text", "expected"),
+    [
+        (file("a: true"), BOOLEAN, "false", "false"),
+        (file("a=true", "env"), BOOLEAN, "false", "false"),
+        (file(""), BOOLEAN, "off", "false"),
+        (file(""), {"type": "string"}, "1.10", '"1.10"'),
+        (file(""), INTEGER | {"minimum": 5, "multipleOf": 5}, "1", "1"),
+        (file("a: x"), {"maxLength": 2}, "123", '"123"'),
+        (file("a: 1"), {"maximum": 5}, "9", "9"),
+        (file("a: 1"), {"anyOf": [{"const": "auto"}, INTEGER]}, "auto", '"auto"'),
+        (file(""), {"enum": ["1", "2"]}, "1", '"1"'),
+        (file("a: x"), True, "1", '"1"'),
+        (file("a: true"), None, "no", "false"),
+        (file("a: x"), None, "false", '"false"'),
+        (file("a: 1"), None, "1.10", "1.10"),
+        (file("a: [x]"), None, "[b, 1]", '["b",1]'),
+        (file(""), None, "50", "50"),
+        (file(""), None, "no", '"no"'),
+        (file(""), None, "", '""'),
+        (file(""), None, "{name}", '"{name}"'),
+        (file(""), None, "[::1]", '"[::1]"'),
+        (file(""), None, '["b"]', '["b"]'),
+        (file(""), None, "a: b # c", '"a: b # c"'),
+    ],
+)
+def test_the_type_of_an_override(source: Source, rule: Any, text: str, expected: str) -> None:
+    assert typed_value(text, "a", merge([source]), rule and schema_of(rule)) == expected
+
+
+@pytest.mark.parametrize("schema", [None, b"{}"])
+def test_a_misspelled_boolean_does_not_become_text(schema: bytes | None) -> None:
+    with pytest.raises(InvalidInput, match="is a boolean"):
+        typed_value("flase", "a[0].dark", merge([file("a: [{dark: true}]")]), schema)

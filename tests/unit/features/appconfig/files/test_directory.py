@@ -1,0 +1,182 @@
+"""Our layout, the manifest, and hostile directories."""
+
+import pytest
+
+from registry.errors import InvalidInput
+from support.inputs.directories import empty, order, outline, read, served, values
+
+
+def test_our_layout():
+    found = read(
+        empty("""_shared/default.yaml web/default.yaml web/eu.toml web/schema.json web/php.ini
+        web/eu/php.ini web/README.md web/.env proxy/nginx.conf scripts/run.sh .github/ci.yml""")
+    )
+    assert found.meanings == {
+        "_shared/default.yaml": "_shared: yaml",
+        "proxy/nginx.conf": "proxy: served whole as nginx.conf",
+        "web/default.yaml": "web: yaml",
+        "web/eu.toml": "web, profile eu: toml",
+        "web/eu/php.ini": "web, profile eu: served whole as php.ini",
+        "web/php.ini": "web: served whole as php.ini",
+        "web/schema.json": "web: schema",
+    }
+    assert served(found, "web", "php.ini", "eu") == "web/eu/php.ini"
+    assert found.warnings[0].startswith("left out: web/.env. ")
+
+
+@pytest.mark.parametrize(
+    ("paths", "expected"),
+    [
+        ("web/eu.yaml", "web:eu"),
+        ("web/schema.json", "web"),
+        ("config/default.yaml config/application.yaml", "config:application"),
+    ],
+)
+def test_exports_of_version_1(paths, expected):
+    assert outline(read(empty(paths))) == expected
+
+
+@pytest.mark.parametrize(
+    ("paths", "error"),
+    [
+        ("README.md", "no application found"),
+        ("default.yaml prod.yaml", "release init"),
+        ("application.yml web/default.yaml", "`layout: spring` or `layout: folders`"),
+        ("web/prod.yaml web/prod.json", "have the same name"),
+        ("web/a,b.yaml", "web/a,b.yaml: 'a,b' is no name"),
+        ("web/default.yaml web/a web/a/b", "both a file and a folder"),
+    ],
+)
+def test_refused_directories(paths, error):
+    with pytest.raises(InvalidInput, match=error):
+        read(empty(paths))
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "../a",
+        "/a",
+        "a//b",
+        "a/./b",
+        "a/.. /b",
+        ".GIT/config",
+        "a\\b",
+        "C:a",
+        "a\n",
+        "\x1b",
+        "é" * 128,
+    ],
+)
+def test_hostile_paths(path):
+    with pytest.raises(InvalidInput, match="is no path") as raised:
+        read({path: ""}, "files: [{path: '**', app: web}]")
+    assert str(raised.value).isprintable()
+
+
+@pytest.mark.parametrize("value", ["{cipher}AQB", "ENC(AQB)", "ENC[AES256_GCM,data:AQB]"])
+def test_encrypted_values_are_named(value):
+    [warning] = read({"web/default.yaml": f"db: {{password: '{value}'}}"}).warnings
+    assert warning.startswith("web/default.yaml: the encrypted text of db.password ")
+    assert "AQB" not in warning
+
+
+@pytest.mark.parametrize(
+    ("files", "error"),
+    [
+        ({f"a{n}/x.conf": "" for n in range(1001)}, "over 1000 applications"),
+        ({"a.yml": "---\nx: 1\n" * 1000}, "a: over 1000 files and layers"),
+        ({f"{it}{n}.{it}": "" for n in range(180) for it in ("yml", "xml")}, "over 30000 files"),
+        ({"a.yml": "spring.profiles: " + "&".join(["(a|b)"] * 7)}, "over 64 sets"),
+        ({"a.yml": "spring.profiles: " + "(" * 2000}, "too long"),
+        ({"a.yml": f"spring.profiles.include: {list(range(201))}"}, "over 200 profiles"),
+    ],
+)
+def test_limits(files, error):
+    with pytest.raises(InvalidInput, match=error):
+        read(files)
+
+
+@pytest.mark.parametrize(
+    ("manifest", "error"),
+    [
+        ("reference: true", "unknown field `reference`.*references"),
+        ("files: [{path: a, apps: b}]", "unknown field `apps`.*A rule has"),
+        ("files:\n- path: {app}/a", "line 2: .*Quote"),
+        ("files: [{path: '{env}'}]", "is unknown"),
+        ("files: [{path: a, dialect: x}]", "'x' is no dialect"),
+        ("files: [{path: '{app}', app: a}]", "use either"),
+        ("files: [{path: a.yml, app: a}, {path: a.yml, app: b}]", "matches two rules"),
+        ("files: [{path: '*', app: a, format: schema}]", "are the schema"),
+        ("ignore: [a]\nignore: [b]", "repeated"),
+        ("applications: [a/b]", "is no name"),
+        ("files: [{path: a, name: ../b}]", "is no path"),
+        ("- a", "Expected `object`"),
+    ],
+)
+def test_refused_manifests(manifest, error):
+    with pytest.raises(InvalidInput, match=error):
+        read(empty("a.yml b.yml"), manifest)
+
+
+def test_only_one_of_several_documents_is_chosen_by_profile():
+    text = "spring.profiles: eu\nx: 2"
+    found = read({"a/default.yaml": text, "b/default.yaml": f"x: 1\n---\n{text}"})
+    assert [values(found, *each)["x"] for each in (["a"], ["b"], ["b", "eu"])] == [2, 1, 2]
+
+
+def test_a_manifest_adds_to_a_layout():
+    manifest = """
+        references: true
+        known_profiles_only: true
+        profiles: [no]
+        ignore: [old/]
+        files: [{path: '{app}/routes.json', format: whole}]"""
+    found = read(empty("_shared/default.yaml web/routes.json old/default.yaml"), manifest)
+    assert outline(found) == "_shared:no web:no"
+    assert all(it.has_references and it.needs_known_profiles for it in found.contents.values())
+    assert served(found, "web", "routes.json") == "web/routes.json"
+    assert not found.warnings
+
+
+def test_later_rules_override_and_the_most_literal_one_takes_a_file():
+    manifest = """files:
+        - {path: all, format: yaml}
+        - {path: '{profile}.json', app: [a, b]}
+        - {path: local.json, app: a}"""
+    found = read(empty("all default.json eu.json prod.json local.json"), manifest)
+    expected = ["all", "default.json", "prod.json", "eu.json"]
+    assert order(found, "b", "prod", "eu") == expected
+    assert order(found, "a", "prod", "eu") == [*expected, "local.json"]
+
+
+def test_a_pattern_with_two_readings_is_a_question():
+    files = empty("my-web.toml my-web-prod.toml")
+    manifest = "files: [{path: '{app}.toml'}, {path: '{app}-{profile}.toml'}]"
+    with pytest.raises(InvalidInput, match=r"`applications: \[my-web\]`"):
+        read(files, manifest)
+    assert outline(read(files, f"{manifest}\napplications: [my-web]")) == "my-web:prod"
+
+
+@pytest.mark.parametrize(
+    ("path", "text", "warning"),
+    [
+        ("web/prod.yml", "a: <%= 1 %>", "<% … %> is served as it is"),
+        ("web/prod.ini", "[DEFAULT]", "do not inherit"),
+        ("web/prompt.md", "", "left out: web/prompt.md."),
+        ("web/.htpasswd", "", "left out: web/.htpasswd."),
+        ("nginx.conf", "", "left out: nginx.conf."),
+    ],
+)
+def test_what_is_not_evaluated_or_left_out_is_named(path, text, warning):
+    (found,) = read({**empty("web/default.yml web/README.md web/.gitkeep"), path: text}).warnings
+    assert warning in found
+
+
+@pytest.mark.parametrize(
+    ("pattern", "name"),
+    [("**", "etc/a/x.conf"), ("etc/**/*.conf", "a/x.conf"), ("**/x.conf", "x.conf")],
+)
+def test_a_tree_of_whole_files_keeps_its_folders(pattern, name):
+    found = read(empty("etc/a/x.conf"), f"files: [{{path: '{pattern}', app: web}}]")
+    assert served(found, "web", name) == "etc/a/x.conf"

@@ -1,0 +1,111 @@
+"""The manifests that `release init` proposes for the trees of other tools."""
+
+import pytest
+
+from registry.errors import InvalidInput
+from registry.features.appconfig.files.proposing import is_telling, propose_manifest
+from support.inputs.directories import empty, order, outline, read, values
+
+
+def proposed(files):
+    telling = {path: text.encode() for path, text in files.items() if is_telling(path)}
+    return read(files, propose_manifest([*files], telling))
+
+
+TREES = {
+    "nacos": ("DEFAULT_GROUP/application-dev.yml DEFAULT_GROUP/my-auth-dev.yml", "my-auth:dev"),
+    "nacos by team": ("auth/my-auth-dev.yaml pay/my-pay-prod.yaml", "my-auth:dev my-pay:prod"),
+    "nacos by namespace": ("dev/A_GROUP/web.yml prod/A_GROUP/web.yml", "web:dev:prod"),
+    "folders of profiles": ("dev/web.json prod/web.json", "web:dev:prod"),
+    "spring, both readings": ("a.yml a-x.yml b-x-y.yml 说明.yml", "a:x a-x b-x-y"),
+    "spring boot": ("web/src/main/resources/application-eu.yml web/pom.xml", "web:eu"),
+    "dotnet": (
+        "src/A.Api/appsettings.json src/B/appsettings.json src/B/appsettings.Eu.json",
+        "A.Api B:Eu",
+    ),
+    "helm": (
+        "a/Chart.yaml a/values.yaml a/values-eu.yaml a/values.schema.json a/charts/b/values.yaml",
+        "a:eu",
+    ),
+    "helm, with files of tools": (
+        "ct.yaml c/a/Chart.yaml c/a/values.yaml c/a/examples/b/values.yaml",
+        "a",
+    ),
+    "nginx": ("nginx.conf mime.types conf.d/a.conf sites/a.conf", "nginx"),
+    "spring, beside programs": ("a.yml a-dev.yml b/src/main/resources/application.yml", "a:dev"),
+    "go": ("go.mod config/config-eu.yml docker/metrics/scrape-local.yml", "app:eu"),
+    "go, by profile": ("go.mod config/dev.yml config/local.yml", "app:dev:local"),
+    "go-zero": ("user/api/etc/user-api.yaml user/rpc/etc/user.yaml", "user user-api"),
+    "env": (".env .env.production .env.example .env.local", "app:production"),
+    "env, by service": ("a/.env a/.env.eu b/.env", "a:eu b"),
+    "node": (
+        "package.json config/default.json config/eu.yml config/custom-environment-variables.json",
+        "app:eu",
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", TREES)
+def test_a_foreign_tree_is_not_guessed_but_gets_a_manifest(kind):
+    paths, expected = TREES[kind]
+    with pytest.raises(InvalidInput, match=r"registry\.yaml"):
+        read(empty(paths))
+    assert outline(proposed(empty(paths))) == expected
+
+
+@pytest.mark.parametrize(
+    "paths", ["config/default.yaml web/eu.yaml", "a.yml a-dev.yml", "a/nginx.conf"]
+)
+def test_a_known_layout_keeps_its_meaning(paths):
+    assert outline(proposed(empty(paths))) == outline(read(empty(paths)))
+
+
+def test_node_config_has_local_files_on_top():
+    paths = "config/default.json config/eu.json config/local.json config/local-eu.json"
+    found = proposed({"package.json": '{"name": "@acme/shop"}', **empty(paths)})
+    assert order(found, "shop", "eu") == paths.split()
+
+
+def test_dotnet_merges_in_its_dialect():
+    found = proposed({"appsettings.json": '{"A": [1, 2]}', "appsettings.Eu.json": '{"a": [3]}'})
+    assert values(found, "app", "Eu") == {"A": [3, 2]}
+
+
+def test_dynaconf_replaces_what_is_not_marked():
+    text = """
+        [global]
+        top = 1
+        [default]
+        a = {x = 1}
+        b = {x = 1}
+        c = {x = 1}
+        d = [1]
+        [PRODUCTION]
+        top = 2
+        A = {y = 2}
+        b = {y = 2, dynaconf_merge = true}
+        c__y = 2
+        d = [2, "dynaconf_merge"]"""
+    both = {"x": 1, "y": 2}
+    expected = {"a": {"y": 2}, "b": both, "c": both, "d": [1, 2], "top": 1}
+    assert values(proposed({"settings.toml": text}), "app", "production") == expected
+    found = proposed({"settings.toml": f"dynaconf_merge = true{text}"})
+    assert values(found, "app", "production") == expected | {"a": both}
+
+
+def test_rails_has_shared_values_and_anchors():
+    text = "shared: {a: yes}\ndefault: &d {b: 1}\ntest: {<<: *d}\nproduction: {c: 1}"
+    found = proposed({"config/database.yml": text})
+    assert values(found, "database", "test") == {"a": True, "b": 1}
+    assert values(found, "database", "production") == {"a": True, "c": 1}
+
+
+def test_source_code_alone_gets_no_manifest():
+    with pytest.raises(InvalidInput, match="no configuration found"):
+        proposed(empty("main.go cmd/run.go"))
+
+
+def test_dynaconf_unquotes_the_values_of_ini_files_and_we_evaluate_nothing():
+    found = proposed({"settings.ini": "[default]\na = 1\nb = 'x'\nc = @format {this.a}"})
+    assert values(found, "app") == {"a": "1", "b": "x", "c": "@format {this.a}"}
+    assert found.warnings == ["settings.ini: @format is served as it is"]

@@ -1,0 +1,90 @@
+"""What the leader refuses before the log has it, also if an agent has checked nothing."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from registry.calls.base import with_token
+from registry.calls.state import CommandCall
+from registry.errors import RegistryError
+from registry.features.appconfig.releases import comparing, preparing
+from registry.features.appconfig.releases.applying import ApplyRelease
+from registry.features.appconfig.releases.proposals import Assignment, Proposal
+from registry.features.appconfig.releases.uploads import BYTES_MAX, PATHS_MAX, Upload, pack
+from registry.runtime.sandbox import in_sandbox
+from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.inputs.releases import release_of
+
+
+def body(**counts: int) -> dict[str, Any]:
+    """Each profile of `web` gets a file with so many values."""
+    layers = {name: {f"{name}{n}": 0 for n in range(count)} for name, count in counts.items()}
+    return {"Files": {f"web/{name}.json": json.dumps(each) for name, each in layers.items()}}
+
+
+@pytest.fixture
+async def agent() -> AsyncIterator[Guarded]:
+    async with guarded_agent() as started:
+        await started.ok("PUT release/apply", body=body(default=6, prod=1))
+        yield started
+
+
+async def test_deleting_most_of_a_layer_needs_consent(agent: Guarded) -> None:
+    assert (await agent.ok("PUT release/plan", body=body(default=3, prod=1)))["Errors"] == []
+    for new, error in (
+        (body(default=2, prod=1), "4 of 6 values"),
+        (body(default=6, prod=0), "1 of 1 values"),
+        (body(default=6), "1 of 1 values"),
+    ):
+        assert error in (await agent.send("PUT release/apply", body=new)).text
+        assert await agent.ok("PUT release/apply", body=new | {"AllowDeletes": True, "Retry": True})
+        await agent.ok("PUT release/apply", body={"Rollback": 1})
+
+
+async def test_proposals_of_a_hostile_agent_are_refused(agent: Guarded) -> None:
+    def upload(files: dict[str, bytes]) -> Proposal:
+        return Proposal(upload=pack(Upload(files, {})))
+
+    nested = Assignment(application="web/instance", name="a", value="1")
+    async with agent.rpc() as server:
+        for proposal, error in (
+            (Proposal(upload=b"junk"), "damaged"),
+            (Proposal(assignments=(nested,)), "name"),
+            (upload({"web/../default.yaml": b"a: 1"}), "path"),
+            (upload({"web/default.yaml": bytes(BYTES_MAX + 1)}), "at most 8 MiB"),
+            (upload({f"web/{n}": b"" for n in range(PATHS_MAX + 1)}), "at most 10000 files"),
+        ):
+            with pytest.raises(RegistryError, match=error):
+                await CommandCall(command=ApplyRelease(proposal=proposal)).send(
+                    with_token(server, ROOT)
+                )
+
+
+async def test_an_agent_cannot_prepare_a_release_itself(agent: Guarded) -> None:
+    token = await agent.token(key="config/db/:write")
+    async with agent.rpc() as server:
+        await CommandCall(command=release_of({"web": {"a": 1}})).send(with_token(server, token))
+    assert len(await agent.ok("GET release/list")) == 1
+
+
+@pytest.mark.parametrize(("is_deleted", "status"), [(True, 403), (False, 409)])
+async def test_a_token_that_loses_its_right_while_it_waits_releases_nothing(
+    agent: Guarded, monkeypatch: pytest.MonkeyPatch, is_deleted: bool, status: int
+) -> None:
+    token = await agent.token(key="config/:write")
+
+    async def late(team: str, function: Any, *arguments: Any) -> Any:
+        if function is comparing.compare and is_deleted:
+            accessor = (await agent.ok("GET acl/token/self", token))["AccessorID"]
+            await agent.ok(f"DELETE acl/token/{accessor}")
+        elif function is comparing.compare:
+            await agent.change(token, key="config/:read")
+        return await in_sandbox(team, function, *arguments)
+
+    monkeypatch.setattr(preparing, "in_sandbox", late)
+    answer = await agent.send("PUT release/apply", token, body(default=7, prod=1))
+    assert (answer.status_code, len(await agent.ok("GET release/list"))) == (status, 1)

@@ -1,0 +1,323 @@
+"""Versions in the replicated state: exact answers or refusals, limits, and work in pieces."""
+
+from __future__ import annotations
+
+import random
+import re
+from typing import Any
+
+import pytest
+
+from registry.features.kv.versions import recording, shares, storage
+from registry.features.kv.versions.queries import (
+    PAGE_BYTES_MAX,
+    CompareVersions,
+    FindVersion,
+    GetVersioning,
+    ListVersions,
+)
+from registry.features.kv.versions.recording import (
+    NOT_YET,
+    PIECE,
+    PurgeVersions,
+    SetVersioning,
+    TidyVersions,
+    next_work_ms,
+)
+from registry.features.kv.versions.storage import DAY_MS, Point
+from registry.state import kv
+from registry.state.base import Command, Refused, Transaction
+from registry.state.kv import KvDelete, KvDeleteTree, KvSet
+from registry.state.level import CONFIG_LEVEL, RELEASE_LEVEL, RaiseLevel
+from registry.state.tables import rows_under
+from registry.state.txn import KvOperation, Txn
+from registry.storage.keys import decode_u64
+from support.agents.state import Replica, RowCounter, newest_replica
+
+KEY = b"config/a"
+
+
+def tidy(replica: Replica) -> None:
+    """Do what the leader does."""
+    while (due_ms := next_work_ms(replica.machine.reader)) is not None and due_ms <= replica.now_ms:
+        assert replica.apply(TidyVersions()) is None
+
+
+def values(replica: Replica, key: bytes = KEY) -> list[bytes | None]:
+    found = replica.ask(ListVersions(key=key, limit=1000)).revisions
+    return [None if each.version.is_deletion else each.value for each in found]
+
+
+def rows(replica: Replica, table: bytes) -> list[tuple[bytes, bytes]]:
+    return list(rows_under(replica.machine.reader, table))
+
+
+def present(replica: Replica, prefix: bytes) -> dict[bytes, Any]:
+    return {key: entry.value for key, entry in kv.list_entries(replica.machine.reader, prefix)}
+
+
+def tree_at(replica: Replica, prefix: bytes, point: Point) -> dict[bytes, Any] | Refused:
+    """The keys at a point, by their differences from now. A trimmed value is None."""
+    tree = present(replica, prefix)
+    start: bytes | None = b""
+    while start is not None:
+        page = replica.ask(CompareVersions(key=prefix, is_prefix=True, before=point, start=start))
+        if isinstance(page, Refused):
+            return page
+        for each in page.differences:
+            tree.pop(each.key, None)
+            if each.before or each.is_unknown:
+                tree[each.key] = each.before and each.before.value
+        start = page.next_key
+    return tree
+
+
+def random_command(rng: random.Random, *, has_limits: bool) -> Command:
+    def key() -> bytes:
+        folder = rng.choice((b"config/a/", b"config/b/", b"x/"))
+        return folder + rng.choice((b"1", b"1\0", b"2", b"3"))
+
+    def operation() -> KvOperation:
+        verb = rng.choice(("set", "set", "set", "set", "delete", "delete-tree"))
+        name = key()[: rng.choice((0, 7, 9, 99))] if verb == "delete-tree" else key()
+        return KvOperation(verb=verb, key=name, value=b"%d" % rng.randrange(3) * 60)
+
+    prefix = (rng.choice((b"", b"x/", b"config/", b"config/a/")),)
+    others = [TidyVersions(), SetVersioning(add=prefix)]
+    if has_limits:
+        others.append(SetVersioning(remove=prefix))
+        others.append(SetVersioning(versions_max=3, age_ms_max=40_000, bytes_max=3000))
+    writes = Txn(operations=tuple(operation() for _ in range(rng.choice((1, 1, 6)))))
+    return writes if rng.random() < 0.7 else rng.choice(others)
+
+
+@pytest.mark.parametrize("has_limits", [False, True])
+@pytest.mark.parametrize(("seed", "upgrade_at"), [(0, 0), (1, 0), (2, 0), (3, 0), (4, 30), (5, 90)])
+def test_an_answer_is_the_true_earlier_state_or_a_refusal(
+    seed: int, upgrade_at: int, has_limits: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recording, "PIECE", 1)
+    monkeypatch.setattr(kv, "TREE_KEYS_MAX", 2)
+    rng, replica, past, answered = random.Random(seed), Replica(), [], 0
+    monkeypatch.setattr(storage, "GAPS_MAX", 2)
+    replica.apply(RaiseLevel(to=CONFIG_LEVEL))
+    for step in range(120):
+        if step == upgrade_at:
+            replica.apply(RaiseLevel(to=RELEASE_LEVEL))
+        replica.now_ms += 1000
+        result = replica.apply(random_command(rng, has_limits=has_limits))
+        assert not (isinstance(result, Refused) and result.kind == "invalid")
+        state = present(replica, b"")
+        past.append((replica.index, replica.now_ms, state))
+        for prefix in (b"config/", b"x/"):
+            index, time_ms, then = rng.choice(past[-30:])
+            found = tree_at(replica, prefix, rng.choice((Point(index), Point(time_ms=time_ms))))
+            if isinstance(found, Refused):
+                assert has_limits or prefix != b"config/"
+                continue
+            trimmed = {key for key in found if found[key] is None and has_limits}
+            expected = {key: then[key] for key in then.keys() - trimmed if key.startswith(prefix)}
+            assert {key: found[key] for key in found.keys() - trimmed} == expected
+            answered += 1
+    assert answered > 10
+
+    tidy(replica)
+    queued = sum(decode_u64(size) for _, size in rows(replica, storage.QUEUE))
+    assert (
+        replica.ask(GetVersioning()).replaced_bytes
+        == queued
+        == shares.total(replica.machine.reader)
+    )
+    at_once = Replica()
+    at_once.machine.apply(replica.log)
+    assert at_once.dump() == replica.dump()
+
+    names = tuple(name for name, _ in replica.ask(GetVersioning()).prefixes)
+    replica.apply(SetVersioning(remove=names))
+    tidy(replica)
+    for table in ("HEADS", "VERSIONS", "VALUES", "LIVE", "QUEUE", "TREES"):
+        assert rows(replica, getattr(storage, table)) == []
+    assert rows(replica, shares.SHARES) == rows(replica, shares.MEMBERS) == []
+
+
+def test_a_lower_level_records_nothing_and_its_keys_are_copied_later() -> None:
+    replica = Replica()
+    replica.apply(RaiseLevel(to=CONFIG_LEVEL - 1))
+    replica.apply_all([KvSet(key=b"config/%03d" % at, value=b"old") for at in range(3 * PIECE)])
+    assert replica.apply(SetVersioning(add=(b"",))) == NOT_YET
+    assert b"versions" not in replica.dump()
+
+    replica.apply(RaiseLevel(to=CONFIG_LEVEL))
+    assert len(rows(replica, storage.HEADS)) == PIECE
+    replica.apply(KvSet(key=b"config/150", value=b"new"))
+    assert values(replica, b"config/150") == [b"new", b"old"]
+    assert "still being copied" in str(tree_at(replica, b"config/", Point(replica.index)))
+    tidy(replica)
+    (copied,) = replica.ask(ListVersions(key=b"config/191")).revisions
+    assert (copied.value, copied.version.time_ms, copied.version.author) == (b"old", 0, None)
+    assert "begin at index" in str(tree_at(replica, b"config/", Point(5)))
+
+
+def test_a_deleted_tree_costs_the_same_for_any_size_and_is_complete_at_once() -> None:
+    def rows_read(count: int) -> int:
+        replica = newest_replica()
+        tree = {b"config/%d" % at: b"v" for at in range(count)}
+        replica.apply_all([KvSet(key=key, value=value) for key, value in tree.items()])
+        counter, before = RowCounter(replica.machine.reader), Point(replica.index)
+        tx = Transaction(counter, replica.index + 1, replica.now_ms)
+        KvDeleteTree(prefix=b"config/").apply(tx)
+        recording.after_command.run(tx)
+
+        replica.apply(KvDeleteTree(prefix=b"config/"))
+        assert rows(replica, storage.TREES)
+        for _ in ("while it is pending", "afterwards"):
+            assert tree_at(replica, b"config/", before) == tree
+            assert values(replica, b"config/99") == [None, b"v"]
+            tidy(replica)
+        assert rows(replica, storage.TREES) == rows(replica, storage.LIVE) == []
+        return counter.rows
+
+    assert rows_read(600) == rows_read(900)
+
+
+def test_the_number_of_versions_is_limited() -> None:
+    replica = newest_replica()
+    replica.apply(SetVersioning(versions_max=3))
+    before = replica.index
+    replica.apply_all([KvSet(key=KEY, value=b"%d" % at) for at in range(5)])
+    assert values(replica) == [b"4", b"3", b"2"]
+    assert replica.ask(FindVersion(key=KEY, at=Point(before))) is None
+    assert "trimmed" in replica.ask(FindVersion(key=KEY, at=Point(before + 1))).reason
+
+
+def test_old_versions_and_deleted_keys_expire_but_current_ones_stay() -> None:
+    replica = newest_replica()
+    replica.apply_all([KvSet(key=b"config/gone"), KvSet(key=KEY, value=b"1")])
+    both = Point(replica.index)
+    replica.now_ms += 80 * DAY_MS
+    replica.apply_all([KvSet(key=KEY, value=b"2"), KvDelete(key=b"config/gone")])
+    assert next_work_ms(replica.machine.reader) == replica.now_ms + 90 * DAY_MS
+    replica.now_ms += 90 * DAY_MS
+    tidy(replica)
+    assert (values(replica), values(replica, b"config/gone")) == ([b"2"], [])
+    assert next_work_ms(replica.machine.reader) is None
+    assert "begin at index" in str(tree_at(replica, b"config/", both))
+
+
+def test_the_size_is_limited_without_the_leader() -> None:
+    replica = newest_replica()
+    replica.apply(SetVersioning(bytes_max=5000))
+    for at in range(30):
+        replica.apply(KvSet(key=b"config/%d" % (at % 3), value=b"%d" % at * 500))
+        assert replica.ask(GetVersioning()).replaced_bytes <= 5000
+    assert values(replica, b"config/2") == [b"29" * 500, b"26" * 500, b"23" * 500]
+
+
+def test_pages_end_at_their_size_and_inside_an_index() -> None:
+    replica = newest_replica()
+    keys, large = [b"config/%d" % at for at in range(3)], bytes(PAGE_BYTES_MAX // 2 - 100)
+    replica.apply(Txn(operations=tuple(KvOperation(verb="set", key=k, value=large) for k in keys)))
+    first = replica.ask(ListVersions(key=b"config/", is_prefix=True))
+    index, start = first.following
+    rest = replica.ask(
+        ListVersions(key=b"config/", is_prefix=True, until=Point(index), start=start)
+    )
+    assert [each.key for each in first.revisions + rest.revisions] == keys
+    assert rest.following is None
+
+
+def test_a_purge_goes_in_pieces_and_keeps_the_current_values() -> None:
+    replica = newest_replica()
+    for value in (b"leaked", b"new"):
+        replica.apply_all([KvSet(key=b"config/%d" % at, value=value) for at in range(PIECE + 1)])
+    first = replica.apply(PurgeVersions(key=b"config/", is_prefix=True))
+    assert b"leaked" in replica.dump()
+    last = replica.apply(PurgeVersions(key=b"config/", is_prefix=True, start=first.next_key))
+    assert (first.count, last.count, last.next_key) == (PIECE, 1, None)
+    assert b"leaked" not in replica.dump()
+    assert values(replica, b"config/0") == [b"new", b""]
+
+
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        (SetVersioning(versions_max=1), "2 to 1000"),
+        (SetVersioning(age_ms_max=0), "a second to"),
+        (SetVersioning(bytes_max=1), "1 KiB to"),
+        (SetVersioning(remove=(b"x/",)), "not one of the prefixes"),
+        (SetVersioning(add=(b"config/",), remove=(b"config/",)), "both added and removed"),
+        (SetVersioning(add=(bytes(257),)), "at most 256 bytes"),
+        (SetVersioning(add=tuple(b"%d" % at for at in range(64))), "at most 64 prefixes"),
+    ],
+)
+def test_wrong_settings_are_refused(command: Command, text: str) -> None:
+    assert text in newest_replica().apply(command).reason
+
+
+def with_quiet_team(replica: Replica, folder: bytes) -> Point:
+    """Write three versions of a key, each larger than one of `flood`. Returns the first's point."""
+    replica.apply(SetVersioning(add=(b"",), bytes_max=20_000))
+    replica.apply_all([KvSet(key=folder + b"a", value=b"%d" % at * 1000) for at in range(3)])
+    return Point(replica.index - 2)
+
+
+def flood(replica: Replica, pattern: bytes, count: int = 150) -> None:
+    for at in range(count):
+        key = pattern.replace(b"*", b"%d" % at)
+        replica.apply_all([KvSet(key=key, value=bytes(400)), KvDelete(key=key)])
+        assert replica.ask(GetVersioning()).replaced_bytes <= 20_000
+
+
+def test_large_writes_below_one_folder_leave_the_versions_of_others() -> None:
+    replica = newest_replica()
+    replica.apply_all([KvSet(key=b"config/quiet/a", value=each) for each in (b"1", b"2")])
+    for at in range(136):
+        replica.apply(KvSet(key=b"config/loud/%d" % (at % 2), value=bytes([at]) * 520_000))
+    assert 63 << 20 < replica.ask(GetVersioning()).replaced_bytes <= 64 << 20
+    assert values(replica, b"config/quiet/a") == [b"2", b"1"]
+
+
+@pytest.mark.parametrize("above", [b"", b"config/", b"config/our-teams/"])
+@pytest.mark.parametrize(
+    "keys", [b"z/a", b"z/*", b"z/*/a", b"z" + b"/*" * 20, b"z-*/a", b"*", b"q"]
+)
+def test_the_folder_that_holds_the_most_loses_versions(above: bytes, keys: bytes) -> None:
+    replica, quiet = newest_replica(), above + b"quiet/"
+    first = with_quiet_team(replica, quiet)
+    flood(replica, above + keys)
+    tidy(replica)
+    assert tree_at(replica, quiet, first) == {quiet + b"a": b"0" * 1000}
+
+
+def test_only_the_folders_that_lost_deleted_keys_cannot_be_rolled_back() -> None:
+    replica = newest_replica()
+    first = with_quiet_team(replica, b"config/quiet/")
+    for pattern in (b"config/a/*", b"config/z/*"):
+        flood(replica, pattern)
+    assert tree_at(replica, b"config/quiet/", first) == {b"config/quiet/a": b"0" * 1000}
+    for prefix in (b"config/", b"config/a/", b"config/z/"):
+        assert "begin at index" in str(tree_at(replica, prefix, first))
+    assert len(storage.gaps_of(replica.machine.reader)) <= storage.GAPS_MAX
+
+
+def test_the_level_of_1_0_drops_the_oldest_versions() -> None:
+    replica = Replica()
+    replica.apply(RaiseLevel(to=CONFIG_LEVEL))
+    with_quiet_team(replica, b"quiet/")
+    flood(replica, b"z/*")
+    assert len(values(replica, b"quiet/a")) == 1
+    assert not re.search(rb"versions-(share|gaps)", replica.dump())
+
+
+def test_the_versions_of_1_0_are_counted_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recording, "PIECE", 4)
+    replica = Replica()
+    replica.apply(RaiseLevel(to=CONFIG_LEVEL))
+    with_quiet_team(replica, b"quiet/")
+    flood(replica, b"z/*", 30)
+    replica.apply_all([RaiseLevel(to=RELEASE_LEVEL), TidyVersions()])
+    assert next_work_ms(replica.machine.reader) == 0
+    tidy(replica)
+    replica.apply_all([KvSet(key=b"quiet/a", value=bytes([at]) * 1000) for at in range(5)])
+    assert len(values(replica, b"quiet/a")) == 8
+    assert 19_000 < replica.ask(GetVersioning()).replaced_bytes <= 20_000
