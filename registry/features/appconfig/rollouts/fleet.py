@@ -130,8 +130,9 @@ def _candidate(
     failed_ms = min((past.since_ms if past.changes_ms else 0 for past in failing), default=0)
     changes = sum(len(past.changes_within(HOUR_MS, now_ms)) for _, past in histories)
     health, labels = health_of(found.checks), frozenset(_labels(found, report))
-    down = (past for each, past in histories if each.status != PASSING)
-    down_ms = min((past.since_ms if past.changes_ms else 0 for past in down), default=0)
+    # One that has only ever failed is broken, but one without any result may be about to pass.
+    down = ((past, each.output) for each, past in histories if each.status != PASSING)
+    down_ms = min((it.since_ms if it.changes_ms or not said else 0 for it, said in down), default=0)
     is_newly_down = is_failure(health) and down_ms > now_ms - _RECENT_MS
     return Candidate(
         instance, health, labels, failed_ms, changes, is_newly_down, service.create_index

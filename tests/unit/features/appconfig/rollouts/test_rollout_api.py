@@ -314,5 +314,9 @@ async def test_an_instance_that_has_never_passed_does_not_count(agent: Guarded) 
     async with fleet_of(agent, FILES) as fleet:
         await fleet.start(1, profile="us")
         await fleet.start(1, profile="eu", check=lambda _: None, service={"Check": {"TTL": "1h"}})
+        plan = await agent.ok("PUT release/plan", body={"Files": NEW})
+        assert plan["Steps"][0]["Count"] == 2  # its check has no result yet
+        await agent.ok("PUT agent/check/fail/service:web-1?note=broken")
+        await agent.until("health/state/critical", lambda it: it[0]["Output"])
         ended = await fleet.result(await fleet.apply(NEW, GOOD))
         assert (ended["State"], ended["Taken"], len(ended["Untried"])) == ("promoted", 1, 1)
