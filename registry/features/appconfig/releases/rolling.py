@@ -81,7 +81,8 @@ class RolloutPlanner:
                 for app in common:
                     del draft.new[app]
             elif self._is_beside(rollout, common):
-                plan.errors += [_wait_text(rollout)] * bool(draft.changed)
+                if draft.changed:
+                    plan.errors.append(_wait_text(rollout))
             else:
                 validate_stopper(writer, rollout)
                 plan.aborts.append(rollout.number)
@@ -175,11 +176,10 @@ class RolloutPlanner:
     def rollout(self, attesting: Collection[str], reader: Reader) -> Rollout | None:
         """Describe the rollout in the plan, and return it. None if the release needs none."""
         targets = [] if self.is_immediate else self._targets
-        for target in targets:
-            for service in target.terms.services if target.app in self.draft.new else ():
-                self.permissions.validate(
-                    "service", service, "read"
-                )  # the verdict shows its health
+        proposed = [each for each in targets if each.app in self.draft.new]
+        for target in proposed:
+            for service in target.terms.services:  # the verdict shows its health
+                self.permissions.validate("service", service, "read")
         fleets = {it.app: list(read_fleet(reader, it, attesting, now_ms())) for it in targets}
         rollout = Rollout(
             owners=tuple(self.draft.changed),
@@ -194,7 +194,7 @@ class RolloutPlanner:
             rollout = replace(rollout, targets=())
         self._describe(rollout, steps, fleets)
         tried = {each.application for each in steps}
-        for target in (each for each in targets if each.app in self.draft.new):
+        for target in proposed:
             self.plan.errors += self._service_errors(target, reader)
             if fleets[target.app] and target.app not in tried:
                 self.plan.errors.append(
@@ -237,8 +237,10 @@ class RolloutPlanner:
         variants = filter(None, (each.instance.variant for each in fleet))
         used = {name for each in variants for name in each.profiles}
         unused = [name for name in self._changed_profiles[app] if name not in used]
-        text = f"no instance reports the profile {', '.join(unused[:10])}"
-        return gaps_of(app, fleet) + [Gap(app, 0, text)] * bool(fleet and unused)
+        gaps = gaps_of(app, fleet)
+        if fleet and unused:
+            gaps.append(Gap(app, 0, f"no instance reports the profile {', '.join(unused[:10])}"))
+        return gaps
 
     def _steps(
         self, rollout: Rollout, target: Target, fleet: list[Candidate]
