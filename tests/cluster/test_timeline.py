@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,23 @@ def entries(agent: AgentProcess, kind: str) -> list[dict[str, Any]]:
     asked = {"kind": kind, "stale": True} | ROOT
     answer = agent.client.get("/v1/timeline", asked, accept=(200, 403, 500))
     return answer.json()["Entries"] if answer.status == 200 else []
+
+
+def entries_once(
+    agent: AgentProcess, kind: str, fits: Callable[[list[dict[str, Any]]], bool]
+) -> list[dict[str, Any]]:
+    """The first answer that fits.
+
+    The next one may be older: the leader answers for a follower until that has finished a restore.
+    """
+    found: list[dict[str, Any]] = []
+
+    def has_found() -> bool:
+        found[:] = entries(agent, kind)
+        return fits(found)
+
+    wait_until(has_found, lambda: f"other entries than {found}", seconds=60)
+    return found
 
 
 @pytest.mark.slow
@@ -44,12 +62,11 @@ def test_authors_survive_forwarding_an_election_and_a_restore(tmp_path: Path) ->
             servers = [server for server in cluster.servers if server.is_running]
             # By name: a server that lags behind the restore has as many, with the undone one.
             keys = [f"k{number}" for number in range(len(expected))]
-            wait_until(
-                lambda: all([each["Key"] for each in entries(s, "key")] == keys for s in servers),
-                "keys",
+            first, *others = (
+                entries_once(server, "key", lambda found: [each["Key"] for each in found] == keys)
+                for server in servers
             )
-            first, *others = (entries(server, "key") for server in servers)
-            assert all(other == first for other in others)
+            assert others == [first] * len(others)
             assert [entry["Author"] for entry in first] == expected
             return first
 
@@ -67,7 +84,6 @@ def test_authors_survive_forwarding_an_election_and_a_restore(tmp_path: Path) ->
         snapshot = survivor.client.get("/v1/snapshot", as_ann).body
         survivor.client.put("/v1/kv/undone", as_ann)
         survivor.client.put("/v1/snapshot", as_ann, body=snapshot)
-        wait_until(lambda: bool(entries(survivor, "restore")), "the restore", seconds=60)
-        assert entries(survivor, "restore")[0]["Author"] == author(survivor)
+        assert entries_once(survivor, "restore", bool)[0]["Author"] == author(survivor)
         write_through(survivor)
         assert agreed_entries()[:4] == saved
