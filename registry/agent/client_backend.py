@@ -41,6 +41,7 @@ from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.runtime.backoff import Backoff
 from registry.runtime.shares import CallBudget
+from registry.runtime.tasks import is_set_within
 from registry.server.acl.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
 from registry.server.peers.call_timeouts import CallTimeouts
@@ -94,7 +95,8 @@ class ClientBackend:
         self.limit = RateLimit(rate, burst, time.monotonic)
         self._changed = asyncio.Event()
         self._gossip_servers: Sequence[str] = ()
-        self._has_alive = False
+        self._alive: Sequence[str] = ()
+        self._failed: Sequence[str] = ()
 
     async def run(self) -> None:
         """Maintain connections and change servers at intervals, until cancelled."""
@@ -104,13 +106,35 @@ class ClientBackend:
                 await asyncio.sleep(self._random.uniform(*REBALANCE_S))
                 self.servers.rebalance()
 
+    async def stay_connected(self) -> None:
+        """Keep a connection open, over which the servers can ping this agent if gossip fails."""
+        failures = 0
+        while True:
+            server, ended = await self.wait_for_server(), asyncio.Event()
+            try:
+                (await self._pool.connect(server)).when_ended(ended.set)
+            except Unreachable:
+                self.server_failed(server)
+                failures += 1
+                if failures >= len(self.servers):
+                    self._gossip_servers = [*self._alive, *self._failed]
+                    self._update()
+                    pause_s = min(map(self._pool.retry_in, self.servers.servers), default=0)
+                    await is_set_within(self._changed, max(RETRY_S, pause_s))
+                    failures = 0
+            else:
+                failures = 0
+                await ended.wait()
+
     def set_servers(self, addresses: Sequence[str], failed: Sequence[str] = ()) -> None:
         """Set the addresses ("ip:port" for RPC) of the servers that gossip reports as alive.
 
         Call this after every change. Servers that we are connected to stay in the list until the
-        connection is lost, in case gossip is wrong. The `failed` ones are tried if none is alive.
+        connection is lost, in case gossip is wrong. The `failed` ones are tried if no other
+        answers, also after gossip has forgotten all servers.
         """
-        self._gossip_servers, self._has_alive = addresses or failed, bool(addresses)
+        self._alive, self._failed = addresses, failed if addresses or failed else self._failed
+        self._gossip_servers = self._alive or self._failed
         self._update()
 
     def _update(self) -> None:
@@ -149,7 +173,7 @@ class ClientBackend:
 
     def statistics(self) -> dict[str, dict[str, str]]:
         servers = self.servers.servers
-        known = len(servers) if self._has_alive else sum(map(self._pool.is_connected, servers))
+        known = len({*self._alive, *filter(self._pool.is_connected, servers)})
         return {
             "consul": {
                 "acl": "disabled",

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import math
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import TextIO
@@ -21,7 +22,6 @@ from registry.agent.gossip.joining import (
     keep_joining,
     stay_joined,
 )
-from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.process.logs import LogTap, write_line
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
@@ -32,6 +32,7 @@ from registry.agent.telemetry.reporting import add_collectors
 from registry.errors import RegistryError
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.reading.reads import OWN_CHECKS_WAIT_S
+from registry.values.durations import SECOND
 from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.agent")
@@ -60,7 +61,7 @@ class AgentNode:
         self._tap = tap
         self._systemd = systemd or Systemd()
         self._stopping = asyncio.Event()
-        self._leaving = False
+        self._leaving = self._may_return = False
         self._left = asyncio.Event()
         self.reload_wanted = asyncio.Event()
         self._failing = asyncio.Event()
@@ -74,13 +75,13 @@ class AgentNode:
         #: Set once the agent serves requests.
         self.running = asyncio.Event()
 
-    def stop(self, reason: str, *, leave: bool = False) -> None:
+    def stop(self, reason: str, *, leave: bool = False, may_return: bool = False) -> None:
         """Stop the agent; `run` returns after everything is closed. `leave` also leaves the
-        cluster."""
+        cluster. With `may_return`, the catalog keeps the node for `restart_grace`."""
         if not self._stopping.is_set():
             logger.info("Gracefully shutting down agent: reason=%s", reason)
             self._systemd.stopping()
-            self._leaving = leave
+            self._leaving, self._may_return = leave, may_return
             self._stopping.set()
 
     def dump_metrics(self, out: TextIO) -> None:
@@ -178,7 +179,7 @@ class AgentNode:
                     await parts.lifecycle.stop()
                 for task in (*joins, warning):
                     task.cancel()  # a join or new tags would revoke the leave
-                await self._stop_gracefully(role, parts.sync)
+                await self._stop_gracefully(role, parts)
                 self._left.set()
                 for front_end in parts.front_ends:
                     await front_end.drain()
@@ -191,22 +192,33 @@ class AgentNode:
             pools.close()
             resources.plugins.close()
 
-    async def _stop_gracefully(self, role: AgentRole, sync: AntiEntropy) -> None:
+    async def _stop_gracefully(self, role: AgentRole, parts: AgentParts) -> None:
         """Transfer leadership and, if requested, leave the cluster.
 
         If this times out, the other members detect the missing agent themselves.
         """
         try:
             async with asyncio.timeout(LEAVE_S_MAX):
+                is_kept = await self._announce_restart(role, parts)
                 await role.stop(leave=self._leaving)
                 if self._leaving:
-                    await sync.stop()
+                    if not is_kept:  # otherwise the servers must learn of programs that stop too
+                        await parts.sync.stop()
                     await role.pools.leave()
             if self._leaving:
                 await role.finish_leave()
         except (RegistryError, TimeoutError) as error:
             why = str(error) or "not done in time"
             logger.warning("could not leave gracefully: error=%s", why)
+
+    async def _announce_restart(self, role: AgentRole, parts: AgentParts) -> bool:
+        """Ask for a grace if this agent can return with its state. Returns whether it has one."""
+        grace_s = math.ceil(self.config.restart_grace_ns / SECOND)
+        can_return = self._may_return and grace_s > 0 and self.resources.data_dir is not None
+        if not can_return or await self._systemd.is_host_stopping():
+            return False
+        parts.local.expect_restart(grace_s)
+        return await role.pools.announce_restart(grace_s)
 
     async def _join_at_start(self, membership: Membership) -> Sequence[JoinPlan]:
         """Join the agents of `start_join`, and return the plans from now on.

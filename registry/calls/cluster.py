@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Self
+from typing import Any, Literal, Self
 
 import msgspec
 
@@ -11,6 +11,7 @@ from registry.calls.base import Call, LeaderCall, decode, encode
 from registry.raft.messages import EngineCondition, LogPosition, Peer
 from registry.raft.shell.reports import LogStatus
 from registry.state.acl.declarations import any_token, has_permission, needs
+from registry.state.level import RELEASE_LEVEL
 from registry.state.operator import AutopilotSettings
 
 
@@ -223,6 +224,38 @@ class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
 
     server_id: str
     index: int
+
+
+class PingAgentsCall(Call[list[str]], frozen=True, array_like=True):
+    """Makes a server ping agents, given by name and IP address. Returns the names that answer."""
+
+    method = "ping-agents"
+    level = RELEASE_LEVEL
+    authorize = needs("operator", "write")
+
+    agents: list[tuple[str, str]]
+
+
+AbsenceReason = Literal["restarting", "no-gossip", "doubted", "unknown"]
+
+
+class AbsentNode(msgspec.Struct, frozen=True, rename="pascal"):
+    """A node that gossip misses. Without a sign of life, it stays healthy for `seconds_left`."""
+
+    node: str
+    reason: AbsenceReason
+    seconds_left: int
+
+
+class AbsentNodesCall(LeaderCall[list[AbsentNode]], frozen=True, array_like=True):
+    """Asks which nodes are healthy in the catalog although gossip misses them."""
+
+    method = "absent-nodes"
+    level = RELEASE_LEVEL
+    authorize = any_token
+
+    def visible(self, permissions: Permissions, value: list[AbsentNode]) -> list[AbsentNode]:
+        return [each for each in value if permissions.allows("node", each.node, "read")]
 
 
 class PeersCall(Call[PeersAnswer], frozen=True, array_like=True):

@@ -25,6 +25,10 @@ _OBSOLETE_LEVEL_TAG = "ft_commands"
 #: Present while the catalog may show failed checks of the agent as healthy.
 OUTDATED_TAG = "outdated"
 
+#: Set by an agent that stops: the seconds for which the leader waits for its return.
+RESTART_TAG = "restart"
+RESTART_GRACE_S_MAX = 600
+
 #: The id of the agent's cluster, and on a server that of the cluster whose snapshot it restored.
 _CLUSTER_TAG, _FORMER_CLUSTER_TAG = "cluster", "cluster_from"
 
@@ -146,6 +150,12 @@ def read_any_server(tags: Mapping[str, str]) -> ServerTags | None:
         non_voter="nonvoter" in tags,
         feature_level=_parse_count(tags.get(_LEVEL_TAG, "0")),  # validated with the other flags
     )
+
+
+def restart_grace_s(tags: Mapping[str, str]) -> int:
+    """The grace that a stopping agent has asked for, or 0."""
+    text = tags.get(RESTART_TAG, "")
+    return min(int(text), RESTART_GRACE_S_MAX) if text.isdecimal() else 0
 
 
 def is_client(tags: Mapping[str, str]) -> bool:

@@ -21,7 +21,7 @@ import math
 import socket
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Container, Coroutine, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -48,6 +48,7 @@ from registry.runtime.open_files import BACKLOG
 from registry.runtime.shares import Budget, CallBudget, Claim, current_caller
 from registry.values.first_bytes import is_own_first_byte
 from registry.values.limits import CALL
+from registry.values.publisher import Publisher
 from registry.values.recorder import Recorder
 from registry.values.value_room import LARGEST
 
@@ -115,6 +116,8 @@ class RpcServer:
         self.unsent = Budget(self.settings.unsent_bytes_max, "unread answers")
         self.log_limiter = LogLimiter()
         self.admit = admit
+        #: The node name and the IP address of each caller that was accepted.
+        self.connected = Publisher[tuple[str, str]]()
         self._socket: socket.socket | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._sessions: set[_Session] = set()
@@ -210,6 +213,16 @@ class RpcServer:
         answering = [task for session in self._sessions for task in session.answering.values()]
         if working := [*answering, *self._foreign.sessions.values()]:
             await asyncio.wait(working, timeout=limit_s)
+
+    async def ping(self, agents: Container[tuple[str, str]], limit_s: float) -> list[str]:
+        """Ping the callers with these node names and IP addresses. Returns the names that answer.
+
+        The name alone would not do: any caller can claim it.
+        """
+        pings = {each.ping(): each.agent[0] for each in self._sessions if each.agent in agents}
+        if pings:
+            await asyncio.wait(pings, timeout=limit_s)
+        return sorted({name for pong, name in pings.items() if pong.done()})
 
     def close_all(self) -> None:
         """End every connection at once."""
@@ -324,6 +337,18 @@ class _Session(asyncio.Protocol):
         self._identifying: asyncio.Task[None] | None = None
         self._heard_at = self._pinged_at = self._loop.time()
         self._frame_deadline = math.inf
+        self._pong: asyncio.Future[None] | None = None
+        #: The caller's node name and IP address, once it is accepted.
+        self.agent = ("", "")
+
+    def ping(self) -> asyncio.Future[None]:
+        """Return a future that is done as soon as the caller sends anything."""
+        pong = self._pong
+        if pong is None:
+            pong = self._pong = self._loop.create_future()
+            self._stream.ping(0)
+            self._flush()
+        return pong
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -338,6 +363,9 @@ class _Session(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._heard_at = self._loop.time()
+        if self._pong is not None:
+            self._pong.set_result(None)
+            self._pong = None
         if not self._has_spoken:
             self._has_spoken = True
             if not is_own_first_byte(data[0]):
@@ -520,6 +548,8 @@ class _Session(asyncio.Protocol):
         else:
             self._accepted.establish()
         self._server.welcome(self, caller)
+        self.agent = caller.hello.node, self.host
+        self._server.connected.publish(self.agent)
 
     def _handle_request(self, request: stream.RpcRequest) -> None:
         self.answering[request.id] = self._server.spawn(self._answer(request))

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any
 
 from registry.calls.base import CallHandlers
-from registry.calls.cluster import LeavingCall, PeersCall
+from registry.calls.cluster import AbsentNodesCall, LeavingCall, PeersCall, PingAgentsCall
 from registry.calls.credentials import ServerTokenCall
 from registry.calls.log_engines import MigrateCall, MovedCall, SealCall
 from registry.membership.addresses import format_address
@@ -37,9 +37,11 @@ from registry.server.acl.settings import AclSettings
 from registry.server.acl.stored_grants import StoredGrants
 from registry.server.acl.unchecked import UncheckedCalls
 from registry.server.change_feed import ChangeFeed
+from registry.server.cluster.agent_pings import AgentPings
 from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
+from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.peer_verifier import PeerVerifier
 from registry.server.cluster.readiness import ReadinessProbe
 from registry.server.cluster.reconcile import Reconciler
@@ -121,7 +123,8 @@ def build_server(
     """
     core = _Core(settings, store, machine, host, caches, rng)
     access = _checked_access(core, settings.acl) if settings.acl else _unchecked_access(core)
-    cluster = _Cluster(core)
+    own_token = access.authorizer.server_tokens.own if access.authorizer else ""
+    cluster = _Cluster(core, own_token)
     state, reads = access.state, access.reads
     reads.failures.subscribe(host.on_failure)
 
@@ -132,7 +135,7 @@ def build_server(
         peers=core.peers,
         store=store,
         local=LocalDigests(machine, host.on_failure),
-        token=access.authorizer.server_tokens.own if access.authorizer else "",
+        token=own_token,
         on_failure=host.on_failure,
     )
 
@@ -172,6 +175,7 @@ def build_server(
             sessions.timers.run,
             housekeeping.reap,
             housekeeping.release_locks,
+            cluster.liveness.run,
             cluster.reconciler.run,
             cluster.reconciler.follow_restores,
             cluster.autopilot.run,
@@ -525,7 +529,7 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
 class _Cluster:
     """The parts that keep the Raft configuration and the catalog in step with the members."""
 
-    def __init__(self, core: _Core) -> None:
+    def __init__(self, core: _Core, own_token: str) -> None:
         settings, driver, network, members = core.settings, core.driver, core.network, core.members
         facts = settings.facts
 
@@ -541,6 +545,8 @@ class _Cluster:
             lambda address: core.peers.ask_at(address, PeersCall()),
             network.rpc.security,
         )
+        self.pings = AgentPings(driver, core.peers, network.rpc, own_token)
+        self.liveness = Liveness(driver, members.pool, self.pings.ping)
         self.reconciler = Reconciler(
             facts,
             core.machine,
@@ -550,7 +556,7 @@ class _Cluster:
             on_server_added=self.autopilot.act_soon,
             change_error=self.verifier.change_error,
             foreign_servers=settings.foreign_servers,
-            may_be_rumour=self.autopilot.may_be_rumour,
+            liveness=self.liveness,
             recorder=core.host.recorder,
         )
         self.rejoin = Rejoin(
@@ -569,6 +575,9 @@ class _Cluster:
             replace_former=self.rejoin.replace_former,
         )
         self.verifier.confirmed.subscribe(lambda _: self.reconciler.request_pass())
+        self.liveness.verdicts.subscribe(self.reconciler.member_changed)
+        network.rpc.connected.subscribe(self.liveness.agent_connected)
+        members.changes.subscribe(self.liveness.member_changed)
         members.changes.subscribe(self.reconciler.member_changed)
         members.changes.subscribe(lambda _: self.bootstrap.members_changed())
         members.changes.subscribe(lambda _: self.rejoin.members_changed())
@@ -594,6 +603,8 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         **of_cluster.handlers(),
         **DatacenterHandlers(core.datacenters, core.host.gossip).handlers(),
         **dict.fromkeys((MigrateCall, SealCall, MovedCall), migrations.answer),
+        PingAgentsCall: cluster.pings.answer,
+        AbsentNodesCall: cluster.reconciler.absent_nodes,
         LeavingCall: core.departure.answer,
         **({ServerTokenCall: access.authorizer.server_tokens.answer} if access.authorizer else {}),
     }

@@ -36,6 +36,9 @@ NEW_LEADER = "consul:new-leader"
 #: Sent by the leader, with the name of a node whose agent should run a full sync soon.
 SYNC = "registry:sync"
 
+#: Sent at a `force-leave`, with the name of a node that has announced a restart.
+FORCED_LEAVE = "registry:forced-leave"
+
 #: Longest wait for an agent's own event. It arrives in the next iterations of the loop, unless the
 #: pool is stopping.
 RETURN_S = 1.0

@@ -14,17 +14,25 @@ from contextlib import suppress
 
 import msgspec
 
-from registry.agent.gossip.events import NEW_LEADER
+from registry.agent.gossip.events import FORCED_LEAVE, NEW_LEADER
 from registry.agent.gossip.missing_servers import MissingServers
 from registry.calls.credentials import KeysCall
 from registry.errors import NotFound, RegistryError, Rejected, Unavailable
 from registry.membership.addresses import format_address
-from registry.membership.agent_tags import OUTDATED_TAG, read_server, with_cluster
+from registry.membership.agent_tags import (
+    OUTDATED_TAG,
+    RESTART_GRACE_S_MAX,
+    RESTART_TAG,
+    read_server,
+    with_cluster,
+)
 from registry.membership.serf.key_queries import PLAIN_TEXT
 from registry.membership.serf.messages import encode_tags
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
 from registry.membership.shell.pool import GossipPool
 from registry.membership.swim.wire import META_BYTES_MAX
+from registry.runtime.tasks import task_group
+from registry.state.level import RELEASE_LEVEL
 from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
@@ -35,6 +43,9 @@ logger = logging.getLogger("registry.agent")
 
 #: Seconds between searches for servers that are in the LAN pool, but not in the WAN pool.
 FLOOD_INTERVAL_S = 60.0
+
+#: How long a stopping agent tries to tell the servers of its restart, and how many of them.
+ANNOUNCE_S_MAX, ANNOUNCE_SERVERS_MAX = 2.0, 16
 
 
 class Pools:
@@ -58,7 +69,9 @@ class Pools:
         #: Each change and each user event in the LAN pool, in order. Subscribers must not block.
         self.member_changes = Publisher[Member]()
         self.user_events = Publisher[UserEvent]()
-        self.has_started = False
+        #: The name of each restarting member that an operator has forced to leave.
+        self.forced_leaves = Publisher[str]()
+        self.has_started = self._is_leaving = False
         self.lan = lan
         self.wan = wan
         self.missing_servers = MissingServers(is_served)
@@ -85,8 +98,28 @@ class Pools:
             for task in others:
                 task.cancel()
 
+    async def announce_restart(self, grace_s: int) -> bool:
+        """Ask the servers to keep this node for a time. Returns whether all are new enough.
+
+        They get the tag over TCP, because in gossip the news of a leave would replace it.
+        """
+        self.announce(RESTART_TAG, str(min(grace_s, RESTART_GRACE_S_MAX)))
+        own = self.local_member().name
+        others = (m for m in self.members() if m.status is MemberStatus.ALIVE and m.name != own)
+        servers = [(each, tags) for each in others if (tags := read_server(each.tags))]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ANNOUNCE_S_MAX), task_group() as group:
+                for member, _ in servers[:ANNOUNCE_SERVERS_MAX]:
+                    group.create_task(self._exchange_states(member))
+        return all(tags.feature_level >= RELEASE_LEVEL for _, tags in servers)
+
+    async def _exchange_states(self, member: Member) -> None:
+        with suppress(RegistryError):
+            await self.lan.join([format_address((member.address, member.port))])
+
     async def leave(self) -> None:
         """Leave gracefully, the WAN pool first, so that other datacenters use other servers."""
+        self._is_leaving = True
         for pool in (self.wan, self.lan):
             if pool is not None and _has_others(pool):
                 await pool.leave()
@@ -108,7 +141,7 @@ class Pools:
     def announce(self, tag: str, value: str) -> None:
         """Set one tag of this agent in its datacenter. An empty value removes it."""
         own = self.lan.local_member().tags
-        if own.get(tag, "") != value:
+        if own.get(tag, "") != value and not self._is_leaving:  # a new tag would revoke a leave
             tags = {**own, tag: value}
             if not value:
                 del tags[tag]
@@ -117,6 +150,7 @@ class Pools:
     def room_for(self, tag: str) -> int:
         """The bytes that this tag's value may have, so that all tags which can come later fit."""
         later = {OUTDATED_TAG: "1", **dict.fromkeys(EXPIRY_TAGS.values(), "0" * 11), tag: ""}
+        later[RESTART_TAG] = str(RESTART_GRACE_S_MAX)
         tags = with_cluster({**self.lan.local_member().tags, **later}, "0" * 36, "0" * 36)
         return max(0, META_BYTES_MAX - len(encode_tags(tags)) - 2)  # a long value's header
 
@@ -144,6 +178,8 @@ class Pools:
                     if event.kind is MemberEventKind.REAP:
                         member = msgspec.structs.replace(member, status=MemberStatus.REAPED)
                     self._member_changed(member)
+                elif isinstance(event, UserEvent) and event.name == FORCED_LEAVE:
+                    self.forced_leaves.publish(event.payload.decode(errors="replace"))
                 elif isinstance(event, UserEvent):
                     self.user_events.publish(event)
 
@@ -204,6 +240,12 @@ class Pools:
         return await pool.join([address], default_port=pool.settings.bind[1])
 
     async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
+        """Like `mark_left`, and end the grace of a member that has announced a restart."""
+        if not wan and any(m.name == node and RESTART_TAG in m.tags for m in self.members()):
+            self.lan.user_event(FORCED_LEAVE, node.encode())
+        await self.mark_left(node, prune=prune, wan=wan)
+
+    async def mark_left(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
         """Mark a failed member as left in both pools, or with `wan` only in the WAN pool.
 
         A name `node.datacenter` that only the WAN pool has needs no `wan`. Raises `NotFound` if no

@@ -27,6 +27,12 @@ class ServerGossip:
     def members(self) -> Sequence[Member]:
         return self._pools.members() if self._pools.has_started else (self._own,)
 
+    def suspects(self) -> Sequence[str]:
+        return self._pools.lan.suspects() if self._pools.has_started else ()
+
+    def reconnect(self, member: Member) -> None:
+        self._pools.lan.reconnect(member)
+
     def wan(self) -> WanPool | None:
         return self._pools.wan if self._pools.has_started else None
 
@@ -35,7 +41,7 @@ class ServerGossip:
 
     async def force_leave(self, name: str) -> None:
         if self._pools.has_started:
-            await self._pools.force_leave(name)
+            await self._pools.mark_left(name)
 
     def fire(self, name: str, payload: bytes) -> None:
         if self._pools.has_started:

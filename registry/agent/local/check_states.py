@@ -26,11 +26,14 @@ from registry.runtime.private_files import (
 )
 from registry.runtime.tasks import wait_despite_cancellation
 from registry.values.catalog import CRITICAL
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
 #: A stored state is trusted until the check's next run is overdue by this time.
 OVERDUE_S_MAX = 60.0
+#: After an announced restart, a program has one TTL to report again, but at most this time.
+REPORT_S_MAX = 30.0
 #: Results that change neither a status nor a counter share one write for this time.
 WRITE_INTERVAL_S = 1.0
 #: The file is rewritten when it has doubled, and is at least this long.
@@ -56,6 +59,8 @@ class CheckState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     critical_since: float | None = None
     successes: int = 0
     failures: int = 0
+    #: The end of the grace, if the agent has announced a restart.
+    returns_by: float = 0.0
 
 
 _encode = msgspec.json.Encoder().encode
@@ -85,6 +90,7 @@ class CheckStates:
         self._file = None if data_dir is None else _StateFile(data_dir)
         self._checks, self._clock = checks, clock
         self._boot_id = ""
+        self._returns_by = 0.0
         self._changed: set[str] = set()
         self._has_changes = asyncio.Event()
         self._is_urgent = Wakeup(clock)
@@ -113,7 +119,21 @@ class CheckStates:
             check.critical_since = state.critical_since - wall + now
         if is_same_probe:
             ran_at = None if state.ran_at is None else state.ran_at - wall + now
+            ttl_s = check.definition.ttl_ns / SECOND
+            if (
+                ttl_s
+                and ran_at is not None
+                and wall <= state.returns_by
+                and state.status != CRITICAL
+            ):
+                ran_at = max(ran_at, now - max(0.0, ttl_s - REPORT_S_MAX))
             check.progress = CheckProgress(ran_at, state.successes, state.failures)
+
+    def expect_restart(self, grace_s: float) -> None:
+        """Keep all states valid for this time: no check runs, and no program can report."""
+        self._returns_by = self._clock.wall() + grace_s
+        for check_id in self._checks:
+            self.note(check_id)
 
     def note(self, check_id: str, *, is_urgent: bool = True) -> None:
         """Store the check's state or removal soon, without waiting."""
@@ -152,7 +172,8 @@ class CheckStates:
             boot_id=self._boot_id,
             probe=check.probe,
             saved_at=wall,
-            trusted_until=due + OVERDUE_S_MAX,
+            trusted_until=max(due + OVERDUE_S_MAX, self._returns_by),
+            returns_by=self._returns_by,
             ran_at=ran_at,
             critical_since=None if since is None else since + offset,
             successes=progress.successes,

@@ -274,6 +274,10 @@ class LocalState:
             await self._states.flush()
             await self._persistence.aclose()
 
+    def expect_restart(self, grace_s: float) -> None:
+        """Keep the stored states of the checks valid while the agent restarts."""
+        self._states.expect_restart(grace_s)
+
     def token_of(self, record: LocalService | LocalCheck) -> str:
         """Return the token that writes a record to the catalog; "" if it has none of its own."""
         if record.source != FROM_API and not record.definition.token:

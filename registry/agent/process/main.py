@@ -104,7 +104,7 @@ def _signals(
 
         def stop() -> None:
             watchdog.exit_after(LEAVING_S if leave else STOPPING_S, _HANGS)
-            node.stop(reason, leave=leave)
+            node.stop(reason, leave=leave, may_return=True)
 
         watchdog.exit_after(REACTION_S, "its event loop hangs, perhaps because of the disk")
         loop.call_soon_threadsafe(stop)

@@ -77,6 +77,7 @@ class ClientRole(AgentRole):
     async def run(self) -> None:
         async with task_group() as group:
             group.create_task(self._cluster.run())
+            group.create_task(self.backend.stay_connected())
             await self.backend.run()
 
     def pools_started(self) -> None:

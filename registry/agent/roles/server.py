@@ -155,6 +155,7 @@ class ServerRole(AgentRole):
         )
         metrics.collectors.append(views.set_gauges)
         self.pools.member_changes.subscribe(self.server.member_changed)
+        self.pools.forced_leaves.subscribe(self.server.reconciler.liveness.end_grace)
         gauges = [measure for each in extensions for measure in each.state_gauges]
         ServerGauges(self.server, metrics, gauges)
         self._plugins = plugins

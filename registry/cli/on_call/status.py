@@ -33,6 +33,22 @@ class Certificate(Fact, frozen=True):
     text: str
 
 
+class Absence(Fact, frozen=True):
+    """A node that is healthy in the catalog although gossip misses it."""
+
+    node: str
+    reason: str
+    seconds_left: int
+
+
+_ABSENCES = {
+    "restarting": "its agent has stopped, and has {} s left to return",
+    "no-gossip": "answers the servers, but not by gossip: open the gossip port for UDP and TCP",
+    "doubted": "seems to have failed, but the servers doubt their own view for {} s more",
+    "unknown": "has not found the leader yet, and is removed in {} s",
+}
+
+
 class Report(Triage, frozen=True):
     """`leader` is a name or an address, and "" if there is none. `problems` are those of the
     servers, with the next step. `services` is the number of all; None if they cannot be read.
@@ -44,6 +60,7 @@ class Report(Triage, frozen=True):
     problems: list[str]
     services: int | None
     certificates: list[Certificate]
+    absent_nodes: list[Absence]
     comparison: Any
     comparison_error: str
 
@@ -54,6 +71,8 @@ class Report(Triage, frozen=True):
             return OUTAGE
         differs = self.comparison and has_difference(self.comparison)
         if of_services or self.problems or self.failing_nodes or self.certificates or differs:
+            return DEGRADED
+        if any(each.reason in ("no-gossip", "doubted") for each in self.absent_nodes):
             return DEGRADED
         return 1 if self.services is None else 0
 
@@ -92,13 +111,17 @@ def _read_report(reader: Reader) -> Report:
         reader.find_leader()
     servers = read_servers(reader, histories)
     comparison, comparison_error = read_comparison(reader)
+    absences = _read_absences(reader)
+    answering = {each.node for each in absences if each.reason == "no-gossip"}
     return Report(
         **msgspec.structs.asdict(triage(services or (), nodes)),
         leader=next((each.title for each in servers if each.leader), reader.leader),
         servers=servers,
-        problems=_engine_problems(reader) + _server_problems(reader, servers),
+        problems=_engine_problems(reader)
+        + _server_problems(reader, [each for each in servers if each.name not in answering]),
         services=None if services is None else len(services),
         certificates=_read_certificates(reader),
+        absent_nodes=absences,
         comparison=comparison,
         comparison_error=comparison_error,
     )
@@ -139,6 +162,11 @@ def _read_certificates(reader: Reader) -> list[Certificate]:
     now_s = time.time()
     expiries = (Expiry(each["Node"], each["IsAuthority"], each["AtS"]) for each in found)
     return [Certificate(each.node, each.at_s <= now_s, each.describe(now_s)) for each in expiries]
+
+
+def _read_absences(reader: Reader) -> list[Absence]:
+    found = reader.optional("/v1/internal/ui/absent-nodes") if reader.leader else None
+    return msgspec.convert(found or [], list[Absence])
 
 
 def _engine_problems(reader: Reader) -> list[str]:
@@ -196,6 +224,7 @@ def _print_report(report: Report, rows_max: int | None) -> None:
     for title, rows in (
         ("Failing services", list(map(service_row, report.failing_services))),
         ("Failing nodes", list(map(_node_row, report.failing_nodes))),
+        ("Absent nodes that count as healthy", list(map(_absence_row, report.absent_nodes))),
         ("Certificates", certificates),
         ("Nodes in maintenance", list(map(_node_row, report.nodes_in_maintenance))),
         ("Services in maintenance", list(map(service_row, report.services_in_maintenance))),
@@ -223,6 +252,10 @@ def _print_servers(servers: Sequence[ServerState]) -> None:
 def _node_row(check: CheckState) -> _Row:
     cells = [check.node, check.status, screen.since(check.since), check_text(check)]
     return capacity.STYLES[check.status], cells
+
+
+def _absence_row(absence: Absence) -> _Row:
+    return screen.YELLOW, [absence.node, _ABSENCES[absence.reason].format(absence.seconds_left)]
 
 
 def _recovery_row(name: str, check: CheckState) -> _Row:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import enum
 
+from registry.membership.agent_tags import RESTART_TAG
 from registry.membership.serf.context import MemberPhase, SerfContext
 from registry.membership.serf.intents import IntentHandling
 from registry.membership.serf.values import Left
@@ -43,7 +44,7 @@ class Leaving:
         if context.phase is not MemberPhase.ALIVE:
             return
         context.phase = MemberPhase.LEAVING
-        if context.snapshot:
+        if context.snapshot and RESTART_TAG not in context.tags:  # a restart needs the members
             context.snapshot.leave(context.now_ms)
         if self.is_refused:
             # An intent carries only a name: it would remove another node that has our name (15.14).

@@ -3,6 +3,7 @@
 A server without a cluster joins or creates one (`bootstrap`, `rejoin`), and may leave it
 (`departure`). On the leader, the catalog and the Raft configuration follow the gossip members
 (`reconcile`, after `peer_verifier` has checked a claim), and `autopilot` promotes and removes
-servers. `readiness` says whether the cluster can rely on a server. An operator can continue a
-cluster that has lost its quorum for good (`recovery`).
+servers. `liveness` decides when an absent node is gone, with the help of `agent_pings`.
+`readiness` says whether the cluster can rely on a server. An operator can continue a cluster that
+has lost its quorum for good (`recovery`).
 """

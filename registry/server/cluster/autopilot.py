@@ -40,7 +40,7 @@ from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import MemberPool, ServerMember, servers_of
 from registry.state.operator import AutopilotSettings
 from registry.values.durations import MILLISECOND, SECOND
-from registry.values.members import Member, MemberStatus
+from registry.values.members import MemberStatus
 
 logger = logging.getLogger("registry.server.autopilot")
 
@@ -53,9 +53,6 @@ SAMPLES_MAX = 900
 #: A server that gossip does not list counts as dead after this time. When a whole cluster restarts,
 #: the member list starts empty, and a server that starts late must not lose its vote.
 UNSEEN_MAX_S = 60.0
-
-#: After a partition, gossip reconnects and the suspicions of that time expire within this time.
-RUMOURS_S = 60.0
 
 
 #: Used unless the configuration or an operator sets other values.
@@ -268,7 +265,6 @@ class Autopilot:
     def __post_init__(self) -> None:
         self._since: dict[str, HealthChange] = {}
         self._absent_at_s: dict[str, float] = {}  # when each server was last found absent
-        self._rumours_until_s = -math.inf
         self._wake = asyncio.Event()
         #: The monotonic time, the commit index and the lags at each health check.
         self._samples: deque[tuple[float, int, dict[str, int]]] = deque(maxlen=SAMPLES_MAX)
@@ -296,16 +292,6 @@ class Autopilot:
         """Return whether a server was absent within the stabilization time."""
         wait_s = self.settings().server_stabilization_time_ns / SECOND
         return self.monotonic() < self._absent_at_s.get(server_id, -math.inf) + wait_s
-
-    def may_be_rumour(self, member: Member) -> bool:
-        """Return whether a server on an engine is absent or was so lately, other than `member`.
-
-        A server that was cut off suspects all agents, and spreads that when the partition heals.
-        """
-        if not self.consensus.configuration.segment.engine:
-            return False
-        view = self.consensus.followers().get(member.tags.get("id", ""))
-        return self.monotonic() < self._rumours_until_s and (view is None or is_responding(view))
 
     def act_soon(self) -> None:
         """Run the next step now: a server has joined, so a dead one may be removed."""
@@ -361,8 +347,6 @@ class Autopilot:
             else self._absent_at_s.get(peer, -math.inf)
             for peer, view in inputs.followers.items()
         }
-        if now[0] in self._absent_at_s.values():
-            self._rumours_until_s = now[0] + RUMOURS_S
         for server in inputs.configuration.servers:
             healthy = is_healthy(inputs, server.id)
             known = self._since[server.id] = before.get(server.id) or HealthChange(healthy, *now)

@@ -3,7 +3,8 @@
 A live member gets a node with a passing check in the catalog. A live server is also added to the
 Raft configuration as a learner, which autopilot promotes later. The check of a failed member
 becomes critical, but its node stays. A member that left, or that the pool has forgotten, is removed
-from both. A foreign server (`ForeignServers`) is never part of either.
+from both. A foreign server (`ForeignServers`) is never part of either. `liveness` decides when the
+catalog follows the news that a member is absent.
 
 The leader does this for each member event. It also checks all members when it gains leadership and
 every minute, because events can be lost: the queue is bounded, and no leader handles the events
@@ -27,12 +28,16 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
+from registry.calls.cluster import AbsentNode, AbsentNodesCall
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client
 from registry.membership.merge_rules import ForeignServers
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration
 from registry.runtime.tasks import is_set_within
+from registry.server.cluster.liveness import ORPHAN_GRACE_S, Liveness
 from registry.server.consensus import ClusterConsensus
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.members import (
@@ -70,16 +75,9 @@ PASS_INTERVAL_S = 60.0
 #: Pause before a pass is repeated in which something failed.
 RETRY_S = 2.0
 
-#: A catalog node is removed after the pool has not known it for this time. If all servers restart
-#: at new addresses, client agents need a while to find them.
-ORPHAN_GRACE_S = 2 * PASS_INTERVAL_S
-
 #: On a log engine, all servers may have been replaced. Until the first client agent has found the
 #: new ones, but at most for this time, the grace of the clients' nodes does not begin.
 FIRST_CLIENT_WAIT_S = 30 * 60.0
-
-#: A living member refutes a rumour of its failure within this time.
-REFUTATION_S = 4.0
 
 #: How many members may have unhandled events. Events beyond it are dropped, and the next pass
 #: handles those members.
@@ -87,9 +85,6 @@ EVENTS_MAX = 256
 
 #: A pass handles this many members, then lets other tasks run. Most members need no change.
 _MEMBERS_AT_ONCE = 64
-
-#: This server has concluded these states from silence. The others were announced.
-_SILENT = (MemberStatus.FAILED, MemberStatus.REAPED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,7 +199,10 @@ def _alive(
 
 
 def _failed(node: Node | None, reader: Reader) -> Register | None:
-    check = _serf_check(CRITICAL, FAILED_OUTPUT)
+    return _set_check(node, _serf_check(CRITICAL, FAILED_OUTPUT), reader)
+
+
+def _set_check(node: Node | None, check: Check, reader: Reader) -> Register | None:
     if node is None or _has_check(node, check, reader):
         return None
     return Register(node=node.node, skip_node_update=True, checks=(check,))
@@ -343,8 +341,7 @@ class Reconciler:
     #: Returns why a gossip claim is not accepted; see `registry.server.cluster.peer_verifier`.
     change_error: Callable[[ConfigChange], str | None]
     foreign_servers: ForeignServers
-    #: Whether the news of a member's failure may come from a server that was cut off.
-    may_be_rumour: Callable[[Member], bool] = lambda member: False
+    liveness: Liveness
     interval_s: float = PASS_INTERVAL_S
     retry_s: float = RETRY_S
     monotonic: Callable[[], float] = time.monotonic
@@ -352,11 +349,9 @@ class Reconciler:
 
     def __post_init__(self) -> None:
         self._events: dict[str, Member] = {}  # by name: the latest event of each member
-        self._failed_at_s: dict[str, float] = {}  # by name; see `_is_doubtful`
         self._is_pass_due = False
         self._wake = asyncio.Event()
         self._is_running = False
-        self._orphans: dict[str, float] = {}  # when the pool was first seen without a node, by name
         self._no_client_since: float | None = None  # see `FIRST_CLIENT_WAIT_S`
         self._awaits_switch = False  # see `_reap_orphans`
         self._too_old: set[str] = set()  # the names of the servers that were logged as such
@@ -383,8 +378,6 @@ class Reconciler:
     async def run(self) -> None:
         """Run until cancelled, when leadership ends. Raises `NotLeader` if it ends earlier."""
         self._events.clear()
-        self._failed_at_s.clear()
-        self._orphans.clear()
         self._no_client_since = None
         self._is_running = True
         loop = asyncio.get_running_loop()
@@ -428,6 +421,8 @@ class Reconciler:
         with timed(self.recorder, "leader.barrier"):
             await self.consensus.barrier()
         members = self.pool.members()
+        for member in members:
+            self.liveness.member_changed(member)
         is_done = True
         for position, member in enumerate(members):
             if position % _MEMBERS_AT_ONCE == 0:
@@ -436,7 +431,7 @@ class Reconciler:
         return await self._reap_orphans() and is_done
 
     async def _reap_orphans(self) -> bool:
-        """Deregister nodes that have not been members for `ORPHAN_GRACE_S` of this leadership.
+        """Pass the nodes that are not members to `liveness`, and follow its verdicts.
 
         A new leader's pool may not have found the other members yet, and their sessions and locks
         must survive that. After the restore of a foreign snapshot, the clients are in the foreign
@@ -455,16 +450,16 @@ class Reconciler:
         has_switched = any(is_client(member.tags) for member in members)
         self._awaits_switch = not has_switched and 0 < len(old_servers) < len(unknown)
         if self._awaits_switch:
-            self._orphans.clear()
+            self.liveness.set_orphans(())
             return True
         now = self.monotonic()
         if self._awaits_first_client(0 if has_switched else len(unknown) - len(servers), now):
             unknown = servers
-        self._orphans = {node.node: self._orphans.get(node.node, now) for node in unknown}
-        gone = [node for node in unknown if now - self._orphans[node.node] >= ORPHAN_GRACE_S]
-        if has_switched:
-            gone += old_servers
-        results = [await self.handle(orphan_member(node, self.facts)) for node in gone]
+        known = {fold(member.name) for member in self.pool.members()}  # some may be new
+        missing = [orphan_member(n, self.facts) for n in unknown if fold(n.node) not in known]
+        at_once = {node.node for node in old_servers if has_switched}
+        self.liveness.set_orphans([member for member in missing if member.name not in at_once])
+        results = [await self.handle(member) for member in missing]
         return all(results)
 
     def _awaits_first_client(self, missing: int, now: float) -> bool:
@@ -489,27 +484,31 @@ class Reconciler:
         known, reader = {fold(member.name) for member in self.pool.members()}, self.machine.reader
         return {node: ORPHAN_GRACE_S for node in nodes if _is_orphan(reader, node, known)}
 
+    async def absent_nodes(self, call: AbsentNodesCall) -> list[AbsentNode]:
+        if not self.consensus.is_leader:
+            raise NotLeader(self.consensus.leader_id)
+        reader, spared = self.machine.reader, self.liveness.spared()
+        checks = ((each, get_check(reader, each.node, SERF_CHECK_ID)) for each in spared)
+        return [each for each, check in checks if check and check.status == PASSING]
+
     async def handle(self, member: Member) -> bool:
         """Make the changes that `member` needs. Returns False if they must be tried again."""
-        if self._is_doubtful(member):
-            return False
         with timed(self.recorder, "leader.reconcileMember"):
             return await self._handle(member)
 
-    def _is_doubtful(self, member: Member) -> bool:
-        """Whether a partition may explain the member's state, so that the verdict must wait."""
-        if member.status is MemberStatus.FAILED and self.may_be_rumour(member):
-            failed_at_s = self._failed_at_s.setdefault(member.name, self.monotonic())
-            if self.monotonic() < failed_at_s + REFUTATION_S:
-                return True
-        else:
-            self._failed_at_s.pop(member.name, None)
-        return member.status in _SILENT and not self.consensus.may_judge.is_set()
-
     async def _handle(self, member: Member) -> bool:
         try:
-            if not await self._change_raft(member):
+            verdict = self.liveness.verdict(member)
+            is_raft_due = verdict is member.status or member.status is MemberStatus.LEFT
+            if is_raft_due and not await self._change_raft(member):
                 return False
+            if verdict is None:
+                return True
+            is_only_pinged = verdict is MemberStatus.ALIVE and member.status is not verdict
+            member = replace(member, status=verdict)
+            if is_only_pinged:
+                await self._revive(member)
+                return True
             for _ in range(2):  # the first command may only concern a former node of the same name
                 reader = self.machine.reader
                 command = catalog_command(member, reader, self.facts, self.foreign_servers)
@@ -524,6 +523,12 @@ class Reconciler:
             logger.warning("could not reconcile a member: member=%s error=%s", member.name, error)
             return False
         return True
+
+    async def _revive(self, member: Member) -> None:
+        """Change only the check: all that gossip knows of this member may be outdated."""
+        reader, check = self.machine.reader, _serf_check(PASSING, ALIVE_OUTPUT)
+        if command := _set_check(get_node(reader, member.name), check, reader):
+            await self._write(member, command)
 
     async def _change_raft(self, member: Member) -> bool:
         """Returns False if a gossip claim about a server was not accepted, or not yet."""

@@ -47,6 +47,11 @@ class FakeGossip:
     def members(self) -> Sequence[Member]:
         return self.pool.members()
 
+    def suspects(self) -> list[str]:
+        return list(self.pool.suspects())
+
+    def reconnect(self, member: Member) -> None: ...
+
     async def force_leave(self, name: str) -> None:
         await self.pool.force_leave(name)
 

@@ -66,6 +66,7 @@ class FakePool:
         self.by_name = {member.name: member for member in members}
         #: Names passed to `force_leave`.
         self.forced: list[str] = []
+        self.suspected: list[str] = []
 
     def members(self) -> list[Member]:
         return list(self.by_name.values())
@@ -73,6 +74,11 @@ class FakePool:
     def put(self, member: Member) -> Member:
         self.by_name[member.name] = member
         return member
+
+    def suspects(self) -> list[str]:
+        return self.suspected
+
+    def reconnect(self, member: Member) -> None: ...
 
     async def force_leave(self, name: str) -> None:
         self.forced.append(name)

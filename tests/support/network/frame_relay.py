@@ -52,6 +52,7 @@ class Link(msgspec.Struct, frozen=True):
     delay_ms: float = 0.0
     jitter_ms: float = 0.0  # the delay varies by up to this much in both directions
     loss: float = 0.0  # fraction of frames dropped; 1.0 is a cut cable
+    blocked_port: int = 0  # UDP and TCP from or to this port is dropped
 
 
 class Rule(msgspec.Struct, frozen=True):
@@ -92,7 +93,8 @@ class Switch:
         for receiver in self._receivers(sender, frame):
             link = self._links.get((sender, receiver), _PERFECT)
             rng = self._random[sender, receiver]
-            if link.loss and rng.random() < link.loss:
+            is_blocked = link.blocked_port and link.blocked_port in _ports_of(frame)
+            if is_blocked or (link.loss and rng.random() < link.loss):
                 self.counts.dropped += 1
                 continue
             delay_ms = max(0.0, link.delay_ms + rng.uniform(-1, 1) * link.jitter_ms)
@@ -118,6 +120,12 @@ class Switch:
 
 
 _PERFECT = Link()
+
+
+def _ports_of(frame: bytes) -> tuple[int, ...]:
+    """The source and destination port, if the frame is TCP or UDP in IPv4 without options."""
+    has_ports = frame[12:15] == b"\x08\x00\x45" and frame[23] in (6, 17) and len(frame) >= 38
+    return struct.unpack_from("!HH", frame, 34) if has_ports else ()
 
 
 def mac_address(node: int) -> bytes:

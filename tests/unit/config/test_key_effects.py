@@ -39,7 +39,8 @@ class FakeNode:
         self.config = config
         self.left: list[bool] = []
 
-    def stop(self, reason: str, *, leave: bool) -> None:
+    def stop(self, reason: str, *, leave: bool, may_return: bool) -> None:
+        assert may_return
         self.left.append(leave)
 
     def exit_after(self, seconds: float, reason: str) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from registry.server.cluster.reconcile import ORPHAN_GRACE_S
+from registry.server.cluster.liveness import ORPHAN_GRACE_S
 from registry.state.catalog.commands import Register
 from registry.state.sessions import SessionCreate
 from registry.values.catalog import SERF_CHECK_ID, Check

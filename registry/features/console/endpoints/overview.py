@@ -9,6 +9,8 @@ from msgspec import UnsetType
 
 from registry import __version__
 from registry.calls.cluster import (
+    AbsentNode,
+    AbsentNodesCall,
     AutopilotCall,
     AutopilotReport,
     ReplicationHistoryCall,
@@ -207,6 +209,16 @@ async def certificates(request: ApiRequest) -> list[ExpiryObject]:
     permissions, found = await agent.permissions(), announced_expiries(agent.membership.members())
     shown = [each for each in found if permissions.allows("node", each.node, "read")]
     return list(map(ExpiryObject.of, shown[:EXPIRIES_MAX]))
+
+
+@routes.get("/v1/internal/ui/absent-nodes", DATACENTER)
+async def absent_nodes(request: ApiRequest) -> list[AbsentNode]:
+    """List the nodes that are healthy in the catalog although gossip misses them.
+
+    The agent is `restarting`, or answers the servers but has `no-gossip`. Or its failure is
+    `doubted`, or it is `unknown` to the leader's gossip.
+    """
+    return await request.agent.backend.ask(AbsentNodesCall())
 
 
 @routes.get("/v1/internal/ui/cluster", DATACENTER)

@@ -12,7 +12,7 @@ import pytest
 from registry.calls.cluster import ReplicationSample
 from registry.errors import NotLeader, Unavailable
 from registry.raft.membership import ConfigChange, Promote, Remove, next_configuration
-from registry.raft.messages import Configuration, Peer, Segment, VotingRole
+from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.shell.reports import EngineHealth, FollowerView
 from registry.server.cluster import autopilot
 from registry.server.cluster.autopilot import (
@@ -209,17 +209,6 @@ class TestHealth:
         b = some.autopilot.report().servers[1]
         assert (b.name, b.version, b.serf_status) == ("", "", "none")
         assert (b.last_contact_ms, b.last_index, b.healthy) == (-1, 0, False)
-
-
-@pytest.mark.parametrize("engine", ["", "one"])
-async def test_rumours_are_expected_around_the_absence_of_a_server(engine: str) -> None:
-    some = cluster("abc")
-    some.configuration = msgspec.structs.replace(some.configuration, segment=Segment(1, engine))
-    for status, seconds, expected in ((FAILED, 2, "b"), (ALIVE, 58, "bc"), (ALIVE, 2, "")):
-        some.member("c", status)
-        await some.spend(seconds)
-        doubted = [name for name in "bc" if some.autopilot.may_be_rumour(server_member(name))]
-        assert "".join(doubted) == (expected if engine else "")
 
 
 class TestPromotion:

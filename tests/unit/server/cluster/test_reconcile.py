@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -22,9 +23,9 @@ from registry.raft.membership import (
 )
 from registry.raft.messages import Configuration, Peer, Segment, VotingRole
 from registry.server.cluster import reconcile
+from registry.server.cluster.liveness import ORPHAN_GRACE_S, Liveness
 from registry.server.cluster.reconcile import (
     FIRST_CLIENT_WAIT_S,
-    ORPHAN_GRACE_S,
     LocalServerFacts,
     Reconciler,
     catalog_command,
@@ -75,6 +76,15 @@ def server(name: str, host: int, role: VotingRole = VotingRole.VOTER) -> Peer:
 ALONE = Configuration((server("a", 1),), 1)
 
 
+class PromptReconciler(Reconciler):
+    """Has each member reviewed when it is handled, in place of the task of `Liveness`."""
+
+    async def handle(self, member: Member) -> bool:
+        self.liveness.member_changed(member)
+        await self.liveness.review(self.monotonic())
+        return await super().handle(member)
+
+
 @dataclass
 class Cluster:
     """A state that commits at once, and a Raft configuration that can be changed."""
@@ -83,6 +93,7 @@ class Cluster:
     configuration: Configuration = ALONE
     changes: list[ConfigChange] = field(default_factory=list)
     commands: list[Command] = field(default_factory=list)
+    answering: list[str] = field(default_factory=list)
     barriers: int = 0
     error: Exception | None = None
     server_id: str = server_id("a")
@@ -107,15 +118,22 @@ class Cluster:
         self.configuration = replace(following, index=self.configuration.index + 1)
         self.changes.append(change)
 
+    def followers(self) -> dict[str, Any]:
+        return {}
+
+    async def ping(self, members: object) -> list[str]:
+        return self.answering
+
     def reconciler(self, pool: FakePool, **options: Any) -> Reconciler:
         options = {"on_server_added": lambda: None, "change_error": lambda change: None} | options
-        return Reconciler(
+        return PromptReconciler(
             FACTS,
             self.backend.machine,
             self.propose,
             self,
             pool,
             foreign_servers=CONSUL_SERVERS,
+            liveness=Liveness(self, pool, self.ping, options.get("monotonic", time.monotonic)),
             **options,
         )
 
@@ -292,21 +310,19 @@ async def test_a_leader_that_is_cut_off_postpones_verdicts(
     reconciler = cluster.reconciler(FakePool())
     cluster.may_judge.clear()
     assert await reconciler.handle(client_member("c"))
-    assert not await reconciler.handle(client_member("c", status))
+    await reconciler.handle(client_member("c", status))
     assert cluster.status("c") == "passing"
 
 
-async def test_a_member_has_time_to_refute_a_rumour(cluster: Cluster) -> None:
-    times_s, seen = [], []
-    reconciler = cluster.reconciler(
-        FakePool(), may_be_rumour=lambda member: True, monotonic=lambda: times_s[-1]
-    )
-    alive, failed = client_member("c"), client_member("c", FAILED)
-    for at_s, member in ((0, alive), (1, failed), (2, alive), (9, failed), (13, failed)):
-        times_s.append(at_s)
-        await reconciler.handle(member)
+async def test_a_failed_node_recovers_by_answering_steadily(cluster: Cluster) -> None:
+    clock, seen = [0.0], []
+    reconciler = cluster.reconciler(FakePool(), monotonic=lambda: clock[0])
+    await reconciler.handle(client_member("c"))
+    for clock[0] in (0, 1, 6, 11):
+        await reconciler.handle(client_member("c", FAILED))
         seen.append(cluster.status("c"))
-    assert seen == [*["passing"] * 4, "critical"]
+        cluster.answering = ["c"]
+    assert seen == [*["critical"] * 3, "passing"]
 
 
 async def test_a_failed_member_becomes_critical_and_keeps_its_data(cluster: Cluster) -> None:

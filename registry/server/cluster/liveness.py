@@ -1,0 +1,276 @@
+"""Decides when the leader believes that a node is gone. Until then the catalog stays as it is.
+
+Gossip reports silence, which may be a fault of the network or of the servers. So before each
+verdict, all servers ping the agent over its RPC connection. A node stays healthy while it answers.
+One that does not answer fails at once, unless there is a reason to wait:
+
+    the agent has announced a restart                       its `restart_grace`
+    it has answered before, or the leader is new or woke    `RECONNECT_S`
+    many nodes fail together, or a server was just lost     `DOUBT_S`
+    a server has just returned from a partition             `REFUTATION_S`
+    the pool does not know the node (an orphan)             `ORPHAN_GRACE_S`
+    the leader is cut off, but has its log engine           until `may_judge`
+
+The waits overlap, and do not add up. All servers follow the members, so a new leader knows when
+each absence began. Source: gossip.md, section 12.5.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass
+
+from registry.calls.cluster import AbsenceReason, AbsentNode
+from registry.membership.agent_tags import is_server, restart_grace_s
+from registry.runtime.tasks import is_set_within
+from registry.server.consensus import ClusterConsensus
+from registry.server.peers.members import MemberPool
+from registry.values.members import Member, MemberStatus
+from registry.values.publisher import Publisher
+
+logger = logging.getLogger("registry.server.reconcile")
+
+#: An agent that has lost its connection has a new one, and has written its checks, in this time.
+RECONNECT_S = 10.0
+
+#: How long the servers doubt themselves. An idle agent gives up a silent server within this time.
+DOUBT_S = 20.0
+
+#: "Many" nodes are at least this number, and this share of the pool.
+MANY_MIN, MANY_SHARE = 2, 0.2
+
+#: A server that was cut off spreads its suspicions for `RUMOURS_S`. A living member refutes one
+#: within `REFUTATION_S`. This protects the agents that cannot be pinged, such as Consul's.
+RUMOURS_S, REFUTATION_S = 60.0, 4.0
+
+#: If all servers restart at new addresses, client agents need a while to find them.
+ORPHAN_GRACE_S = 120.0
+
+#: The pause between reviews while a node is spared, and while all absent nodes have failed.
+REVIEW_S, FAILED_REVIEW_S = 1.0, 10.0
+
+#: If a review ends this much later than it was due, this process has stood still.
+STALL_S = 4.0
+
+#: A follower whose response is overdue by this time may have lost its agents.
+_LOST_S = 1.0
+
+_RUNNING = (MemberStatus.ALIVE, MemberStatus.LEAVING)
+
+
+@dataclass(slots=True)
+class _Absence:
+    """Times are monotonic."""
+
+    member: Member
+    since_s: float
+    #: The node is spared until this time, for this reason.
+    until_s: float = -math.inf
+    reason: AbsenceReason = "doubted"
+    #: The first and the last answer of an unbroken series.
+    first_answer_s: float = -math.inf
+    last_answer_s: float = -math.inf
+    verdict: MemberStatus | None = None
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether its status was concluded from silence. The others were announced."""
+        return self.member.status in (MemberStatus.FAILED, MemberStatus.REAPED)
+
+    @property
+    def is_spared(self) -> bool:
+        return self.verdict in (None, MemberStatus.ALIVE) and self.member.status not in _RUNNING
+
+    def spare(self, until_s: float, reason: AbsenceReason) -> None:
+        if until_s > self.until_s:
+            self.until_s, self.reason = until_s, reason
+
+    def answered(self, now: float) -> None:
+        if now - self.last_answer_s > RECONNECT_S:
+            self.first_answer_s = now
+        self.last_answer_s = now
+        self.until_s, self.reason = now + RECONNECT_S, "no-gossip"
+
+    def verdict_at(self, now: float) -> MemberStatus | None:
+        if now < self.until_s:
+            is_steady = self.last_answer_s >= self.first_answer_s + RECONNECT_S > -math.inf
+            return MemberStatus.ALIVE if is_steady else None
+        if self.is_silent and now < self.last_answer_s + ORPHAN_GRACE_S:
+            return MemberStatus.FAILED
+        return self.member.status
+
+
+@dataclass(eq=False)
+class Liveness:
+    """The absent nodes. `run` judges them while this server leads."""
+
+    consensus: ClusterConsensus
+    pool: MemberPool
+    #: Returns the names of those members that answer any server.
+    ping: Callable[[Sequence[Member]], Awaitable[Collection[str]]]
+    monotonic: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
+        #: Each member whose verdict has changed.
+        self.verdicts = Publisher[Member]()
+        self._absent: dict[str, _Absence] = {}
+        self._leads_since_s = self._rumours_until_s = -math.inf
+        self._wake = asyncio.Event()
+
+    # What gossip and operators say
+
+    def member_changed(self, member: Member) -> None:
+        known, now = self._absent.get(member.name), self.monotonic()
+        if known and known.member == member:
+            return
+        if known and member.status is MemberStatus.ALIVE:
+            if known.member.status is MemberStatus.FAILED and is_server(member.tags):
+                self._rumours_until_s = now + RUMOURS_S
+            known = None
+        has_answered = known is not None and now < known.last_answer_s + ORPHAN_GRACE_S
+        if not (has_answered if member.status is MemberStatus.REAPED else _needs_verdict(member)):
+            self._absent.pop(member.name, None)
+            return
+        if known is None:
+            known = self._absent[member.name] = _Absence(member, now)
+            if grace_s := restart_grace_s(member.tags):
+                known.spare(now + grace_s, "restarting")
+            elif now < self._rumours_until_s:
+                known.spare(now + REFUTATION_S, "doubted")
+        known.member = member
+        self._wake.set()
+
+    def set_orphans(self, orphans: Sequence[Member]) -> None:
+        """Replace the nodes that only the catalog has. Their status is REAPED."""
+        before, now = self._absent, self.monotonic()
+        self._absent = {
+            name: each
+            for name, each in before.items()
+            if each.member.status is not MemberStatus.REAPED
+        }
+        for member in orphans:
+            new = _Absence(member, now, now + ORPHAN_GRACE_S, "unknown")
+            known = self._absent[member.name] = before.get(member.name, new)
+            known.member = member
+            self._wake.set()
+
+    def end_grace(self, name: str) -> None:
+        """An operator has said that an agent does not return from its restart."""
+        if (known := self._absent.get(name)) and known.reason == "restarting":
+            known.until_s, known.verdict = -math.inf, MemberStatus.LEFT
+            self.verdicts.publish(known.member)
+
+    def agent_connected(self, agent: tuple[str, str]) -> None:
+        """Help gossip to find a failed member that has called, given by its name and address."""
+        known = self._absent.get(agent[0])
+        if known and (known.member.status, known.member.address) == (MemberStatus.FAILED, agent[1]):
+            self.pool.reconnect(known.member)
+
+    # What the leader believes
+
+    def verdict(self, member: Member) -> MemberStatus | None:
+        """The status that the catalog should show, or None if the node stays as it is."""
+        if member.status in _RUNNING:
+            return member.status
+        if known := self._absent.get(member.name):
+            return known.verdict
+        if member.status is MemberStatus.REAPED:
+            return member.status if self.consensus.may_judge.is_set() else None
+        return None if _needs_verdict(member) else member.status
+
+    def spared(self) -> list[AbsentNode]:
+        """The nodes that gossip misses, and that the leader does not take for gone."""
+        now = self.monotonic()
+        return [
+            AbsentNode(name, each.reason, math.ceil(max(0, each.until_s - now)))
+            for name, each in sorted(self._absent.items())
+            if each.is_spared and each.until_s > -math.inf
+        ]
+
+    async def run(self) -> None:
+        """Review the absent nodes until cancelled. Sleeps while there are none."""
+        self._leads_since_s = self.monotonic()
+        self._allow_reconnects()
+        try:
+            while True:
+                pause_s = self._pause_s()
+                due_s = self.monotonic() + pause_s
+                await (
+                    self._wake.wait() if math.isinf(pause_s) else is_set_within(self._wake, pause_s)
+                )
+                self._wake.clear()
+                await self.review(min(due_s, self.monotonic()))
+        finally:
+            self.set_orphans(())
+            for each in self._absent.values():
+                if each.is_silent:  # the next leader may learn more
+                    each.verdict, each.first_answer_s = None, -math.inf
+                    each.last_answer_s = -math.inf
+
+    def _pause_s(self) -> float:
+        if any(each.is_spared for each in self._absent.values()):
+            return REVIEW_S
+        has_failed = any(each.is_silent for each in self._absent.values())
+        return FAILED_REVIEW_S if has_failed else math.inf
+
+    async def review(self, due_s: float) -> None:
+        """Ping the silent nodes, and publish the verdicts that change."""
+        absent = [each for each in self._absent.values() if each.is_silent or each.is_spared]
+        self._doubt_if_many()
+        answers = await self.ping([each.member for each in absent if each.is_silent])
+        self._doubt_if_many()
+        self._doubt_if_server_lost()
+        now = self.monotonic()
+        if now > due_s + STALL_S or not self.consensus.may_judge.is_set():
+            self._allow_reconnects()
+        for each in absent:
+            if self._absent.get(each.member.name) is not each:
+                continue  # it has returned meanwhile
+            if each.member.name in answers:
+                if each.reason != "no-gossip" and each.member.status is MemberStatus.FAILED:
+                    logger.warning("member answers, but not by gossip: member=%s", each.member.name)
+                each.answered(now)
+            if (verdict := each.verdict_at(now)) is not each.verdict:
+                each.verdict = verdict
+                self.verdicts.publish(each.member)
+
+    def _allow_reconnects(self) -> None:
+        """This server could not have heard the agents until now."""
+        for each in self._absent.values():
+            if each.is_spared:
+                each.spare(self.monotonic() + RECONNECT_S, each.reason)
+
+    def _doubt_if_many(self) -> None:
+        """Failures trickle in, so the suspects count too."""
+        start_s = self.monotonic() - DOUBT_S
+        recent = [each for each in self._unannounced() if each.since_s > start_s]
+        failed = [each for each in recent if each.member.status is MemberStatus.FAILED]
+        spared = [each for each in failed if each.is_spared and each.reason == "doubted"]
+        if all(each.until_s >= each.since_s + DOUBT_S for each in spared):
+            return
+        suspects = sum(name not in self._absent for name in self.pool.suspects())
+        running = sum(member.status in _RUNNING for member in self.pool.members())
+        if len(failed) + suspects >= max(MANY_MIN, MANY_SHARE * (running + len(failed))):
+            for each in spared:
+                each.spare(each.since_s + DOUBT_S, "doubted")
+
+    def _doubt_if_server_lost(self) -> None:
+        """The clients of a lost server cannot be pinged before they have changed to another."""
+        now = self.monotonic()
+        silences_s = (view.silence_ms / 1000 for view in self.consensus.followers().values())
+        lost_at_s = [now - silence_s for silence_s in silences_s if silence_s >= _LOST_S]
+        for each in self._unannounced() if lost_at_s else ():
+            if each.is_spared and not is_server(each.member.tags):
+                heard_s = max(each.since_s, each.last_answer_s, self._leads_since_s)
+                each.spare(min(max(lost_at_s), heard_s) + DOUBT_S, each.reason)
+
+    def _unannounced(self) -> list[_Absence]:
+        return [each for each in self._absent.values() if each.reason != "restarting"]
+
+
+def _needs_verdict(member: Member) -> bool:
+    return member.status is MemberStatus.FAILED or restart_grace_s(member.tags) > 0

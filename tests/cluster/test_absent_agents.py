@@ -1,0 +1,193 @@
+"""Discovery while real agents restart, lose their gossip, or fail together."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import dns.exception
+import dns.message
+import dns.query
+import dns.rcode
+import pytest
+
+from registry.client import AgentUnreachable, ApiError
+from registry.testing.agent_cluster import AgentCluster
+from registry.testing.process import AgentProcess, wait_until
+from support.agents.commands import command
+from support.from_consul.consul import ConsulCluster
+from support.network.frame_relay import Link
+from support.network.netns import DEFAULT_PORTS, NamespaceNetwork, unavailable_reason
+from support.runs.campaign import IS_CAMPAIGN, assert_in_time, size
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+FAST_GOSSIP = {"gossip_lan": {"probe_interval": "200ms", "probe_timeout": "100ms"}}
+SERVICE = {"service": {"name": "web", "check": {"ttl": "1h", "status": "passing"}}}
+#: No busy machine needs this long for a restart.
+LONG_GRACE = {"restart_grace": "10m"}
+TOKENS = dict.fromkeys(("initial_management", "default"), "11111111-2222-3333-4444-555555555555")
+ACL = {"acl": {"enabled": True, "default_policy": "deny", "tokens": TOKENS}}
+LEFT = 3
+
+Count = Callable[[AgentProcess], int | None]
+
+
+def read(agent: AgentProcess, path: str, **parameters: bool) -> Any:
+    """Return None if there is no answer."""
+    with suppress(AgentUnreachable, ApiError):
+        return agent.client.get(f"/v1/{path}", parameters).json()
+    return None
+
+
+def over_http(agent: AgentProcess) -> int | None:
+    found = read(agent, "health/service/web", passing=True)
+    return None if found is None else len(found)
+
+
+def over_dns(agent: AgentProcess) -> int | None:
+    with suppress(OSError, EOFError, dns.exception.Timeout):
+        question = dns.message.make_query("web.service.consul", "A")
+        answer = dns.query.tcp(question, agent.address, 5, agent.ports["dns"])
+        if answer.rcode() != dns.rcode.SERVFAIL:
+            return sum(map(len, answer.answer))
+    return None
+
+
+def absent(agent: AgentProcess) -> dict[str, str] | None:
+    found = read(agent, "internal/ui/absent-nodes")
+    return None if found is None else {each["Node"]: each["Reason"] for each in found}
+
+
+def status_of(member: AgentProcess, agent: AgentProcess) -> Any:
+    return {each["Name"]: each["Status"] for each in read(agent, "agent/members")}.get(member.name)
+
+
+@contextmanager
+def always(expected: int, agents: Sequence[AgentProcess], *counts: Count) -> Iterator[None]:
+    """Within the block, each answer of each agent has this number of instances."""
+    ended, seen = threading.Event(), set()
+    wanted = {(agent.name, count.__name__, expected) for agent in agents for count in counts}
+
+    def ask(agent: AgentProcess) -> None:
+        while not ended.wait(0.1):
+            seen.update([(agent.name, count.__name__, count(agent)) for count in counts])
+
+    wait_until(lambda: all(c(a) == expected for a in agents for c in counts), "all instances")
+    with ThreadPoolExecutor(len(agents)) as threads:
+        asking = threads.map(ask, agents)
+        try:
+            yield
+            seen.difference_update(wanted)
+            wait_until(lambda: wanted <= seen, lambda: f"answers at the end: {seen}")
+        finally:
+            ended.set()
+        list(asking)
+    assert {each for each in seen if each[2] is not None} == wanted
+
+
+def test_a_rolling_restart_changes_no_answer(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, clients=1, config=SERVICE | LONG_GRACE) as cluster:
+        (client,) = cluster.clients
+        with always(4, cluster.agents, over_dns, over_http):
+            client.write_config("10-cluster.json", SERVICE | LONG_GRACE)  # no address to join
+            client.stop()
+            leader = cluster.leader()
+            others = [each for each in cluster.servers if each is not leader]
+            leader.stop()
+            away = dict.fromkeys((client.name, leader.name), "restarting")
+            wait_until(lambda: absent(others[0]) == away, "a new leader that waits", seconds=90)
+            cluster.start()
+            for server in others:
+                server.stop()
+                cluster.start()
+
+
+def test_an_agent_that_stays_away_is_removed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = AgentCluster(tmp_path, servers=1, clients=5, config=SERVICE)
+    server, late, explicit, forced, leaving, halted = cluster.agents
+    late.write_config("grace.json", {"restart_grace": "6s"})
+    explicit.write_config("grace.json", {"leave_on_terminate": True})
+    for agent in (forced, leaving, halted):
+        agent.write_config("grace.json", LONG_GRACE)
+    (tmp_path / "systemctl").write_text("#!/bin/sh\necho stopping\nexit 1\n")
+    (tmp_path / "systemctl").chmod(0o755)
+    with monkeypatch.context() as systemd:
+        systemd.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+        systemd.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+        halted.start(wait=False)
+
+    def nodes() -> list[str]:
+        return [each["Node"] for each in read(server, "catalog/nodes")]
+
+    with cluster, ThreadPoolExecutor(4) as threads:
+        wait_until(lambda: over_http(server) == 6, "all instances")
+        session = server.client.put("/v1/session/create", json_body={"Node": forced.name}).json()
+        stops = threads.map(AgentProcess.stop, (late, explicit, forced, halted))
+        leaving.run("leave")
+        assert set(stops) == {0}
+        wait_until(lambda: nodes() == [forced.name, server.name], "removed nodes", seconds=90)
+        wait_until(lambda: all(status_of(c, server) == LEFT for c in cluster.clients), "leaves")
+        tagged = [m["Name"] for m in read(server, "agent/members") if "restart" in m["Tags"]]
+        assert sorted(tagged) == [late.name, forced.name]
+        assert "left to return" in server.run("status")
+        assert read(server, f"session/info/{session['ID']}")
+        server.run("force-leave", forced.name)
+        wait_until(lambda: nodes() == [server.name], "a forced leave")
+        assert not read(server, f"session/info/{session['ID']}")
+
+
+def test_blocked_gossip_hides_no_service_and_keeps_no_dead_one(tmp_path: Path) -> None:
+    if reason := unavailable_reason():
+        pytest.skip(reason)
+    with (
+        NamespaceNetwork(5, seed=1) as network,
+        network.cluster(tmp_path, clients=2, config=SERVICE | FAST_GOSSIP | ACL) as cluster,
+    ):
+        client, victim = cluster.clients
+
+        def is_noticed() -> bool:
+            return list((absent(client) or {}).values()) == ["no-gossip"] * 4
+
+        with always(5, cluster.clients, over_http):
+            network.impair(Link(blocked_port=DEFAULT_PORTS["serf_lan"]))
+            wait_until(is_noticed, lambda: f"blocked gossip: {absent(client)}", seconds=90)
+            address = f"-http-addr={client.client.settings.address}"
+            assert "open the gossip port" in command(client, "status", address, status=3)
+        cluster.leader().kill()
+        victim.kill()
+        seen: list[int | None] = []
+
+        def is_judged() -> bool:
+            seen.append(over_http(client))
+            return seen[-1] == 3 and list((absent(client) or {}).values()) == ["no-gossip"] * 2
+
+        wait_until(is_judged, lambda: f"two failures: {seen[-1]} {absent(client)}", seconds=120)
+        assert set(seen) <= {None, 3, 4, 5}
+
+
+@pytest.mark.parametrize("attempt", range(size(1, 3)))
+@pytest.mark.parametrize("make", [AgentCluster, ConsulCluster] if IS_CAMPAIGN else [AgentCluster])
+def test_half_of_the_nodes_are_lost(tmp_path: Path, make: type[AgentCluster], attempt: int) -> None:
+    servers, half = (3, 6) if IS_CAMPAIGN else (1, 2)
+    with make(tmp_path, servers=servers, clients=2 * half - servers, config=SERVICE) as cluster:
+        server = cluster.servers[0]
+        wait_until(lambda: over_dns(server) == 2 * half, "all instances", seconds=120)
+        began = time.monotonic()
+        for agent in cluster.clients[:half]:
+            agent.kill()
+        if make is AgentCluster:
+            wait_until(lambda: "doubted" in (absent(server) or {}).values(), "doubt", seconds=90)
+            assert "the servers doubt" in command(server, "status", status=3)
+        wait_until(lambda: over_dns(server) == half, "only the living", seconds=120)
+        took_s = time.monotonic() - began
+        print(f"{make.__name__}: {half} of {2 * half} nodes have left DNS after {took_s:.1f} s")
+        assert_in_time(took_s, 60, "the removal from DNS")

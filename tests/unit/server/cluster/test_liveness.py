@@ -1,0 +1,130 @@
+"""How long the leader spares a node that gossip misses."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any, cast
+
+import pytest
+
+from registry.raft.shell.reports import FollowerView
+from registry.server.cluster.liveness import Liveness
+from registry.values.members import Member, MemberStatus
+from support.gossip.pool import FakePool, client_member, server_member
+
+ALIVE, LEFT = MemberStatus.ALIVE, MemberStatus.LEFT
+FAILED, REAPED = MemberStatus.FAILED, MemberStatus.REAPED
+
+
+class Fleet:
+    """Twenty members, and a leader with a manual clock."""
+
+    def __init__(self) -> None:
+        self.now = 0
+        self.lost_at: int | None = None
+        self.answering: set[str] = set()
+        self.may_judge = asyncio.Event()
+        self.may_judge.set()
+        self.pool = FakePool(*map(client_member, "abcdefghijklmnopqrst"))
+        self.liveness = Liveness(cast("Any", self), self.pool, self.ping, lambda: self.now)
+
+    def followers(self) -> dict[str, FollowerView]:
+        silence_s = 0 if self.lost_at is None else self.now - self.lost_at
+        return {"follower": FollowerView(1, 1, silence_s * 1000, True)}
+
+    async def ping(self, members: Sequence[Member]) -> set[str]:
+        return self.answering & {member.name for member in members}
+
+    def report(self, name: str, status: MemberStatus, **tags: str) -> Member:
+        member = self.pool.put(client_member(name, status, tags=tags))
+        self.liveness.member_changed(member)
+        return member
+
+    async def seconds_until(self, member: Member, *verdicts: MemberStatus) -> int | None:
+        for seconds in range(300):
+            await self.liveness.review(self.now)
+            if self.liveness.verdict(member) in verdicts:
+                return seconds
+            self.now += 1
+        return None
+
+
+@pytest.fixture
+def fleet() -> Fleet:
+    return Fleet()
+
+
+@pytest.mark.parametrize(
+    ("failed", "suspected", "seconds"),
+    [("", "", 0), ("b", "c", 0), ("bcd", "", 20), ("", "bcd", 20)],
+)
+async def test_only_many_failures_are_doubted(
+    fleet: Fleet, failed: str, suspected: str, seconds: int
+) -> None:
+    fleet.pool.suspected = list(suspected)
+    member, *_ = [fleet.report(name, FAILED) for name in f"a{failed}"]
+    assert await fleet.seconds_until(member, FAILED) == seconds
+
+
+async def test_old_failures_and_restarts_cause_no_doubt(fleet: Fleet) -> None:
+    for name in "bcde":
+        fleet.report(name, FAILED)
+    fleet.now += 20
+    for name in "fghi":
+        fleet.report(name, FAILED, restart="30")
+    assert await fleet.seconds_until(fleet.report("a", FAILED), FAILED) == 0
+
+
+async def test_a_doubt_outlasts_the_return_of_the_others(fleet: Fleet) -> None:
+    member, *_ = [fleet.report(name, FAILED) for name in "abcd"]
+    await fleet.liveness.review(0)
+    for name in "bcd":
+        fleet.report(name, ALIVE)
+    assert [(each.node, each.reason) for each in fleet.liveness.spared()] == [("a", "doubted")]
+    assert await fleet.seconds_until(member, FAILED) == 20
+
+
+@pytest.mark.parametrize(("lost_at", "seconds"), [(-5, 15), (-60, 0)])
+async def test_the_clients_of_a_lost_server_get_time(
+    fleet: Fleet, lost_at: int, seconds: int
+) -> None:
+    fleet.lost_at = lost_at
+    assert await fleet.seconds_until(fleet.report("a", FAILED), FAILED) == seconds
+
+
+@pytest.mark.parametrize(("after_s", "seconds"), [(59, 4), (60, 0)])
+async def test_a_member_has_time_to_refute_a_rumour(
+    fleet: Fleet, after_s: int, seconds: int
+) -> None:
+    for status in (FAILED, ALIVE):
+        fleet.liveness.member_changed(server_member("z", status))
+    fleet.now += after_s
+    assert await fleet.seconds_until(fleet.report("a", FAILED), FAILED) == seconds
+
+
+async def test_a_leader_that_wakes_lets_agents_connect(fleet: Fleet) -> None:
+    member, fleet.now = fleet.report("a", FAILED), 100
+    await fleet.liveness.review(due_s=1)
+    assert await fleet.seconds_until(member, FAILED) == 10
+
+
+async def test_a_node_stays_while_it_answers_also_after_it_was_reaped(fleet: Fleet) -> None:
+    fleet.answering = {"a"}
+    for status in (FAILED, REAPED):
+        member = fleet.report("a", status)
+        assert await fleet.seconds_until(member, FAILED, REAPED) is None
+    fleet.liveness.set_orphans([member])
+    fleet.answering = set()
+    assert await fleet.seconds_until(member, FAILED) == 9
+    assert await fleet.seconds_until(member, REAPED) == 110
+
+
+@pytest.mark.parametrize("status", [LEFT, FAILED])
+@pytest.mark.parametrize(("tag", "seconds"), [("30", 25), ("nonsense", 0), ("-1", 0)])
+async def test_a_grace_begins_with_its_announcement(
+    fleet: Fleet, status: MemberStatus, tag: str, seconds: int
+) -> None:
+    fleet.report("a", ALIVE, restart=tag)
+    fleet.now += 5
+    assert await fleet.seconds_until(fleet.report("a", status, restart=tag), status) == seconds
