@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
 from registry.values.bounds import Unsigned
+from registry.values.levels import Since
 from registry.values.limits import CHECK_NAME
 from registry.values.quote import quote
 
@@ -168,6 +169,8 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
     node: Node
     service: Service
     checks: list[Check]
+    #: Discovery returns it although it does not pass (`registry.state.catalog.fail_open`).
+    fails_open: Annotated[bool, Since(4)] = False
 
 
 # Rules that both the agent and the catalog enforce. The error texts are part of the API.
@@ -177,6 +180,9 @@ META_PAIRS_MAX, META_KEY_LENGTH_MAX, META_VALUE_LENGTH_MAX = 64, 128, 512
 META_RESERVED_PREFIX = "consul-"
 #: Metadata with further names, separated by commas, under which Eureka's clients find an instance.
 _ALIAS_KEYS = ("eureka-vipAddress", "eureka-secureVipAddress")
+#: Metadata with the share of healthy instances below which a service fails open, such as "50%".
+FAIL_OPEN_KEY = "registry-fail-open"
+_PERCENTS = {f"{percent}%": percent for percent in range(101)}
 _META_KEY = re.compile(r"[A-Za-z0-9_-]+")
 WEIGHT_MAX = 65535
 PORT_MAX = 65535
@@ -212,6 +218,17 @@ def weights_error(weights: Weights | None) -> str | None:
         return "Warning must be greater or equal than 0"
     if max(weights.passing, weights.warning) > WEIGHT_MAX:
         return f"DNS Weight must be between 0 and {WEIGHT_MAX}"
+    return None
+
+
+def fail_open_percent(meta: Mapping[str, str]) -> int | None:
+    """The share below which a service fails open: 0 for never, and None if the text is invalid."""
+    return _PERCENTS.get(meta.get(FAIL_OPEN_KEY, "0%"))
+
+
+def fail_open_error(meta: Mapping[str, str]) -> str | None:
+    if fail_open_percent(meta) is None:
+        return f'{FAIL_OPEN_KEY} must be a share from "0%" to "100%", such as "50%"'
     return None
 
 

@@ -120,14 +120,16 @@ def _rows(entries: Sequence[Any], histories: Histories, tag: str, dns: Any) -> l
 
 
 def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
-    reasons = []
+    reasons, fails_open = [], entry.get("FailOpen")
     if instance.status == MAINTENANCE:
         reasons.append("it is in maintenance")
-    elif instance.status != PASSING:
+    elif instance.status != PASSING and not fails_open:
         reasons.append("a check is not passing")
     if tag and tag.lower() not in map(str.lower, entry["Service"]["Tags"] or ()):
         reasons.append(f'it lacks the tag "{tag}"')
-    return Verdict(not reasons, reasons)
+    if reasons:
+        return Verdict(False, reasons)
+    return Verdict(True, ["the service fails open"] if fails_open else [])
 
 
 def _print(rows: Sequence[Explanation], dns: Any, query: str) -> None:

@@ -81,7 +81,9 @@ class Judge:
     def limits(self, instance: InstanceHealth) -> list[str]:
         """Return what a client may not expect of the answers that have the instance."""
         found, ip = [], records.ip_of(self._address(instance))
-        if not records.is_healthy(instance, only_passing=True):
+        if instance.fails_open:
+            found.append("it does not pass, but too few do, so the service fails open")
+        elif not records.is_healthy(instance, only_passing=True):
             found.append("a warning excludes it only with dns_config.only_passing")
         if records.weight_of(instance) <= 0:
             found.append("its weight in SRV answers is 0, so clients rarely choose it")

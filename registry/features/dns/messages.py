@@ -13,7 +13,7 @@ from collections.abc import Sequence
 import dns.flags
 import dns.name
 import msgspec
-from dns.edns import ECS
+from dns.edns import ECS, EDE
 from dns.opcode import QUERY
 from dns.rcode import Rcode
 from dns.rdatatype import OPT, SRV, TXT
@@ -66,6 +66,9 @@ _ADDRESS_BYTES = {1: 4, 2: 16}
 _POINTER, _POINTER_MAX = 0xC000, 0x4000
 
 _QUESTION_POINTER = (_POINTER | HEADER_BYTES).to_bytes(2)
+
+#: An extended DNS error with the code "other" and a text (RFC 8914). Any response may have one.
+_FAILING_OPEN = b"\0\0failing open"
 
 # Plain integers: each operator of `dns.flags.Flag` is a call in Python.
 _QR, _AA, _TC, _RD, _RA, _CD = (
@@ -336,5 +339,7 @@ def _opt_record(edns: Edns, reply: Reply) -> bytes:
         scope = subnet.bits if reply.depends_on_subnet else 0
         value = _SUBNET.pack(subnet.family, subnet.bits, scope) + subnet.prefix
         data = _PAIR.pack(ECS, len(value)) + value
+    if reply.fails_open:
+        data += _PAIR.pack(EDE, len(_FAILING_OPEN)) + _FAILING_OPEN
     extended = reply.rcode >> 4 << 24
     return b"\0" + RECORD_FIELDS.pack(OPT, edns.payload, extended, len(data)) + data

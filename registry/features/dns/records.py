@@ -225,6 +225,8 @@ def is_critical(instance: InstanceHealth) -> bool:
 
 
 def is_healthy(instance: InstanceHealth, *, only_passing: bool) -> bool:
+    if instance.fails_open:
+        return True
     if only_passing:
         return all(check.status == PASSING for check in instance.checks)
     return not is_critical(instance)
@@ -233,7 +235,7 @@ def is_healthy(instance: InstanceHealth, *, only_passing: bool) -> bool:
 def weight_of(instance: InstanceHealth) -> int:
     """Return the SRV weight by the worst status of the instance's checks, including node checks."""
     weights = instance.service.weights
-    if is_critical(instance):
+    if is_critical(instance) and not instance.fails_open:
         return 0
     if weights is None:
         return 1

@@ -138,6 +138,8 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
     #: The reply depends only on the name and type of the question, the values of its reads, and
     #: the time in its SOA record.
     is_reusable: bool = False
+    #: Some of the instances do not pass: their service fails open.
+    fails_open: bool = False
 
 
 T = TypeVar("T")
@@ -162,7 +164,9 @@ def draw(reply: Reply, records_max: int, rng: random.Random) -> Reply:
     if not reply.draws_max:
         return reply
     count = min(reply.draws_max, records_max + 1)
-    return Reply(_sample(reply.answers, count, rng), are_instances=True)
+    return Reply(
+        _sample(reply.answers, count, rng), are_instances=True, fails_open=reply.fails_open
+    )
 
 
 def _sample(items: Sequence[T], count: int, rng: random.Random) -> list[T]:
@@ -388,7 +392,8 @@ class _Search:
         if not answers:
             return self._no_data()
         draws_max = min(most, len(answers)) if self.is_reusable else 0
-        return Reply(answers, are_instances=True, draws_max=draws_max)
+        fails_open = any(each.fails_open for each in found)
+        return Reply(answers, are_instances=True, draws_max=draws_max, fails_open=fails_open)
 
     def _addresses(self, found: list[InstanceHealth], limit: int) -> Steps[list[AnswerRecord]]:
         """Return a record per distinct address.

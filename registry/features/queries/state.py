@@ -41,14 +41,14 @@ from registry.state.base import (
     max_index,
 )
 from registry.state.catalog import coordinates
-from registry.state.catalog.health import with_checks
+from registry.state.catalog.health import health_where
 from registry.state.catalog.lookup import find_instances, has_meta, instance_topics
 from registry.state.catalog.permissions import may_read_instance
 from registry.state.catalog.records import fold
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-from registry.values.catalog import CRITICAL, PASSING, InstanceHealth
+from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Service
 from registry.values.uuids import loose_uuid_error
 
 _INDEX = "prepared-queries"
@@ -403,13 +403,13 @@ def matching_instances(
     reader: Reader, wanted: ServiceQuery, *, connect: bool
 ) -> list[InstanceHealth]:
     """The healthy instances that match the conditions."""
-    services = [
-        service
-        for service in find_instances(reader, wanted.service, connect=connect)
-        if has_meta(service.meta, wanted.service_meta or {})
-        and _tags_match(service.tags, wanted.tags)
-    ]
-    found = with_checks(reader, wanted.service, services, together=not connect)
+
+    def fits(service: Service) -> bool:
+        has_tags = _tags_match(service.tags, wanted.tags)
+        return has_tags and has_meta(service.meta, wanted.service_meta or {})
+
+    services = find_instances(reader, wanted.service, connect=connect)
+    found = health_where(reader, wanted.service, services, fits, connect=connect)
     return [
         each
         for each in found
@@ -418,6 +418,9 @@ def matching_instances(
 
 
 def _is_healthy(each: InstanceHealth, wanted: ServiceQuery) -> bool:
+    # A query with a failover has asked for healthy instances elsewhere.
+    if each.fails_open and not (wanted.failover.nearest_n or wanted.failover.named_datacenters()):
+        return True
     ignored = wanted.ignore_check_ids or ()
     statuses = [check.status for check in each.checks if check.check_id not in ignored]
     if wanted.only_passing:

@@ -21,7 +21,7 @@ routes = Routes(is_namespaced=True)
 
 PASSING = Parsed(
     "passing",
-    "Return only instances whose checks all pass.",
+    "Return only instances whose checks all pass, and those with `FailOpen`.",
     FLAG,
     parse=lambda text: parse_bool(text or "true"),
     parses_empty=True,

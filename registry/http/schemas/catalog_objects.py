@@ -134,6 +134,7 @@ class InstanceObject(ApiObject, frozen=True):
     node: NodeObject
     service: NodeServiceObject
     checks: list[CheckObject]
+    fail_open: bool | UnsetType = UNSET
 
 
 class NodeServicesObject(ApiObject, frozen=True):
@@ -256,6 +257,7 @@ def instance_object(found: InstanceHealth) -> InstanceObject:
         node_object(found.node),
         service_object(found.service),
         [check_object(check) for check in found.checks],
+        found.fails_open or UNSET,
     )
 
 

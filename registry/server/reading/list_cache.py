@@ -218,7 +218,9 @@ class ListCache(QueryCache):
         if chosen == rows:
             return index, SharedRows(rows, cached.copy())
         by_identity = dict(zip(map(id, rows), cached, strict=True))
-        return index, SharedRows(chosen, [by_identity[id(row)] for row in chosen])
+        # The query replaces a row that fails open.
+        shared = [by_identity.get(id(row)) or CachedRow(b"", row, 0) for row in chosen]
+        return index, SharedRows(chosen, shared)
 
     def _current(
         self, query: _CachedQuery, part: Followed, reader: Reader

@@ -73,6 +73,7 @@ from registry.state.catalog.records import (
     services_of_node,
     state_checks_topic,
 )
+from registry.state.level import RELEASE_LEVEL, has_level
 from registry.state.topics import table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import (
@@ -84,6 +85,7 @@ from registry.values.catalog import (
     Node,
     Service,
     Weights,
+    fail_open_error,
     metadata_error,
     ports_error,
     usual_port,
@@ -370,11 +372,16 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
 # Service instances
 
 
+def _service_meta_error(tx: Transaction, meta: dict[str, str]) -> str | None:
+    error = metadata_error(dict(sorted(meta.items())))
+    return error or (fail_open_error(meta) if has_level(tx, RELEASE_LEVEL) else None)
+
+
 def set_service(tx: Transaction, service: Service, *, has_node: bool = False) -> Refused | None:
     """Create or replace an instance on a registered node. `has_node` saves the node's lookup."""
     node = service.node
     existing = get_service(tx, node, service.id)
-    if service.meta and (error := metadata_error(dict(sorted(service.meta.items())))):
+    if service.meta and (error := _service_meta_error(tx, service.meta)):
         return Refused(f"Invalid Service Meta for node {node} and serviceID {service.id}: {error}")
     if not has_node and get_node(tx, node) is None:
         return MISSING_NODE

@@ -17,6 +17,7 @@ from registry.state.acl.declarations import (
 )
 from registry.state.base import DiscoveryQuery, Kept, Listing, max_index
 from registry.state.catalog import coordinates
+from registry.state.catalog.fail_open import mark_failing_open, may_fail_open
 from registry.state.catalog.lookup import (
     KEPT_BY_NODE,
     KEPT_INSTANCES,
@@ -73,9 +74,10 @@ ANY_STATE = "any"
 
 
 def is_passing(instance: InstanceHealth) -> bool:
-    for check in instance.checks:  # noqa: SIM110 - `all` needs a generator for each instance
+    """Whether `?passing` returns the instance."""
+    for check in instance.checks:
         if check.status != PASSING:
-            return False
+            return instance.fails_open
     return True
 
 
@@ -174,8 +176,8 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     """The instances of a service with their checks: `list[InstanceHealth]`.
 
     With `tags`, only instances that have all these tags; None does not filter. `passing_only` omits
-    an instance if any check of it or of its node is not passing. `connect` returns the mesh proxies
-    for the service instead.
+    an instance if any check of it or of its node is not passing, unless it `fails_open`.
+    `connect` returns the mesh proxies for the service instead.
     """
 
     name: str
@@ -197,8 +199,13 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         found = find_instances(reader, self.name, connect=self.connect)
         index = instances_index(reader, found, _TABLES, connect=self.connect)
-        wanted = [service for service in found if has_tags(service.tags, self.tags)]
-        health = with_checks(reader, self.name, wanted, together=not self.connect)
+        health = health_where(
+            reader,
+            self.name,
+            found,
+            lambda each: has_tags(each.tags, self.tags),
+            connect=self.connect,
+        )
         return index, self._chosen(reader, health)
 
     def named_rows(
@@ -222,7 +229,8 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
         self, permissions: Permissions, reader: Reader, rows: Iterable[InstanceHealth]
     ) -> tuple[int, list[Any]]:
         """Like `run_as` without `connect`, if `rows` are all rows of `named_rows`."""
-        tagged = [each for each in rows if has_tags(each.service.tags, self.tags)]
+        marked = mark_failing_open(reader, list(rows))
+        tagged = [each for each in marked if has_tags(each.service.tags, self.tags)]
         first = first_instance(reader, self.name, tagged)
         index = instances_index(reader, first, _TABLES, connect=False)
         answer = index, self._chosen(reader, tagged)
@@ -264,7 +272,23 @@ def health_of(reader: Reader, instances: Iterable[Service]) -> Iterator[Instance
     of_node = _node_reader(reader)
     for _, group in groupby(instances, key=lambda each: fold(each.name)):
         services = list(group)
-        yield from with_checks(reader, services[0].name, services, of_node, together=True)
+        rows = with_checks(reader, services[0].name, services, of_node, together=True)
+        yield from mark_failing_open(reader, rows)
+
+
+def health_where(
+    reader: Reader,
+    name: str,
+    found: list[Service],
+    fits: Callable[[Service], bool],
+    *,
+    connect: bool,
+) -> list[InstanceHealth]:
+    """Those of a service's instances that fit, with their nodes and checks. `found` has all."""
+    if not may_fail_open(found):
+        return with_checks(reader, name, list(filter(fits, found)), together=not connect)
+    rows = mark_failing_open(reader, with_checks(reader, name, found, together=not connect))
+    return [each for each in rows if fits(each.service)]
 
 
 class NodeOverview(msgspec.Struct, frozen=True, gc=False):

@@ -1,0 +1,91 @@
+"""Fail open: discovery keeps the last good instances of a service while too few are healthy.
+
+If most instances fail together, the cause is usually something that they all check, and an empty
+answer makes the outage complete. An instance asks for this rule with `FAIL_OPEN_KEY` in its
+metadata. The rule depends only on the state, so all servers and front ends agree on it.
+
+Only instances that have worked count: not one that never passed, is in maintenance, or whose node
+has failed.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from registry.state.catalog.history import history_of
+from registry.storage.store import Reader
+from registry.values.catalog import (
+    CRITICAL,
+    FAIL_OPEN_KEY,
+    PASSING,
+    SERF_CHECK_ID,
+    InstanceHealth,
+    Service,
+    fail_open_percent,
+    is_maintenance_id,
+)
+
+#: Checks run at different times. So a failure up to this long before the one that broke the share
+#: has the same cause. An earlier one means what it says.
+SAME_CAUSE_MS: Final = 60_000
+
+
+def may_fail_open(services: Iterable[Service]) -> bool:
+    return any(each.meta and FAIL_OPEN_KEY in each.meta for each in services)
+
+
+def mark_failing_open(reader: Reader, rows: list[InstanceHealth]) -> list[InstanceHealth]:
+    """Set `fails_open` where it applies. `rows` must be all instances of one service.
+
+    If instances ask for different shares, the lowest counts. Other rows stay the same objects.
+    """
+    asking = {
+        at: percent
+        for at, row in enumerate(rows)
+        if (meta := row.service.meta) and (percent := fail_open_percent(meta))
+    }
+    if not asking:
+        return rows
+    kept = _last_good(reader, rows, min(asking.values())) & asking.keys()
+    return [replace(row, fails_open=True) if at in kept else row for at, row in enumerate(rows)]
+
+
+def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[int]:
+    """The positions of the rows that discovery keeps although they do not pass."""
+    passing, warning, failed_ms = 0, set[int](), dict[int, int]()
+    for at, row in enumerate(rows):
+        statuses = {check.status for check in row.checks}
+        if statuses <= {PASSING}:
+            passing += 1
+        elif CRITICAL not in statuses:
+            warning.add(at)
+        elif (since_ms := _failed_ms(reader, row)) is not None:
+            failed_ms[at] = since_ms
+    lacking = math.ceil((passing + len(warning) + len(failed_ms)) * percent / 100) - passing
+    if lacking <= 0:
+        return set()
+    if lacking <= len(warning):
+        return warning
+    broke_ms = sorted(failed_ms.values())[len(warning) - lacking]
+    return warning | {
+        at for at, since_ms in failed_ms.items() if since_ms >= broke_ms - SAME_CAUSE_MS
+    }
+
+
+def _failed_ms(reader: Reader, row: InstanceHealth) -> int | None:
+    """When a critical instance stopped working, in ms since 1970. None if it does not count."""
+    times = []
+    for check in row.checks:
+        if check.status != CRITICAL:
+            continue
+        if check.check_id == SERF_CHECK_ID or is_maintenance_id(check.check_id):
+            return None
+        history = history_of(reader, check)
+        if history is None or not history.changes_ms:
+            return None
+        times.append(history.since_ms)
+    return min(times)
