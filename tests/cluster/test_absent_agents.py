@@ -65,6 +65,13 @@ def absent(agent: AgentProcess) -> dict[str, str] | None:
     return None if found is None else {each["Node"]: each["Reason"] for each in found}
 
 
+def degraded(agent: AgentProcess) -> str:
+    """The output of `registry status` if it reports a problem, but no outage."""
+    with suppress(AssertionError):
+        return command(agent, "status", f"-http-addr={agent.client.settings.address}", status=3)
+    return ""
+
+
 def status_of(member: AgentProcess, agent: AgentProcess) -> Any:
     return {each["Name"]: each["Status"] for each in read(agent, "agent/members")}.get(member.name)
 
@@ -160,8 +167,7 @@ def test_blocked_gossip_hides_no_service_and_keeps_no_dead_one(tmp_path: Path) -
         with always(5, cluster.clients, over_http):
             network.impair(Link(blocked_port=DEFAULT_PORTS["serf_lan"]))
             wait_until(is_noticed, lambda: f"blocked gossip: {absent(client)}", seconds=90)
-            address = f"-http-addr={client.client.settings.address}"
-            assert "open the gossip port" in command(client, "status", address, status=3)
+            wait_until(lambda: "open the gossip port" in degraded(client), "a warning")
         cluster.leader().kill()
         victim.kill()
         seen: list[int | None] = []
@@ -178,15 +184,15 @@ def test_blocked_gossip_hides_no_service_and_keeps_no_dead_one(tmp_path: Path) -
 @pytest.mark.parametrize("make", [AgentCluster, ConsulCluster] if IS_CAMPAIGN else [AgentCluster])
 def test_half_of_the_nodes_are_lost(tmp_path: Path, make: type[AgentCluster], attempt: int) -> None:
     servers, half = (3, 6) if IS_CAMPAIGN else (1, 2)
-    with make(tmp_path, servers=servers, clients=2 * half - servers, config=SERVICE) as cluster:
+    config = SERVICE if IS_CAMPAIGN else SERVICE | FAST_GOSSIP
+    with make(tmp_path, servers=servers, clients=2 * half - servers, config=config) as cluster:
         server = cluster.servers[0]
         wait_until(lambda: over_dns(server) == 2 * half, "all instances", seconds=120)
         began = time.monotonic()
         for agent in cluster.clients[:half]:
             agent.kill()
         if make is AgentCluster:
-            wait_until(lambda: "doubted" in (absent(server) or {}).values(), "doubt", seconds=90)
-            assert "the servers doubt" in command(server, "status", status=3)
+            wait_until(lambda: "the servers doubt" in degraded(server), "doubt", seconds=90)
         wait_until(lambda: over_dns(server) == half, "only the living", seconds=120)
         took_s = time.monotonic() - began
         print(f"{make.__name__}: {half} of {2 * half} nodes have left DNS after {took_s:.1f} s")

@@ -116,6 +116,19 @@ async def test_counters_stay(host: Host, how: str) -> None:
     assert statuses == "ccpppc"
 
 
+@pytest.mark.parametrize(("down_s", "status"), [(25, "passing"), (31, "critical")])
+async def test_a_ttl_outlasts_an_announced_restart(host: Host, down_s: int, status: str) -> None:
+    async with started(host):
+        await host.define(ttl("c", 10))
+        host.local.update_ttl("c", "passing", "fine")
+        host.local.expect_restart(30)
+        await host.restart(down_s)
+        await host.clock.advance(9)
+        assert host.state[0] == status
+        await host.clock.advance(2)
+        assert host.state[0] == "critical"
+
+
 @disturbances
 async def test_the_deadline_of_a_ttl_stays(host: Host, how: str) -> None:
     async with started(host):
