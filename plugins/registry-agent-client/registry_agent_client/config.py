@@ -10,7 +10,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 import httpx
 
-from .connection import Connection, Outage, Watch, path_of, status_error
+from .connection import Connection, Freshness, Outage, Watch, path_of, status_error
 from .conversion import convert, name_of, validate_type
 from .errors import ConfigRejected, Refused, RegistryError, Unavailable
 from .last_good import Document, LastGood
@@ -52,7 +52,10 @@ class Status(NamedTuple):
 class Config(Generic[T]):
     """The configuration of an application. Any thread may read its properties."""
 
-    def __init__(self, connection: Connection, value: Latest[T], status: Latest[Status]) -> None:
+    def __init__(
+        self, connection: Connection, value: Latest[T], status: Latest[Status], freshness: Freshness
+    ) -> None:
+        self._freshness = freshness
         self._connection, self._value, self._status = connection, value, status
 
     @property
@@ -71,7 +74,7 @@ class Config(Generic[T]):
     def error(self) -> str:
         """Why `value` may be out of date, such as a rejection or an outage; "" if it is current."""
         self._connection.validate_process()
-        return self._status.value.error
+        return self._status.value.error or self._freshness.error
 
     def changes(self) -> AsyncGenerator[T, None]:
         """Yield `value` now and after each change. A slow reader skips to the newest one."""
@@ -93,13 +96,14 @@ class Source(Generic[T]):
     ) -> None:
         validate_type(into)
         self.connection, self.wanted = connection, wanted
+        self.freshness = Freshness(connection)
         self.path = path_of("/v1/appconfig", wanted.app)
         self._into, self._last_good, self._follows = into, last_good, follows
 
     def watch(self, instance: str) -> Watch:
         parameters = {"profile": ",".join(self.wanted.profiles) or None}
         parameters |= {"instance": instance or None, "report": "false"}  # `report` says more
-        return Watch(self.connection, self.path, parameters, accept=[_BROKEN])
+        return Watch(self.connection, self.path, parameters, [_BROKEN], self.freshness)
 
     def accept(self, document: Document) -> T:
         """Convert a document, and save it if it fits. Blocks. Raises `ConfigRejected`."""
@@ -207,7 +211,7 @@ class Follower(Generic[T]):
         self._reportable = Latest[Status | None](
             None if isinstance(problem, Unavailable) else self._status.value
         )
-        self.config = Config(source.connection, self._value, self._status)
+        self.config = Config(source.connection, self._value, self._status, source.freshness)
         self._running = self._start(watch, source.wanted.instance if reports else "")
 
     def follow_as(self, instance: str) -> None:

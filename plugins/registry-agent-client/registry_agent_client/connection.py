@@ -24,8 +24,8 @@ Parameters = Mapping[str, str | int | tuple[str, ...] | None]
 
 #: The time for one answer. An agent without a leader holds a request for 7 s.
 ANSWER_S = 10.0
-#: The wait of a blocking read. It also limits how long a dead connection goes unnoticed.
-WAIT_S = 60.0
+#: The wait of a blocking read. It also limits how long an outage goes unnoticed.
+WAIT_S = 10.0
 #: The time for the cleanup at the end of a block. After it, the TTL does the work.
 CLEANUP_S = 5.0
 #: Further calls of `request` wait. Each needs a connection, and an agent allows 200 per address.
@@ -34,6 +34,7 @@ REQUESTS_MAX = 16
 #: The API gives these permanent errors the status 500.
 _PERMANENT = ("Invalid Session TTL", "No path to datacenter")
 _NOT_MODIFIED = 304
+_NO_LEADER = "the agent has no contact with a leader"
 
 
 class Connection:
@@ -48,7 +49,7 @@ class Connection:
         self._extensions = {"sni_hostname": environment.variable("TLS_SERVER_NAME") or None}
         self._tls = environment.tls_context(self._url)
         self._pid = 0  # of the process that uses the pool; 0 = none yet
-        self._is_closed = False
+        self.is_closed = False
         self._create_pool()
 
     def _create_pool(self) -> None:
@@ -64,7 +65,7 @@ class Connection:
     @property
     def is_inherited(self) -> bool:
         """Whether the pool is open, and belongs to another process."""
-        return self._pid not in (0, os.getpid()) and not self._is_closed
+        return self._pid not in (0, os.getpid()) and not self.is_closed
 
     def validate_process(self) -> None:
         if self.is_inherited:
@@ -78,10 +79,10 @@ class Connection:
 
     def abandon(self) -> None:
         """Close it in the child of a fork, without touching the sockets."""
-        self._is_closed = True
+        self.is_closed = True
 
     async def close(self) -> None:
-        self._is_closed = True
+        self.is_closed = True
         await self._transport.aclose()
 
     async def send(
@@ -99,7 +100,7 @@ class Connection:
 
         Raises `Unavailable` or `Refused`, unless the status is 2xx, in `accept`, or 304 for `etag`.
         """
-        if self._is_closed:
+        if self.is_closed:
             raise Closed
         self.validate_process()
         self._pid = os.getpid()
@@ -173,12 +174,48 @@ def _raise_if_cancelled(task: asyncio.Task[Any], cancellations_before: int) -> N
         raise asyncio.CancelledError
 
 
+class Freshness:
+    """Whether the last answer of a watch is current. Any thread may read `error`."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._error, self._answered_at, self._index = "", now(), 0
+
+    @property
+    def error(self) -> str:
+        """Why it may be out of date, or "". The clock also shows a task that no longer runs."""
+        self._connection.validate_process()
+        if self._connection.is_closed:
+            return "the client is closed"
+        silence_s = now() - self._answered_at
+        if not self._error and silence_s > WAIT_S + ANSWER_S:
+            return f"no answer from the agent for {silence_s:.0f} s"
+        return self._error
+
+    def answered(self, response: httpx.Response) -> None:
+        """Raises `Unavailable` for an answer without a leader that is older than the last one."""
+        has_leader = response.headers.get("x-consul-knownleader") != "false"
+        if not has_leader and index_of(response) < self._index:
+            raise Unavailable(_NO_LEADER)
+        self._answered_at, self._index = now(), index_of(response)
+        self._error = "" if has_leader else _NO_LEADER
+
+    def failed(self, error: RegistryError) -> None:
+        self._error = str(error)
+
+
 class Watch:
     """A series of blocking reads of one path. Statuses in `accept` are answers, not errors."""
 
     def __init__(
-        self, connection: Connection, path: str, parameters: Parameters, accept: Container[int] = ()
+        self,
+        connection: Connection,
+        path: str,
+        parameters: Parameters,
+        accept: Container[int] = (),
+        freshness: Freshness | None = None,
     ) -> None:
+        self.freshness = freshness or Freshness(connection)
         self._connection, self._path = connection, path
         self._parameters, self._accept = parameters, accept
         self._index = 0
@@ -191,6 +228,7 @@ class Watch:
         """Return the current answer, by default with the retries of `Connection.request`."""
         send = self._connection.request if retries else self._connection.send
         response = await send("GET", self._path, self._parameters, accept=self._accept)
+        self.freshness.answered(response)
         self._index = index_of(response)
         return self._with_body(response)
 
@@ -215,7 +253,9 @@ class Watch:
                 self._accept,
                 self._etag,
             )
+            self.freshness.answered(response)
         except RegistryError as error:
+            self.freshness.failed(error)
             self._outage.begin(error)
             raise
         self._outage.end()

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import httpx
 import msgspec
 
-from .connection import Connection, Watch, decode, path_of
+from .connection import Connection, Freshness, Watch, decode, path_of
 from .errors import NoInstance, RegistryError, Unavailable
 from .tasks import Latest, Tasks
 from .timing import Duration, seconds
@@ -22,7 +22,7 @@ FOLLOWED_MAX = 64
 
 
 class Instance(msgspec.Struct, frozen=True):
-    """A healthy instance of a service."""
+    """An instance that may get requests: no check of it is critical, or it `fails_open`."""
 
     id: str
     node: str
@@ -31,6 +31,10 @@ class Instance(msgspec.Struct, frozen=True):
     tags: tuple[str, ...]
     meta: Mapping[str, str]
     weight: int
+    #: The worst status of its checks: "passing", "warning" or "critical".
+    status: str = "passing"
+    #: It is only listed because too few instances of its service are healthy.
+    fails_open: bool = False
 
     def url(self, path: str = "", *, scheme: str = "http") -> str:
         """Return a URL such as `http://10.0.0.7:8000/path`."""
@@ -46,6 +50,11 @@ class _Node(msgspec.Struct, rename="pascal"):
 
 class _Weights(msgspec.Struct, rename="pascal"):
     passing: int = 1
+    warning: int = 1
+
+
+class _Check(msgspec.Struct, rename="pascal"):
+    status: str
 
 
 class _Service(msgspec.Struct, rename="pascal"):
@@ -60,9 +69,13 @@ class _Service(msgspec.Struct, rename="pascal"):
 class _Row(msgspec.Struct, rename="pascal"):
     node: _Node
     service: _Service
+    checks: list[_Check] | None = None
+    fail_open: bool = False
 
     def instance(self) -> Instance:
-        service = self.service
+        service, weights = self.service, self.service.weights or _Weights()
+        statuses = {check.status for check in self.checks or ()}
+        status = next((each for each in ("critical", "warning") if each in statuses), "passing")
         return Instance(
             id=service.id,
             node=self.node.node,
@@ -70,12 +83,20 @@ class _Row(msgspec.Struct, rename="pascal"):
             port=service.port,
             tags=service.tags or (),
             meta=service.meta or {},
-            weight=max(1, service.weights.passing) if service.weights else 1,
+            weight=max(1, weights.passing) if status == "passing" else max(0, weights.warning),
+            status=status,
+            fails_open=self.fail_open,
         )
 
 
-def _instances_of(response: httpx.Response) -> tuple[Instance, ...]:
-    return tuple(row.instance() for row in decode(response, list[_Row]))
+def _instances_of(response: httpx.Response, tag: str) -> tuple[Instance, ...]:
+    """Select the instances as DNS does."""
+    return tuple(
+        each
+        for each in map(_Row.instance, decode(response, list[_Row]))
+        if each.status != "critical" or each.fails_open
+        if not tag or tag.lower() in map(str.lower, each.tags)
+    )
 
 
 class Query(NamedTuple):
@@ -86,6 +107,7 @@ class Query(NamedTuple):
 
 class _Followed(NamedTuple):
     instances: Latest[tuple[Instance, ...]]
+    freshness: Freshness
     task: asyncio.Task[None]
 
 
@@ -109,32 +131,40 @@ class Catalog:
         self._followed.move_to_end(query)
         return self._followed[query].instances
 
+    def error(self, query: Query) -> str:
+        followed = self._followed.get(query)
+        return followed.freshness.error if followed else "the service is not followed yet"
+
     async def _follow(self, query: Query) -> None:
-        # With `stale`, any server answers, also while there is no leader.
-        wanted = {"passing": "", "stale": "", "tag": query.tag or None}
-        wanted["dc"] = query.datacenter or None
-        watch = Watch(self._connection, path_of("/v1/health/service", query.name), wanted)
+        # Without a filter and in lower case, it shares the agent's view with DNS. So the first
+        # read also succeeds without servers.
+        wanted = {"cached": "", "stale": "", "dc": query.datacenter or None}
+        watch = Watch(self._connection, path_of("/v1/health/service", query.name.lower()), wanted)
         known = self._inherited.get(query)
         try:
-            instances = Latest(_instances_of(await watch.first(retries=known is None)))
-        except Unavailable:
+            instances = Latest(_instances_of(await watch.first(retries=known is None), query.tag))
+        except Unavailable as error:
             if known is None:
                 raise
             instances = Latest(known)
+            watch.freshness.failed(error)
         self._inherited.pop(query, None)
         if query in self._followed:
             return  # another caller was faster
-        self._followed[query] = _Followed(instances, self._tasks.start(_update(instances, watch)))
+        task = self._tasks.start(_update(instances, watch, query.tag))
+        self._followed[query] = _Followed(instances, watch.freshness, task)
         if len(self._followed) > FOLLOWED_MAX:
             _, oldest = self._followed.popitem(last=False)
             oldest.task.cancel()
             oldest.instances.set(oldest.instances.value)  # a waiting `pick` follows it anew
 
 
-async def _update(instances: Latest[tuple[Instance, ...]], watch: Watch) -> None:
+async def _update(instances: Latest[tuple[Instance, ...]], watch: Watch, tag: str) -> None:
     while True:
-        with suppress(RegistryError):  # the watch logs it, and the last list stays in use
-            instances.set(_instances_of(await watch.next()))
+        try:
+            instances.set(_instances_of(await watch.next(), tag))
+        except RegistryError as error:  # the last list stays in use
+            watch.freshness.failed(error)
 
 
 class Discovery:
@@ -147,8 +177,13 @@ class Discovery:
     def __init__(self, catalog: Catalog, query: Query) -> None:
         self._catalog, self._query = catalog, query
 
+    @property
+    def error(self) -> str:
+        """Why the instances may be out of date, such as an outage; "" if they are current."""
+        return self._catalog.error(self._query)
+
     async def instances(self) -> tuple[Instance, ...]:
-        """Return the instances whose checks all pass."""
+        """Return the instances that DNS returns, which include those with a warning."""
         return (await self._catalog.instances(self._query)).value
 
     async def pick(self, *, wait: Duration = 0) -> Instance:
@@ -162,5 +197,7 @@ class Discovery:
                         found = await self._catalog.instances(self._query)
         if not found.value:
             tag = f" with the tag {self._query.tag}" if self._query.tag else ""
-            raise NoInstance(f"the service {self._query.name} has no healthy instance{tag}")
-        return random.choices(found.value, [each.weight for each in found.value])[0]
+            doubt = f", as far as is known: {self.error}" if self.error else ""
+            raise NoInstance(f"the service {self._query.name} has no healthy instance{tag}{doubt}")
+        weights = [each.weight for each in found.value]
+        return random.choices(found.value, weights if any(weights) else None)[0]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import AsyncGenerator
 from contextlib import suppress
+from typing import Any
 
 import httpx
 import msgspec
@@ -82,18 +83,39 @@ class Keys:
         parameters = {"cas": cas, "recurse": "" if recurse else None}
         return decode(await self._connection.request("DELETE", path_of(KV, key), parameters), bool)
 
-    async def watch(self, key: str) -> AsyncGenerator[Entry | None, None]:
+    def watch(self, key: str) -> KeyWatch:
         """Yield the entry now and after each change, through any outage; None while it is missing.
 
         Changes in quick succession may arrive as one.
         """
-        watch = Watch(self._connection, path_of(KV, key), {}, accept=[404])
-        known = entry_of(await watch.first())
-        yield known
-        while True:
-            entry = known
-            with suppress(Unavailable):
-                entry = entry_of(await watch.next())
-            if entry != known:
-                known = entry
-                yield entry
+        return KeyWatch(Watch(self._connection, path_of(KV, key), {}, accept=[404]))
+
+
+class KeyWatch(AsyncGenerator[Entry | None, None]):
+    """The versions of a key. It reads only while the application waits for the next one."""
+
+    def __init__(self, watch: Watch) -> None:
+        self._freshness, self._entries = watch.freshness, _versions(watch)
+
+    @property
+    def error(self) -> str:
+        """Why the last entry may be out of date; "" if it is current."""
+        return self._freshness.error
+
+    async def asend(self, value: None) -> Entry | None:
+        return await self._entries.asend(value)
+
+    async def athrow(self, *error: Any) -> Entry | None:
+        return await self._entries.athrow(*error)
+
+
+async def _versions(watch: Watch) -> AsyncGenerator[Entry | None, None]:
+    known = entry_of(await watch.first())
+    yield known
+    while True:
+        entry = known
+        with suppress(Unavailable):
+            entry = entry_of(await watch.next())
+        if entry != known:
+            known = entry
+            yield entry

@@ -15,7 +15,7 @@ from typing import Any, Generic, Self, TypeVar, Unpack, overload
 from .client import ClientOptions, ConfigOptions, Registry
 from .config import Config
 from .discovery import Discovery, Instance
-from .keys import Entry, Keys
+from .keys import Entry, Keys, KeyWatch
 from .locks import DEFAULT_TTL, Lock
 from .portal import Portal
 from .services import Service, ServiceOptions
@@ -42,8 +42,26 @@ class SyncKeys:
     def delete(self, key: str, *, cas: int | None = None, recurse: bool = False) -> bool:
         return self._portal.call(self._keys.delete, key, cas=cas, recurse=recurse)
 
-    def watch(self, key: str) -> Generator[Entry | None, None, None]:
-        return self._portal.iterate(self._keys.watch(key))
+    def watch(self, key: str) -> SyncKeyWatch:
+        return SyncKeyWatch(self._portal, self._keys.watch(key))
+
+
+class SyncKeyWatch(Generator[Entry | None, None, None]):
+    """`KeyWatch` for synchronous code."""
+
+    def __init__(self, portal: Portal, watch: KeyWatch) -> None:
+        self._portal, self._watch, self._entries = portal, watch, portal.iterate(watch)
+
+    @property
+    def error(self) -> str:
+        self._portal.resume()
+        return self._watch.error
+
+    def send(self, value: None) -> Entry | None:
+        return self._entries.send(value)
+
+    def throw(self, *error: Any) -> Entry | None:
+        return self._entries.throw(*error)
 
 
 class SyncConfig(Generic[T]):
@@ -78,6 +96,11 @@ class SyncDiscovery:
 
     def __init__(self, portal: Portal, discovery: Discovery) -> None:
         self._portal, self._discovery = portal, discovery
+
+    @property
+    def error(self) -> str:
+        self._portal.resume()
+        return self._discovery.error
 
     def instances(self) -> tuple[Instance, ...]:
         return self._portal.call(self._discovery.instances)

@@ -18,6 +18,7 @@ from registry_agent_client import (
     Registry,
     SyncRegistry,
     Unavailable,
+    connection,
     discovery,
     locks,
 )
@@ -81,9 +82,10 @@ async def test_a_watch_goes_on_after_an_outage(
         changed = group.create_task(anext(watch))
         await until(lambda: b"index=" in cable.sent)
         cable.cut()
+        await until(lambda: watch.error)
         agent.kv_put(name, b"1")
         cable.mend()
-    assert changed.result().value == b"1"
+    assert (changed.result().value, watch.error) == (b"1", "")
     agent.kv_delete(name)
     assert await anext(watch) is None
     await watch.aclose()
@@ -184,6 +186,42 @@ async def test_discovery_answers_from_memory_and_is_bounded(
         assert (await registry.discover(name).pick()).url() == "http://127.0.0.1:80"
         with pytest.raises(Unavailable):
             await registry.discover("other").instances()
+
+
+def register(agent: Client, name: str, id: str, status: str, **fields: Any) -> None:
+    service = {"Service": name, "ID": id, **fields}
+    check = {"Name": id, "ServiceID": id, "Status": status}
+    body = {"Node": name, "Address": "10.0.0.1", "Service": service, "Check": check}
+    agent.put("/v1/catalog/register", json_body=body)
+
+
+async def test_discovery_selects_as_dns_does(registry: Registry, agent: Client, name: str) -> None:
+    name, weights = name.upper(), {"Passing": 5, "Warning": 0}
+    for status in ("passing", "warning", "critical"):
+        register(agent, name, status, status, Tags=[status.title()], Weights=weights)
+    found = await registry.discover(name).instances()
+    assert {each.status: each.weight for each in found} == {"passing": 5, "warning": 0}
+    assert (await registry.discover(name, tag="WARNING").pick()).id == "warning"
+
+
+async def test_discovery_says_when_it_is_not_current(
+    cable: Cable, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = [0.0]
+    monkeypatch.setattr(connection, "now", lambda: clock[0])
+    async with Registry(cable.address) as registry:
+        found = registry.discover(name)
+        assert (await found.instances(), found.error) == ((), "")
+        clock[0] = 21
+        assert found.error == "no answer from the agent for 21 s"
+        clock[0] = 0
+        cable.cut()
+        await until(lambda: found.error)
+        with pytest.raises(NoInstance, match="as far as is known"):
+            await found.pick()
+        cable.mend()
+        await until(lambda: not found.error)
+    assert found.error == "the client is closed"
 
 
 # Locks

@@ -11,7 +11,7 @@ import httpx
 import pytest
 import registry_agent_client
 from registry_agent_client import Refused, Registry, Unavailable, environment
-from registry_agent_client.connection import Connection, Watch, status_error
+from registry_agent_client.connection import Connection, Freshness, Watch, status_error
 from registry_agent_client.errors import NotApplied
 from registry_agent_client.timing import seconds
 
@@ -162,3 +162,16 @@ async def test_an_unchanged_configuration_is_not_sent_again(
         await connection.close()
     assert again.json() == first.json() == {"port": 1}
     assert "content-type" not in again.headers  # so it was a 304
+
+
+def test_only_a_leader_takes_a_watch_back_to_a_lower_index() -> None:
+    def error_after(index: int, leader: str) -> str:
+        headers = {"X-Consul-Index": str(index), "X-Consul-KnownLeader": leader}
+        freshness.answered(httpx.Response(200, headers=headers))
+        return freshness.error
+
+    freshness = Freshness(Connection("", "", 0))
+    assert error_after(9, "false") == "the agent has no contact with a leader"
+    with pytest.raises(Unavailable):
+        error_after(8, "false")
+    assert error_after(8, "true") == ""
