@@ -271,6 +271,7 @@ class AgentParts:
         """Yield the work that must run before the front ends start."""
         for part in (self._role.pools, self._role.views, self.local, self.sync, self.watches):
             yield part.run()
+        yield self.facade.results.run()
         if self.facade.resolver is not None:
             yield self.facade.resolver.run()
 

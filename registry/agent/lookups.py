@@ -7,14 +7,12 @@ lookups in `AgentExtension.lookups`.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 
 import msgspec
 
 from registry.agent.facade import AgentFacade
-from registry.agent.reading import fetch_or_kept
-from registry.agent.result_cache import AgeLimits
-from registry.state.base import ReadOptions, ReadResult
+from registry.agent.reading import Found, read_kept, read_shared
+from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.catalog import InstanceHealth
 
 
@@ -41,20 +39,6 @@ class LookupResult(msgspec.Struct, frozen=True, kw_only=True):
 InstanceLookup = Callable[[AgentFacade, LookupRequest, ReadOptions], Awaitable[LookupResult]]
 
 
-def keeping(kind: str, lookup: InstanceLookup, age_max_s: float) -> InstanceLookup:
-    """Return a lookup that reuses the results that have instances, up to this age."""
-
-    async def look_up(
-        agent: AgentFacade, request: LookupRequest, options: ReadOptions
-    ) -> LookupResult:
-        key, fetch = (kind, request, agent.datacenter), partial(lookup, agent, request, options)
-        limits = AgeLimits(age_max_s)
-        return (await fetch_or_kept(agent, key, fetch, limits, first_age_s=_first_age_s))[0]
-
-    return look_up
-
-
-def _first_age_s(found: LookupResult) -> float | None:
-    if not found.instances:
-        return None
-    return found.read.last_contact_ms / 1000 if found.read else 0
+async def read_for_lookup(agent: AgentFacade, query: Query, options: ReadOptions) -> Found:
+    """Read what the agent keeps if the front end accepts stale results. Do not change the value."""
+    return await (read_kept if options.mode == "stale" else read_shared)(agent, query, options)

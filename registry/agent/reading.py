@@ -22,12 +22,11 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.facade import AgentFacade
-from registry.agent.result_cache import AgeLimits
 from registry.agent.views.freshness import Demand
 from registry.agent.views.renderings import FromView
 from registry.agent.views.view import AGE_S_MIN, View, Views
 from registry.agent.views.waiting import wait_at_any_age, wait_while_current
-from registry.errors import Unavailable
+from registry.errors import TokenNotFound, Unavailable
 from registry.runtime.background import in_background
 from registry.server.views.rows import ROWS_ON_LOOP_MAX, row_decoder
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
@@ -172,23 +171,48 @@ def _shares_calls(query: Query, options: ReadOptions) -> bool:
     return query.kept is not None and query.kept.outlasts_servers and not is_alone
 
 
-async def fetch_or_kept(
-    agent: AgentFacade,
-    key: object,
-    fetch: Callable[[], Awaitable[T]],
-    limits: AgeLimits,
-    *,
-    is_public: bool = False,
-    first_age_s: Callable[[T], float | None] = lambda value: 0,
-) -> tuple[T, float | None]:
-    """`ResultCache.get` for the agent's token: for a result of several reads, which has no view.
+async def read_kept(agent: AgentFacade, query: Query, options: ReadOptions) -> Found:
+    """A cached `read_shared` that also outlasts the servers where no view can follow the query.
 
-    Unless it `is_public`, a result is only returned while the token has the same permissions.
+    That is so in another datacenter, and with servers that have no views of this query.
     """
-    token, permissions = "", None
-    if not is_public and agent.resolver is not None:
-        token = agent.token
-        permissions = await agent.resolver.permissions(token, for_cache_hit=True)
-        if permissions is NO_PERMISSIONS:  # those of any unknown token in an outage
-            return await fetch(), None
-    return await agent.results.get(key, fetch, limits, permissions, first_age_s, token)
+    views = agent.views
+    is_refused = views.covers(query) and not views.is_cacheable(query, agent.token)
+    if agent.datacenter == agent.config.datacenter and not is_refused:
+        return await read_shared(agent, query, options, is_cached=True)
+    fetch = partial(agent.read, query, replace(options, min_position=views.position))
+    result, age_s = await fetch_or_kept(agent, query, fetch, options)
+    return Found(with_age(result, age_s))
+
+
+async def fetch_or_kept(
+    agent: AgentFacade, key: object, fetch: Callable[[], Awaitable[T]], options: ReadOptions
+) -> tuple[T, float | None]:
+    """`ResultCache.recent` for the agent's token, while that has the same permissions."""
+    permissions = None
+    if agent.resolver is not None:
+        permissions = NO_PERMISSIONS  # those of any unknown token in an outage
+        with suppress(TokenNotFound):  # the read may not need the token
+            permissions = await agent.resolver.permissions(agent.token, for_cache_hit=True)
+    if permissions is NO_PERMISSIONS:
+        return await fetch(), None
+    name, age_max_s = (key, agent.datacenter, options), Demand.of(options).age_s_max
+    return await agent.results.recent(name, fetch, age_max_s, permissions, agent.token)
+
+
+def with_age(result: ReadResult, age_s: float | None) -> ReadResult:
+    """Return a result of `fetch_or_kept` that tells its age as that of a view does."""
+    if age_s is None or age_s < AGE_S_MIN:
+        return result
+    age_ms = result.last_contact_ms + int(age_s) * 1000
+    return replace(result, known_leader=False, last_contact_ms=age_ms)
+
+
+async def unless_away(first: ReadResult, further: Awaitable[T]) -> T | None:
+    """Await a read that only refines `first`. In an outage, return None unless it is kept too."""
+    if first.known_leader:
+        return await further
+    with suppress(Unavailable, TimeoutError):
+        async with asyncio.timeout(_OUTAGE_WAIT_S):
+            return await further
+    return None

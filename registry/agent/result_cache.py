@@ -1,22 +1,27 @@
-"""Keeps results that nothing refreshes, such as those of prepared queries, for HTTP and DNS.
+"""Keeps the results that no view can follow, such as those of other datacenters.
 
-No view can follow them, because they come from several reads, or from other datacenters. The
-reader says how old a result may be. Source: "Simple Caching" in Consul's API documentation.
+Readers refresh them, and say how old a result may be. Source: "Simple Caching" in Consul's API
+documentation.
 """
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import math
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
 from registry.agent.views.freshness import Demand, may_answer
-from registry.errors import Unavailable
+from registry.errors import NoPath, Unavailable
 from registry.runtime.shares import CallerPath, FairOrder, current_caller
+from registry.runtime.single_flight import SingleFlight
+from registry.runtime.tasks import task_group
 
 T = TypeVar("T")
 
@@ -26,6 +31,14 @@ _ENTRY_BYTES: Final = 512
 
 #: No older result is returned.
 AGE_S_MAX: Final = 72 * 3600
+
+#: `recent` reuses a result for this long, and waits as long for a newer one.
+RECENT_S: Final = 1.0
+#: Most fetches that go on without a reader.
+_REFRESHES_MAX: Final = 256
+
+#: A result outlasts its datacenter by this time: a server that has just started knows no others.
+NO_PATH_S: Final = 60.0
 
 
 class AgeLimits(NamedTuple):
@@ -39,6 +52,7 @@ class _Entry(NamedTuple):
     value: Any
     permissions: object
     fetched_at_s: float
+    no_path_since_s: float = math.inf
 
 
 def _digest(name: object) -> bytes:
@@ -51,6 +65,76 @@ class ResultCache:
         self._clock = clock
         self._entries: dict[bytes, _Entry] = {}
         self._order = FairOrder[bytes]()
+        self._fetches = SingleFlight()
+        self._tasks: asyncio.TaskGroup | None = None
+        #: For each refresh, the time of the event loop until which readers wait for it.
+        self._deadlines_s: dict[bytes, float] = {}
+
+    async def run(self) -> None:
+        """Own the refreshes of `recent`."""
+        async with task_group() as self._tasks:
+            try:
+                await asyncio.Event().wait()
+            finally:
+                self._tasks = None
+
+    async def recent(
+        self,
+        key: object,
+        fetch: Callable[[], Awaitable[T]],
+        age_max_s: float,
+        permissions: object = None,
+        token: str = "",
+    ) -> tuple[T, float | None]:
+        """Like `get`, for a result of the last second, or an older one if `fetch` is slow or fails.
+
+        A slow fetch goes on for later readers. `NoPath` is kept like a result.
+        """
+        digest = _digest((token, key))
+        limits = AgeLimits(min(RECENT_S, age_max_s), age_max_s)
+        fetch_or_none = partial(self._none_without_path, digest, fetch)
+        get = partial(self.get, key, fetch_or_none, limits, permissions, token)
+        refresh = partial(self._fetches.join, (digest, id(permissions)), get)
+        found = self._find(digest, permissions, age_max_s)
+        if found is None:
+            value, age_s = await refresh()
+        else:
+            value, age_s = found
+            if found[1] >= RECENT_S:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(self._start(digest, refresh)):
+                        value, age_s = await refresh()
+        if value is None:
+            raise NoPath
+        return value, age_s
+
+    def _start(self, digest: bytes, refresh: Callable[[], Awaitable[object]]) -> float:
+        """Keep a refresh going until it ends. Return the deadline of its readers."""
+
+        async def finish() -> None:
+            with suppress(Exception):  # `get` has dropped the result, so a reader gets the error
+                await refresh()
+            del self._deadlines_s[digest]
+
+        deadline_s = asyncio.get_running_loop().time() + RECENT_S
+        has_room = len(self._deadlines_s) < _REFRESHES_MAX
+        if self._tasks is not None and has_room and digest not in self._deadlines_s:
+            self._deadlines_s[digest] = deadline_s
+            self._tasks.create_task(finish())
+        return self._deadlines_s.get(digest, deadline_s)
+
+    async def _none_without_path(
+        self, digest: bytes, fetch: Callable[[], Awaitable[T]]
+    ) -> T | None:
+        try:
+            return await fetch()
+        except NoPath:
+            if (entry := self._entries.get(digest)) and entry.value is not None:
+                since_s = min(entry.no_path_since_s, self._clock())
+                self._entries[digest] = entry._replace(no_path_since_s=since_s)
+                if self._clock() - since_s < NO_PATH_S:
+                    raise
+            return None
 
     async def get(
         self,
@@ -58,14 +142,12 @@ class ResultCache:
         fetch: Callable[[], Awaitable[T]],
         limits: AgeLimits,
         permissions: object = None,
-        first_age_s: Callable[[T], float | None] = lambda value: 0,
         token: str = "",
     ) -> tuple[T, float | None]:
         """Return a cached result with its age in seconds, or that of `fetch` with None.
 
         `token` and the `repr` of `key` name the result. It is only for the same `permissions`
-        object. Callers must not change it. `first_age_s` tells the age of a result when it is
-        fetched, or None if it must not be kept. Raises what `fetch` raises.
+        object. Callers must not change it. Raises what `fetch` raises.
         """
         digest, caller = _digest((token, key)), (_digest(token).hex(), *current_caller.get())
         if digest in self._entries:
@@ -82,10 +164,7 @@ class ResultCache:
         except Exception:
             self._drop(digest)  # the servers no longer give that result
             raise
-        if (age_s := first_age_s(value)) is None:
-            self._drop(digest)
-        else:
-            self._put(digest, caller, _Entry(value, permissions, began_s - age_s))
+        self._put(digest, caller, _Entry(value, permissions, began_s))
         return value, None
 
     def _put(self, digest: bytes, caller: CallerPath, entry: _Entry) -> None:

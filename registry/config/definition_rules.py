@@ -32,6 +32,7 @@ from registry.values.durations import SECOND, format_duration
 from registry.values.proxy_rules import mesh_error
 
 DNS_LABEL_LENGTH_MAX = 63
+_DNS_NAME_BYTES_MAX = 253 - len(".service.consul")
 CHECK_INTERVAL_NS_MIN = SECOND
 
 #: Warnings about the tags of one service. Hundreds of tags would fill the log.
@@ -169,6 +170,12 @@ def with_minimums(
 def service_warnings(service: ServiceDefinition) -> list[str | Finding]:
     of_tags = islice(dns_warnings("tag", *service.tags), _TAG_WARNINGS_MAX)
     warnings: list[str | Finding] = [*dns_warnings("service name", service.name), *of_tags]
+    if "." in service.name and fits_dns(service.name):
+        tag, _, other = service.name.rpartition(".")
+        warnings.append(
+            f"service name {service.name!r} may not be found in DNS: "
+            f"a service {other!r} with the tag {tag!r} would have the same name, and go first"
+        )
     if "SidecarService" in (service.connect or ()):
         what = f"connect.sidecar_service of service {service.name!r}"
         reason = "no sidecar is registered, because there is no service mesh"
@@ -179,12 +186,21 @@ def service_warnings(service: ServiceDefinition) -> list[str | Finding]:
 def dns_warnings(what: str, *names: str) -> Iterator[str]:
     """Yield a warning for each name that DNS, or some resolvers, cannot find."""
     for name in names:
-        if _DNS_LABEL.fullmatch(name) is None:
+        if not fits_dns(name):
+            reason = f"it is too long, or a part does not have 1 to {DNS_LABEL_LENGTH_MAX} bytes"
+            yield f"{what} {name!r} cannot be found in DNS: {reason}"
+        elif _DNS_LABEL.fullmatch(name.replace(".", "")) is None:
             reason = "some resolvers refuse characters other than letters, digits and dashes"
             yield f"{what} {name!r} may not be found in DNS: {reason}"
-        elif len(name) > DNS_LABEL_LENGTH_MAX:
-            reason = f"it is longer than {DNS_LABEL_LENGTH_MAX} characters"
-            yield f"{what} {name!r} cannot be found in DNS: {reason}"
+
+
+def fits_dns(name: str) -> bool:
+    """Whether a question can have this name."""
+    raw = name.encode("utf-8", "replace")
+    sizes = map(len, raw.split(b"."))
+    return len(raw) <= _DNS_NAME_BYTES_MAX and all(
+        0 < each <= DNS_LABEL_LENGTH_MAX for each in sizes
+    )
 
 
 def _is_unspecified(address: str) -> bool:

@@ -223,7 +223,8 @@ class DnsConfig(Struct, frozen=True):
     a_record_limit: int = 0
     #: Do not compress names in answers.
     disable_compression: bool = False
-    #: Set the flag TC if records were left out, so that the client asks again over TCP.
+    #: Also set the flag TC if `dns_config.udp_answer_limit` has left records out, so that the
+    #: client asks again over TCP. An answer that is cut for its size always has the flag.
     enable_truncate: bool = False
     #: The greatest age of a stale answer.
     max_stale_ns: int = 87600 * HOUR

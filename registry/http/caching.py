@@ -10,7 +10,6 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from registry.agent.reading import fetch_or_kept
 from registry.agent.result_cache import AgeLimits
 from registry.http.api import ApiRequest
 from registry.http.params import CACHE_CONTROL, INVALID_CACHE_CONTROL
@@ -48,17 +47,17 @@ def _seconds(text: str) -> int:
 
 
 async def fetch_or_cached(
-    request: ApiRequest, key: object, fetch: Callable[[], Awaitable[T]], *, is_public: bool = False
+    request: ApiRequest, key: object, fetch: Callable[[], Awaitable[T]]
 ) -> tuple[T, Headers]:
     """Return the result of `fetch`, or with `?cached` an earlier one, and the headers that say so.
 
-    It is for a result that no single query gives. The `repr` of `key` names it.
+    It is for a public result that no query gives. The `repr` of `key` names it.
     """
     agent = request.agent
     if not request.is_cached:
         return await fetch(), []
     if request.home is not None and request.home.datacenter != agent.datacenter:
-        return await fetch(), cache_headers(None)  # this agent cannot judge the token there
+        return await fetch(), cache_headers(None)
     limits = parse_cache_control(CACHE_CONTROL.of(request))
-    value, age_s = await fetch_or_kept(agent, key, fetch, limits, is_public=is_public)
+    value, age_s = await agent.results.get(key, fetch, limits)
     return value, cache_headers(age_s)

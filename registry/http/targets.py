@@ -9,6 +9,7 @@ body. An unknown datacenter fails last, with the first read or write.
 
 from __future__ import annotations
 
+import logging
 import math
 import random
 from collections.abc import AsyncIterator, Mapping
@@ -18,6 +19,7 @@ from typing import Any, NoReturn
 
 from msgspec.structs import replace
 
+from registry.config.definition_rules import fits_dns
 from registry.errors import NoPath
 from registry.http.api import ApiRequest, HttpError
 from registry.http.caching import parse_cache_control
@@ -255,3 +257,10 @@ def with_origin(request: ApiRequest, command: Command) -> Command:
 def origin_of(request: ApiRequest, reason: str) -> WriteOrigin:
     """Return the origin of the request's writes."""
     return WriteOrigin(request.client[0], reason, via=request.agent.node_name)
+
+
+def warn_unless_in_dns(*names: str) -> None:
+    """Log the first of the names that a request has stored for which DNS cannot ask."""
+    if name := next((each for each in names if each and not fits_dns(each)), None):
+        text = "a name cannot be found in DNS, as a part is empty or too long: name=%.300r"
+        logging.getLogger("registry.agent").warning(text, name)

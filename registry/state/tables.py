@@ -67,10 +67,6 @@ class Table(Generic[T]):
         for _, raw in reader.scan(start, prefix_stop(start)):
             yield self.decode(raw)
 
-    def containing(self, reader: Reader, wanted: bytes) -> list[T]:
-        """The records whose encoded form contains these bytes. The others are not decoded."""
-        return [self.decode(raw) for _, raw in rows_under(reader, self.prefix) if wanted in raw]
-
 
 def rows_under(
     reader: Reader, table: bytes, prefix: bytes = b"", limit: int | None = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from socket import AF_INET, AF_INET6, inet_pton
 from typing import Annotated, Any
 
 import msgspec
@@ -74,6 +75,19 @@ class ServicePort(msgspec.Struct, frozen=True, gc=False):
     name: str
     port: int
     default: bool = False
+
+
+def ip_of(text: str) -> bytes | None:
+    """Return the 4 or 16 bytes of an IP address, or None for other texts, such as host names.
+
+    All spellings give the same bytes. `::ffff:10.0.0.1` is one of `10.0.0.1`.
+    """
+    try:
+        if ":" in text:
+            return inet_pton(AF_INET6, text.partition("%")[0]).removeprefix(bytes(10) + b"\xff\xff")
+        return inet_pton(AF_INET, text)
+    except (OSError, ValueError):
+        return None
 
 
 def usual_port(ports: Sequence[ServicePort], port: int) -> int:

@@ -9,14 +9,12 @@ results, and returns the reply. The other modules:
     records      makes records from nodes and service instances        (pure)
     messages     decodes questions; encodes replies and truncates them (pure)
     explanation  says why an answer has an instance or not             (pure)
-    reply_cache  keeps replies until their views change
-    lookup_cache keeps the instances of prepared queries, if configured
-    names_below  the query behind negative answers
+    names_below  the queries behind negative answers and names with dots
     recursors    forwards other names to upstream DNS servers
     answering    runs the core's steps: views and reads, recursors, plugins, metrics
     server       UDP and TCP listeners
     endpoints    the explanation over HTTP, for `registry why`
     plugin       adds the server to an agent, as a front end
 
-Name forms, records and limits are those of Consul 1.8.
+compatibility.md, section 5, has the forms of names, the records and the limits.
 """

@@ -1,6 +1,6 @@
 """Runs the steps of the resolver: views and reads of the state, and recursors.
 
-A reply that depends only on one view is kept until that view changes, and `answer` uses it without
+A reply that depends only on views is kept until one of them changes, and `answer` uses it without
 a task. Other questions need `look_up`. In both cases, `_encode` makes the response from the reply.
 
 Each read must finish within `LIMIT_S`, because clients time out after about that long. An error in
@@ -26,10 +26,10 @@ from msgspec.structs import replace
 
 from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
-from registry.agent.lookups import InstanceLookup, LookupResult, keeping
-from registry.agent.reading import read, read_shared
+from registry.agent.lookups import InstanceLookup, LookupResult, read_for_lookup
+from registry.agent.reading import Found, read, unless_away
 from registry.agent.views.renderings import FromView, Renderings
-from registry.errors import ConfigError, NoPath, RegistryError, Unavailable
+from registry.errors import ConfigError, NoPath, RegistryError, ServerTooOld, Unavailable
 from registry.features.dns import messages, recursors
 from registry.features.dns.messages import DnsRequest, encode_error
 from registry.features.dns.records import with_serial
@@ -72,6 +72,15 @@ _ENTRY_BYTES, _RECORD_BYTES = 768, 192
 
 _CLASSES = (RdataClass.IN, RdataClass.ANY)
 
+_UNANSWERED = Found(ReadResult(index=0, value=None, known_leader=False))
+
+
+class _FromViews(list[FromView]):
+    """The `Source` of a reply that was made from several views."""
+
+    def use(self) -> bool:
+        return all(map(FromView.use, self))
+
 
 class Answerer:
     """Answers DNS packets from the state that one agent can read."""
@@ -98,8 +107,6 @@ class Answerer:
         self._lookups: dict[str, InstanceLookup] = {
             kind: lookup for each in extensions for kind, lookup in each.lookups.items()
         }
-        if rules.caches_lookups and (limit_s := rules.age_max_s):
-            self._lookups = {kind: keeping(kind, it, limit_s) for kind, it in self._lookups.items()}
         self._options = (
             ReadOptions()
             if rules.age_max_s is None
@@ -170,14 +177,16 @@ class Answerer:
 
     async def _resolve(self, request: DnsRequest, rules: Rules) -> bytes:
         replies = self._replies  # a reload replaces them together with the rules
-        sources: list[FromView | None] = []
+        reads: list[Found] = []
         steps = resolve(request.question(rules), rules, self._rng, int(time.time()))
-        reply = await self._run_steps(steps, rules, sources)
+        reply = await self._run_steps(steps, rules, reads)
         if reply is None:
             return await self._forward(request, rules)
-        if reply.is_reusable and len(sources) == 1 and (source := sources[0]) is not None:
-            key = request.name.lower(), request.rdtype, source.token
-            replies.put(key, (reply, source), source, len(request.name) + _size(reply))
+        sources = [each.source for each in reads if each.source is not None]
+        if reply.is_reusable and 0 < len(sources) == len(reads):
+            first, size = sources[0], len(request.name) + _size(reply)
+            key = request.name.lower(), request.rdtype, first.token
+            replies.put(key, (reply, first), _FromViews(sources) if sources[1:] else first, size)
         return self._encode(request, reply, rules)
 
     async def _forward(self, request: DnsRequest, rules: Rules) -> bytes:
@@ -207,17 +216,20 @@ class Answerer:
         return await self._recursing.run(current_caller.get(), 1, ask)
 
     async def _run_steps(
-        self, steps: Steps[Reply | None], rules: Rules, sources: list[FromView | None]
+        self, steps: Steps[Reply | None], rules: Rules, reads: list[Found]
     ) -> Reply | None:
-        """Return the reply. Adds to `sources` the view that answered each read, or None."""
+        """Return the reply. Adds the outcome of each read to `reads`."""
         try:
             step = next(steps)
             while True:
                 try:
-                    result = await self._perform(step, rules, sources)
+                    result = await self._perform(step, rules, reads)
                 except NoPath as error:
                     if getattr(step, "datacenter", "") == self.agent.config.primary_datacenter:
                         raise Unavailable("no server of the primary datacenter is known") from error
+                    step = steps.throw(error)
+                except ServerTooOld as error:
+                    reads.append(_UNANSWERED)
                     step = steps.throw(error)
                 else:
                     step = steps.send(result)
@@ -227,7 +239,7 @@ class Answerer:
         finally:
             steps.close()
 
-    async def _perform(self, step: Step, rules: Rules, sources: list[FromView | None]) -> Any:
+    async def _perform(self, step: Step, rules: Rules, reads: list[Found]) -> Any:
         if isinstance(step, Recurse):
             return await self._recurse(
                 partial(recursors.resolve_alias, step.name, step.rdtype, rules)
@@ -239,21 +251,26 @@ class Answerer:
             raise NoPath
         async with asyncio.timeout(LIMIT_S):
             if isinstance(step, Read):
-                options = self._options
-                is_cached = options.mode == "stale"
-                result, source = await read_shared(agent, step.query, options, is_cached=is_cached)
-                self._count_stale(result)
-                if result.value is None and is_local and self._is_own_node(step.query):
-                    # An agent serves before its first sync, and resolvers would cache NXDOMAIN.
-                    await self.agent.sync_local()
-                    source, result = None, await read(agent, step.query, ReadOptions())
-                sources.append(source)
-                return result.value
+                reads.append(await self._read(agent, step, reads))
+                return reads[-1].result.value
             if (lookup := self._lookups.get(step.kind)) is None:  # its feature is disabled
                 return LookupResult()
             found = await lookup(agent, step.request, self._options)
             self._count_stale(found.read)
             return found
+
+    async def _read(self, agent: AgentFacade, step: Read, earlier: list[Found]) -> Found:
+        asked = read_for_lookup(agent, step.query, self._options)
+        if step.is_optional:
+            return await unless_away(earlier[-1].result, asked) or _UNANSWERED
+        found = await asked
+        self._count_stale(found.result)
+        is_missing = found.result.value is None and agent.datacenter == self.agent.datacenter
+        if is_missing and self._is_own_node(step.query):
+            # An agent serves before its first sync, and resolvers would cache NXDOMAIN.
+            await self.agent.sync_local()
+            return Found(await read(agent, step.query, ReadOptions()))
+        return found
 
     def _count_stale(self, result: ReadResult | None) -> None:
         if result is not None and result.mode == "stale" and result.last_contact_ms >= STALE_MS:

@@ -8,9 +8,10 @@ from dataclasses import replace
 import msgspec
 
 from registry.acl.filtering import Filtered
-from registry.errors import TokenNotFound
+from registry.errors import ServerTooOld, TokenNotFound
 from registry.features.dns import explanation
 from registry.features.dns.names import Lookup, LookupKind
+from registry.features.dns.resolver import Read, choose_reading, health_query
 from registry.features.dns.rules import Rules
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes
@@ -82,12 +83,9 @@ async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
     rules = Rules.from_config(agent.config)
     lookup = _lookup(request, rules)
     request = in_datacenter(request, lookup.datacenter)
+    if len(lookup.labels) > 1:
+        lookup = await _reading(request, lookup)
     found = await _read(request, lookup)
-    if not found.value and lookup.tag and not _TAG.of(request):
-        # The name may be meant for a service that has a dot in its name.
-        dotted = replace(lookup, name=f"{lookup.tag}.{lookup.name}", tag="")
-        if (other := await _read(request, dotted)).value:
-            lookup, found = dotted, other
     problems, notes = ["This agent serves no DNS: ports.dns is off."], []
     instances: list[DnsInstanceObject] = []
     if is_served := bool(agent.config.listen_addresses("dns")):
@@ -104,7 +102,7 @@ async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
         notes=notes,
         instances=instances,
     )
-    return read_response(_query(lookup), found, shown)
+    return read_response(health_query(lookup), found, shown)
 
 
 def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
@@ -121,15 +119,41 @@ def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
     return replace(lookup, tag=lookup.tag or tag, datacenter=lookup.datacenter or datacenter)
 
 
-def _query(lookup: Lookup) -> ServiceHealth:
-    return ServiceHealth(name=lookup.name.lower(), connect=lookup.kind is LookupKind.CONNECT)
+async def _reading(request: ApiRequest, lookup: Lookup) -> Lookup:
+    """Return the service and tag that DNS takes a name for, as far as the caller can see."""
+    steps, value = choose_reading(lookup), None
+    try:
+        while True:
+            step = steps.send(value)
+            assert isinstance(step, Read)
+            if isinstance(step.query, ServiceHealth):
+                request.declare(subjects.of_service(step.query.name))
+            try:
+                value = (await ask(request, step.query)).value
+            except ServerTooOld:
+                value = None
+    except StopIteration as end:
+        chosen: Lookup = end.value[0]
+        return chosen
+
+
+async def _ambiguity_error(request: ApiRequest, lookup: Lookup, rules: Rules) -> str | None:
+    parsed = explanation.lookup_of(explanation.name_of(lookup, rules), rules)
+    if "." not in lookup.name or parsed is None:
+        return None
+    if (other := await _reading(request, parsed)).name == lookup.name:
+        return None
+    return (
+        f'DNS takes this name for the service "{other.name}" with the tag "{other.tag}". '
+        f"_{lookup.name}._{lookup.tag or 'tcp'}.service has no other meaning."
+    )
 
 
 async def _read(request: ApiRequest, lookup: Lookup) -> ReadResult:
     request.declare(subjects.of_service(lookup.name))
     if lookup.kind is LookupKind.CONNECT:
         request.declare(subjects.of_paths(f"/v1/health/connect/{lookup.name}"))
-    return await ask(request, _query(lookup))
+    return await ask(request, health_query(lookup))
 
 
 async def _judge(
@@ -138,7 +162,10 @@ async def _judge(
     """Return the problems of the name, and the verdict on each instance."""
     if not found.value:  # the caller learns nothing about the DNS token
         return [], []
-    errors = (explanation.name_error(lookup, rules), _age_error(rules, found))
+    name_error = explanation.name_error(lookup, rules) or await _ambiguity_error(
+        request, lookup, rules
+    )
+    errors = (name_error, _age_error(rules, found))
     problems = [each for each in errors if each]
     try:
         denials = await _denials(request, lookup, found.value[0].service.name)
@@ -179,7 +206,7 @@ async def _denials(
     if not agent.config.acl.enabled:
         return _no_denials
     as_dns = msgspec.structs.replace(request, agent=agent)
-    read = await ask(as_dns, _query(lookup), request.options)
+    read = await ask(as_dns, health_query(lookup), request.options)
     if read.filtered is Filtered.NO:
         return _no_denials
     visible = {(each.node.node, each.service.id) for each in read.value}

@@ -15,7 +15,7 @@ from registry.features.dns.rules import Rules
 from registry.state.catalog.lookup import has_tags
 from registry.values.catalog import CRITICAL, InstanceHealth, is_maintenance_id
 
-_HOST_LABEL = re.compile(r"[A-Za-z0-9-]+")
+_HOST_LABEL = re.compile(r"[A-Za-z0-9.-]+")
 
 
 def lookup_of(text: str, rules: Rules) -> Lookup | None:
@@ -32,18 +32,15 @@ def lookup_of(text: str, rules: Rules) -> Lookup | None:
 
 def name_of(lookup: Lookup, rules: Rules) -> str:
     """Return the DNS name that asks for a service."""
-    first = f"{lookup.port}.port" if lookup.port else lookup.tag
     domain = rules.domains[0].to_text(omit_final_dot=True)
-    return ".".join(
-        filter(None, (first, lookup.name, lookup.kind.value, lookup.datacenter, domain))
-    )
+    where = lookup.datacenter
+    if lookup.port:
+        where = f"{lookup.port}.port" + (where and f".{where}.dc")
+    return ".".join(filter(None, (lookup.tag, lookup.name, lookup.kind.value, where, domain)))
 
 
 def name_error(lookup: Lookup, rules: Rules) -> str | None:
     """Return why no DNS name asks for this service and tag, or None."""
-    if "." in lookup.name:
-        tag, _, service = lookup.name.rpartition(".")
-        return f'The name has a dot, so DNS looks for the service "{service}" with the tag "{tag}".'
     try:
         dns.name.Name([*(labels_of(name_of(lookup, rules)) or (b"", b"")), b""])
     except dns.exception.DNSException:
@@ -52,7 +49,7 @@ def name_error(lookup: Lookup, rules: Rules) -> str | None:
 
 
 def name_warning(lookup: Lookup) -> str | None:
-    if "." in lookup.name or _HOST_LABEL.fullmatch(lookup.name):
+    if _HOST_LABEL.fullmatch(lookup.name):
         return None
     return "Some resolvers reject names with other characters than letters, digits and hyphens."
 

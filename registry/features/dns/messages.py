@@ -221,10 +221,10 @@ def encode_reply(request: DnsRequest, reply: Reply, rules: Rules) -> bytes:
     if not response.fill(answers):
         response = _Response(request, reply, rules, omits_txt=True)
         response.fill(answers)
-    # TC makes the client retry over TCP. It needs only a few instances of a service, and a
-    # retry would cost more than it gains. So for instances `enable_truncate` decides.
-    is_cut = len(response.answers) < len(reply.answers)
-    is_flagged = is_cut and (rules.truncate or not reply.are_instances)
+    # TC makes the client retry over TCP. `udp_answer_limit` asks for a sample of the instances, and
+    # a sample that fits is complete, unless `enable_truncate` is set.
+    is_sample = reply.are_instances and request.bytes_max == UDP_BYTES and not rules.truncate
+    is_flagged = len(response.answers) < len(answers if is_sample else reply.answers)
     return response.encode(_AA | _TC if is_flagged else _AA)
 
 

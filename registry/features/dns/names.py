@@ -4,14 +4,17 @@
     QUERY.query[.DC].DOMAIN                      _SERVICE._TAG[.service][.DC].DOMAIN
     HEXADECIMAL.addr[.DC].DOMAIN                 SERVICE.connect[.DC].DOMAIN, .ingress
     PORT.port.SERVICE.service[.DC].DOMAIN        where PORT is the name of one of several ports
+    _QUERY._ANY.query[.DC].DOMAIN                SERVICE.virtual[.DC].DOMAIN
 
+In place of `.DC`, a name may have `.DC.dc` and `.PORT.port`, in any order.
 Names are parsed from the end, so a tag or a query may be named like one of these keywords. Names
 are case-insensitive and may contain any character: clients also look up names such as `my_service`.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 from enum import Enum
 
 import dns.exception
@@ -30,11 +33,15 @@ class LookupKind(Enum):
     SERVICE = "service"
     CONNECT = "connect"
     INGRESS = "ingress"
+    VIRTUAL = "virtual"
     QUERY = "query"
     ADDRESS = "addr"
 
 
 _KINDS = {kind.value: kind for kind in LookupKind if kind.value not in ("zone", "branch")}
+
+#: The labels that say what the label before them is. There are no peers, namespaces or partitions.
+_QUALIFIERS = ("dc", "port")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +54,8 @@ class Lookup:
     datacenter: str = ""
     port: str = ""  # name of a port; "" for the default port
     is_srv_only: bool = False  # `_SERVICE._TAG` without `service` has no other records
+    #: Those before `service`, unless the name has the form of RFC 2782, which has only one reading.
+    labels: tuple[str, ...] = field(default=(), compare=False)
 
 
 def domain_name(text: str) -> Name:
@@ -75,44 +84,70 @@ def parse(name: Name, zone: Name, rdtype: int) -> Lookup | None:
     if not count:
         return Lookup(LookupKind.ZONE)
     labels = [label.decode("utf-8", "replace") for label in name.labels[:count]]
+    words = [label.lower() for label in labels]
     for at in range(count - 1, -1, -1):
-        kind = _KINDS.get(labels[at].lower())
-        if kind is not None:
-            return _lookup(kind, labels[:at], labels[at + 1 :])
+        is_port = words[at + 1 : at + 2] == ["port"] and "service" in words[:at]
+        if (kind := _KINDS.get(words[at])) and not is_port:
+            return _lookup(kind, labels[:at], words[at + 1 :], rdtype)
     for at in range(count - 1, -1, -1):
         if labels[at].startswith("_"):
-            found = _lookup(LookupKind.SERVICE, labels[: at + 1], labels[at + 1 :])
+            found = _lookup(LookupKind.SERVICE, labels[: at + 1], words[at + 1 :], rdtype)
             return found and replace(found, is_srv_only=rdtype != RdataType.SRV)
-    return Lookup(LookupKind.BRANCH, datacenter=labels[0].lower()) if count == 1 else None
+    is_half = count % 2 and words[0] in _QUALIFIERS
+    return _lookup(LookupKind.BRANCH, [], words[1:] if is_half else words, rdtype)
 
 
-def _lookup(kind: LookupKind, before: list[str], after: list[str]) -> Lookup | None:
+def _lookup(kind: LookupKind, before: list[str], after: list[str], rdtype: int) -> Lookup | None:
     """`before` and `after` are the labels on both sides of the keyword."""
-    if len(after) > 1:
+    if (given := _qualifiers(after)) is None:
         return None
-    datacenter = after[0].lower() if after else ""
+    datacenter = given.get("dc", "")
     if not before:
         return Lookup(LookupKind.BRANCH, datacenter=datacenter)
     if kind is LookupKind.SERVICE:
-        return _service(before, datacenter)
-    if kind in (LookupKind.NODE, LookupKind.QUERY):
-        return Lookup(kind, ".".join(before), "", datacenter)
-    return Lookup(kind, before[0], "", datacenter) if len(before) == 1 else None
+        found = _service(before, datacenter)
+        has_port = "port" in given and rdtype == RdataType.SRV  # as in Consul
+        return replace(found, port=given["port"]) if has_port else found
+    if kind is LookupKind.QUERY and _is_rfc_2782(before):
+        return Lookup(kind, ".".join(before[:-1])[1:], "", datacenter)
+    if kind is LookupKind.ADDRESS and len(before) > 1:
+        return None
+    return Lookup(kind, ".".join(before), "", datacenter)
+
+
+def _qualifiers(words: list[str]) -> dict[str, str] | None:
+    if len(words) % 2:
+        return {"dc": words[0]} if len(words) == 1 else None
+    given = dict(zip(words[1::2], words[::2], strict=True))
+    return given if all(each in _QUALIFIERS for each in given) else None
+
+
+def _is_rfc_2782(labels: list[str]) -> bool:
+    return len(labels) > 1 and labels[0].startswith("_") and labels[-1].startswith("_")
 
 
 def _service(before: list[str], datacenter: str) -> Lookup:
-    """Parse `[TAG.]SERVICE`, `_SERVICE._TAG` (RFC 2782) or `PORT.port.SERVICE`.
-
-    A tag in the first form may contain dots, but a tag `x.port` would be read as a port.
-    """
+    """Parse `[TAG.]SERVICE`, `_SERVICE._TAG` (RFC 2782) or `PORT.port.SERVICE`."""
     if len(before) == 3 and before[1].lower() == "port":
-        return Lookup(LookupKind.SERVICE, before[2], "", datacenter, port=before[0])
-    if len(before) == 2 and all(label.startswith("_") for label in before):
-        name, tag = before[0][1:], before[1][1:]
-        tag = "" if tag.lower() == "tcp" else tag
+        found = Lookup(LookupKind.SERVICE, before[2], "", datacenter, port=before[0])
+    elif _is_rfc_2782(before):
+        name, tag = ".".join(before[:-1])[1:], before[-1][1:]
+        return Lookup(LookupKind.SERVICE, name, "" if tag.lower() == "tcp" else tag, datacenter)
     else:
-        name, tag = before[-1], ".".join(before[:-1])
-    return Lookup(LookupKind.SERVICE, name, tag, datacenter)
+        found = Lookup(LookupKind.SERVICE, before[-1], ".".join(before[:-1]), datacenter)
+    return replace(found, labels=tuple(before))
+
+
+def other_readings(lookup: Lookup) -> Iterator[Lookup]:
+    """Yield what else the labels of `[TAG.]SERVICE` can mean, since both may have dots.
+
+    A longer service comes first: access control guards the names of services, but not tags.
+    """
+    labels = lookup.labels
+    if len(labels) > 1 and not lookup.tag:  # `PORT.port`
+        yield (lookup := replace(lookup, tag=".".join(labels[:-1]), port=""))
+    for at in range(len(labels) - 1):
+        yield replace(lookup, tag=".".join(labels[:at]), name=".".join(labels[at:]))
 
 
 def reverse_zone_of(name: Name) -> Name | None:

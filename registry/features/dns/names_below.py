@@ -3,13 +3,26 @@
 from __future__ import annotations
 
 import ipaddress
+from bisect import bisect_left
+from collections.abc import Iterator
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.acl.declarations import any_token, unfiltered
-from registry.state.base import Query, max_index
+from registry.state.base import Kept, Query, max_index
 from registry.state.catalog.permissions import may_read_node, may_read_service
-from registry.state.catalog.records import NODES, SERVICES, fold
-from registry.storage.store import Reader
+from registry.state.catalog.records import (
+    ADDRESSES_TOPIC,
+    DOTTED_SERVICES_TOPIC,
+    INSTANCES,
+    NODES,
+    SERVICES,
+    dotted_nodes_topic,
+    fold,
+)
+from registry.state.level import RELEASE_LEVEL
+from registry.state.topics import Topic
+from registry.storage.store import Reader, prefix_stop
+from registry.values.catalog import Service, ip_of
 
 
 class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
@@ -21,6 +34,8 @@ class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
     kind: str
     name: str
 
+    kept = Kept()
+    rest_factor = 20
     authorize = any_token
     visible = unfiltered
 
@@ -44,10 +59,60 @@ class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
             )
         return max_index(reader, "nodes", "services"), found
 
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (dotted_nodes_topic(self.name) if self.kind == "node" else ADDRESSES_TOPIC,)
+
     def _holds(self, address: str) -> bool:
         """Whether the reverse name of the address is `name`, or below it."""
-        try:
-            pointer = ipaddress.ip_address(address).reverse_pointer
-        except ValueError:
+        if (ip := ip_of(address)) is None:
             return False
-        return f".{pointer}".endswith(f".{self.name}")
+        return f".{ipaddress.ip_address(ip).reverse_pointer}".endswith(f".{self.name}")
+
+
+class DottedServices(Query, tag="dotted-services", frozen=True, kw_only=True):
+    """The service names that have a dot, each with its labels in reverse order: a sorted list.
+
+    One view of it serves all names.
+    """
+
+    level = RELEASE_LEVEL
+    kept = Kept()
+    waits_for = (DOTTED_SERVICES_TOPIC,)
+    rest_factor = 20
+    authorize = any_token
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, list[str]]:
+        return self.run_as(ALL_PERMISSIONS, reader)
+
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[str]]:
+        dotted = (each for each in _first_instances(reader) if "." in each.name)
+        names = (_reversed(each.name) for each in dotted if may_read_service(permissions, each))
+        # Without an index, a further instance of a service sends nothing to the agents.
+        return 0, sorted(names)
+
+
+def is_listed(dotted: list[str], name: str) -> bool:
+    """Whether a result of `DottedServices` has this service."""
+    return _first_from(dotted, _reversed(name)) == _reversed(name)
+
+
+def has_services_below(dotted: list[str], name: str) -> bool:
+    start = f"{_reversed(name)}."
+    return _first_from(dotted, start).startswith(start)
+
+
+def _first_from(names: list[str], start: str) -> str:
+    at = bisect_left(names, start)
+    return names[at] if at < len(names) else ""
+
+
+def _reversed(name: str) -> str:
+    return ".".join(reversed(fold(name).split(".")))
+
+
+def _first_instances(reader: Reader) -> Iterator[Service]:
+    start = INSTANCES.prefix
+    while rows := list(reader.scan(start, prefix_stop(INSTANCES.prefix), limit=1)):
+        yield (first := INSTANCES.decode(rows[0][1]))
+        start = max(prefix_stop(INSTANCES.key(fold(first.name))) or b"", rows[0][0] + b"\0")

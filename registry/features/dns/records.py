@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterable
-from socket import AF_INET, AF_INET6, inet_pton
 
 import msgspec
 from dns.rdataclass import IN
@@ -17,6 +16,7 @@ from dns.rdatatype import AAAA, CNAME, SOA, SRV, TXT, A
 from registry.config.values import Soa
 from registry.features.dns.names import domain_name, labels_of
 from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Node, ServicePort
+from registry.values.catalog import ip_of as ip_of
 
 #: A name in wire format, without compression.
 WireName = bytes
@@ -42,6 +42,9 @@ _VALUE_ONLY_PREFIX = "rfc1035-"
 
 #: Name of the tagged address for clients in other datacenters.
 _WAN = "wan"
+
+#: By the type of a question and the bytes of an address.
+_OTHER_FAMILY: dict[tuple[int, int], str] = {(A, 16): "ipv4", (AAAA, 4): "ipv6"}
 
 _OUTER_BLANKS = re.compile(r"\A[ \t]+|(?<![ \t])[ \t]+\Z")
 
@@ -101,19 +104,27 @@ def place_of(instance: InstanceHealth, *, wan: bool, port_name: str = "") -> Ins
     return InstanceAddress(address_of(instance.node, wan=wan), port, own=False)
 
 
-def address_of(node: Node, *, wan: bool) -> str:
-    outside = (node.tagged_addresses or {}).get(_WAN, "") if wan else ""
-    return outside or node.address
+def address_of(node: Node, *, wan: bool, rdtype: int = SRV) -> str:
+    tagged = node.tagged_addresses or {}
+    address = (wan and tagged.get(_WAN)) or node.address
+    return next(filter(None, map(tagged.get, _family_tags(address, rdtype, wan=wan))), address)
 
 
-def ip_of(text: str) -> bytes | None:
-    """Return the 4 or 16 bytes of an IP address, or None for other texts, such as host names."""
-    try:
-        if ":" in text:
-            return inet_pton(AF_INET6, text.partition("%")[0])
-        return inet_pton(AF_INET, text)
-    except (OSError, ValueError):
-        return None
+def host_of(instance: InstanceHealth, rdtype: int, *, wan: bool) -> str:
+    """Return the address of an instance for an A or AAAA record. It may have one of each family."""
+    place, tagged = place_of(instance, wan=wan), instance.service.tagged_addresses or {}
+    for tag in _family_tags(place.address, rdtype, wan=wan):
+        if tag in tagged:
+            return tagged[tag].address
+    return place.address if place.own else address_of(instance.node, wan=wan, rdtype=rdtype)
+
+
+def _family_tags(address: str, rdtype: int, *, wan: bool) -> tuple[str, ...]:
+    """The tagged addresses that stand in for an IP address of the wrong family."""
+    family = _OTHER_FAMILY.get((rdtype, len(ip_of(address) or b"")))
+    if family is None:
+        return ()
+    return (f"wan_{family}", f"lan_{family}") if wan else (f"lan_{family}",)
 
 
 def make_record(

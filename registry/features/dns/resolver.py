@@ -24,6 +24,7 @@ import random
 import string
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any, TypeVar
 
 import dns.name
@@ -34,17 +35,23 @@ from dns.rdatatype import RdataType
 from msgspec import structs
 
 from registry.agent.lookups import LookupRequest, LookupResult
-from registry.errors import NoPath
+from registry.errors import NoPath, ServerTooOld
 from registry.features.dns import records
 from registry.features.dns.names import (
     Lookup,
     LookupKind,
+    other_readings,
     parse,
     reverse_zone_of,
     reversed_address,
     zone_of,
 )
-from registry.features.dns.names_below import HasNamesBelow
+from registry.features.dns.names_below import (
+    DottedServices,
+    HasNamesBelow,
+    has_services_below,
+    is_listed,
+)
 from registry.features.dns.records import ASKED, AnswerRecord, InstanceAddress, Record, WireName
 from registry.features.dns.rules import Rules, ttl_seconds
 from registry.state.base import Query
@@ -100,6 +107,8 @@ class Read:
 
     query: Query
     datacenter: str = ""
+    #: It only refines an earlier read. In an outage, its result may be None.
+    is_optional: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,15 +188,16 @@ def _sample(items: Sequence[T], count: int, rng: random.Random) -> list[T]:
 
 
 def resolve_unknown(question: Question, rules: Rules, now_s: int) -> Steps[Reply | None]:
-    """Return NODATA for a reverse name that recursors do not know, if it leads to our addresses."""
-    zone = reverse_zone_of(question.name)
-    if zone is None or (question.rdtype == RdataType.PTR and reversed_address(question.name)):
-        return None
-    name = question.name.to_text(omit_final_dot=True).lower()
-    if not (yield Read(HasNamesBelow(kind="address", name=name))):
+    """Answer for a reverse name that no recursor knows: NODATA if it leads to our addresses."""
+    if (zone := reverse_zone_of(question.name)) is None:
         return None
     soa = records.soa_record(_wire(rules.domains[0]), rules.soa, now_s)
-    return Reply(authority=[structs.replace(soa, owner=_wire(zone))])
+    reply = Reply(authority=[structs.replace(soa, owner=_wire(zone))])
+    name = question.name.to_text(omit_final_dot=True).lower()
+    is_unowned = question.rdtype == RdataType.PTR and reversed_address(question.name)
+    if not is_unowned and (yield Read(HasNamesBelow(kind="address", name=name))):
+        return reply
+    return None if rules.recursors else structs.replace(reply, rcode=Rcode.NXDOMAIN)
 
 
 def _reverse(question: Question, rules: Rules, address: str) -> Steps[Reply | None]:
@@ -197,7 +207,7 @@ def _reverse(question: Question, rules: Rules, address: str) -> Steps[Reply | No
     for name, kind in named:
         if target := records.name_below(_wire(rules.domains[0]), name, kind, rules.datacenter):
             pointer = records.name_record(ASKED, 0, RdataType.PTR, target)
-            return Reply([AnswerRecord(pointer)])
+            return Reply([AnswerRecord(pointer)], is_reusable=True)
     return None
 
 
@@ -261,8 +271,10 @@ class _Search:
                 case LookupKind.QUERY:
                     reply = yield from self._find(lookup)
                     return structs.replace(reply, depends_on_subnet=True)
-                case LookupKind.INGRESS:
-                    return (yield from self._find(lookup))
+                case LookupKind.INGRESS | LookupKind.CONNECT:
+                    return (yield from self._mesh(lookup))
+                case LookupKind.VIRTUAL:  # no service has a virtual address
+                    return self._no_data()
                 case _:
                     return (yield from self._service(lookup))
         except NoPath:
@@ -306,14 +318,16 @@ class _Search:
         query = NodeServices(node=lookup.name.lower())
         found: NodeServicesResult | None = yield Read(query, lookup.datacenter)
         if found is None:
-            below = yield Read(HasNamesBelow(kind="node", name=lookup.name), lookup.datacenter)
-            return self._no_such_name(has_names_below=below)
+            further = HasNamesBelow(kind="node", name=query.node)
+            below = yield Read(further, lookup.datacenter, is_optional=True)
+            return self._no_such_name(has_names_below=bool(below))
         if self.rdtype not in _NODE_TYPES:
             return self._no_data()
         meta = records.meta_records(self.owner, self.ttl, found.node.meta)
         if self.rdtype == RdataType.TXT:
             return self._with(meta, [])
-        addresses = yield from self._records_at(records.address_of(found.node, wan=self.is_wan))
+        address = records.address_of(found.node, wan=self.is_wan, rdtype=self.rdtype)
+        addresses = yield from self._records_at(address)
         if self.rdtype == RdataType.ANY:
             return self._with(addresses + meta, [])
         return self._with(addresses, meta if self.rules.meta_txt else [])
@@ -323,18 +337,21 @@ class _Search:
             return Reply(authority=[self.soa])
         return Reply([AnswerRecord(each) for each in answers], additional=additional)
 
+    def _mesh(self, lookup: Lookup) -> Steps[Reply]:
+        """Like Consul, ignore the labels before the service, unless they are part of its name."""
+        if "." in lookup.name and not is_listed((yield from _dotted(lookup)), lookup.name):
+            lookup = replace(lookup, name=lookup.name.rpartition(".")[2])
+        search = self._find if lookup.kind is LookupKind.INGRESS else self._service
+        return (yield from search(lookup))
+
     def _service(self, lookup: Lookup) -> Steps[Reply]:
-        # All tags, ports and spellings of a service use the same query, and so share one view.
-        query = ServiceHealth(name=lookup.name.lower(), connect=lookup.kind is LookupKind.CONNECT)
-        found: list[InstanceHealth] = yield Read(query, lookup.datacenter)
+        lookup, found = yield from choose_reading(lookup)
         strict = self.rules.only_passing
-        wanted = healthy = [each for each in found if records.is_healthy(each, only_passing=strict)]
-        if lookup.tag:
-            wanted = [each for each in healthy if has_tags(each.service.tags, (lookup.tag,))]
-        if lookup.port:
-            wanted = [each for each in healthy if records.port_named(each, lookup.port)]
-        if not wanted:
-            return self._no_such_name(has_names_below=_has_names_below(lookup, healthy))
+        healthy = [each for each in found if records.is_healthy(each, only_passing=strict)]
+        if not (wanted := _selected(lookup, healthy)):
+            dotted = yield from _dotted(lookup, is_optional=True)
+            below = has_services_below(dotted, ".".join(lookup.labels))
+            return self._no_such_name(has_names_below=below or _has_names_below(lookup, healthy))
         if lookup.is_srv_only:
             return self._no_data()
         self.ttl = self.rules.service_ttl(lookup.name)
@@ -353,7 +370,7 @@ class _Search:
         self.is_reusable = False
         client = self.question.subnet or self.question.client
         request = LookupRequest(
-            name=lookup.name, client=client, only_passing=self.rules.only_passing
+            name=lookup.name.lower(), client=client, only_passing=self.rules.only_passing
         )
         found: LookupResult = yield Find(lookup.kind.value, request, lookup.datacenter)
         if not found.instances:
@@ -402,7 +419,7 @@ class _Search:
         excludes other records of that name (RFC 1034, 3.6.2).
         """
         wan = self.is_wan
-        hosts = [records.place_of(each, wan=wan).address for each in found]
+        hosts = [records.host_of(self._without_loop(each), self.rdtype, wan=wan) for each in found]
         addresses = (records.address_record(self.owner, self.ttl, host) for host in hosts)
         fitting = (each for each in addresses if each and records.matches_type(each, self.rdtype))
         answers = records.distinct(fitting, limit)
@@ -414,7 +431,7 @@ class _Search:
     def _srv(self, found: list[InstanceHealth], port: str, limit: int) -> Steps[list[AnswerRecord]]:
         answers: dict[Record, AnswerRecord] = {}
         for each in found:
-            place = records.place_of(each, wan=self.is_wan, port_name=port)
+            place = records.place_of(self._without_loop(each), wan=self.is_wan, port_name=port)
             node_name = self._name_of(each.node)
             target = self._srv_target(node_name, place)
             if target is None:
@@ -431,6 +448,17 @@ class _Search:
             if len(answers) == limit:
                 break
         return list(answers.values())
+
+    def _without_loop(self, instance: InstanceHealth) -> InstanceHealth:
+        """An instance whose address is the name in the question has the address of its node."""
+        address = instance.service.address
+        if address.lower().removesuffix(".") != self._asked:
+            return instance
+        return structs.replace(instance, service=structs.replace(instance.service, address=""))
+
+    @cached_property
+    def _asked(self) -> str:
+        return b".".join(self.question.name.labels[:-1]).decode("utf-8", "replace").lower()
 
     def _name_of(self, node: Node) -> WireName | None:
         """Return the DNS name of a node, or None if DNS cannot express it."""
@@ -475,11 +503,47 @@ class _Search:
         return found if self.question.has_edns else found[:ALIAS_RECORDS_MAX]
 
 
+def choose_reading(lookup: Lookup) -> Steps[tuple[Lookup, list[InstanceHealth]]]:
+    """Return the first reading of a name that has an instance, and all instances of its service.
+
+    Health does not count, so that a failure never sends clients to another service.
+    """
+    found = yield Read(health_query(lookup), lookup.datacenter)
+    if len(lookup.labels) > 1 and not _selected(lookup, found):
+        dotted = yield from _dotted(lookup, is_optional=bool(found))
+        for other in other_readings(lookup):
+            if other.name == lookup.name or is_listed(dotted, other.name):
+                instances = yield Read(health_query(other), lookup.datacenter)
+                if _selected(other, instances):
+                    return other, instances
+    return lookup, found
+
+
+def health_query(lookup: Lookup) -> ServiceHealth:
+    """All tags, ports and spellings of a service use the same query, and so share one view."""
+    return ServiceHealth(name=lookup.name.lower(), connect=lookup.kind is LookupKind.CONNECT)
+
+
+def _dotted(lookup: Lookup, *, is_optional: bool = False) -> Steps[list[str]]:
+    try:
+        return (yield Read(DottedServices(), lookup.datacenter, is_optional)) or []
+    except ServerTooOld:
+        return []
+
+
+def _selected(lookup: Lookup, found: list[InstanceHealth]) -> list[InstanceHealth]:
+    if lookup.tag:
+        found = [each for each in found if has_tags(each.service.tags, (lookup.tag,))]
+    if lookup.port:
+        found = [each for each in found if records.port_named(each, lookup.port)]
+    return found
+
+
 def _has_names_below(lookup: Lookup, healthy: list[InstanceHealth]) -> bool:
     """Whether the name is the end of a tag with dots, of `PORT.port`, or of `_SERVICE._TAG`."""
+    if lookup.name.startswith("_"):
+        return True  # any tag: finding it would need the whole catalog
     ending = f"{lookup.port}.port" if lookup.port else lookup.tag
-    if not ending:
-        return lookup.name.startswith("_")  # any tag: finding it would need the whole catalog
     names = [tag for each in healthy for tag in each.service.tags or ()]
     names += [f"{port.name}.port" for each in healthy for port in each.service.ports or ()]
     return any(name.lower().endswith(f".{ending.lower()}") for name in names)

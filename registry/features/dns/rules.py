@@ -20,7 +20,7 @@ class Rules:
     """TTLs are in seconds.
 
     `age_max_s` is the age up to which a view or a follower may answer. If it is None, only the
-    leader may. `caches_lookups`: results of prepared queries are kept up to that age.
+    leader may.
     """
 
     datacenter: str
@@ -39,7 +39,6 @@ class Rules:
     recursors: tuple[str, ...]
     recursor_timeout_s: float
     age_max_s: float | None
-    caches_lookups: bool
     shuffles_recursors: bool = False
 
     @classmethod
@@ -66,7 +65,6 @@ class Rules:
             recursors=config.recursors,
             recursor_timeout_s=given.recursor_timeout_ns / SECOND,
             age_max_s=_age_max_s(given),
-            caches_lookups=given.use_cache and given.cache_max_age_ns > 0,
             shuffles_recursors=given.recursor_strategy == "random",
         )
 

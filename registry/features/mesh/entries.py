@@ -29,7 +29,15 @@ from registry.state.acl.declarations import (
     rows_where,
     validate_stored,
 )
-from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
+from registry.state.base import (
+    Command,
+    DiscoveryQuery,
+    Kept,
+    Query,
+    Refused,
+    Transaction,
+    max_index,
+)
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.permissions import (
     may_read_instance,
@@ -435,6 +443,7 @@ class IngressHealth(DiscoveryQuery, tag="health-ingress", frozen=True, kw_only=T
     passing_only: bool = False
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
+    kept = Kept(is_untracked=lambda query: True)
     uses_subject_index = True
     authorize = any_token
     asks_for_hidden = _may_be_hidden

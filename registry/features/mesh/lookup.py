@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from registry.agent import reading
 from registry.agent.facade import AgentFacade
-from registry.agent.lookups import LookupRequest, LookupResult
+from registry.agent.lookups import LookupRequest, LookupResult, read_for_lookup
 from registry.features.mesh.entries import IngressHealth
 from registry.state.base import ReadOptions
 from registry.values.catalog import CRITICAL
@@ -14,6 +13,6 @@ async def find_gateways(
     agent: AgentFacade, request: LookupRequest, options: ReadOptions
 ) -> LookupResult:
     query = IngressHealth(service=request.name, passing_only=request.only_passing)
-    read = await reading.read(agent, query, options)
+    read, _ = await read_for_lookup(agent, query, options)
     found = [each for each in read.value if all(check.status != CRITICAL for check in each.checks)]
     return LookupResult(read=read, instances=found, service=request.name)

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.errors import NoPath
+from registry.errors import NoPath, Unavailable
 from registry.features.queries.access import validate_query_write
 from registry.features.queries.definitions import (
     Failover,
@@ -18,7 +18,7 @@ from registry.features.queries.definitions import (
     ServiceQuery,
     Template,
 )
-from registry.features.queries.execution import QueryResult, execute
+from registry.features.queries.execution import QueryResult, execute, shared_form
 from registry.features.queries.state import (
     CreateQuery,
     DeleteQuery,
@@ -43,7 +43,7 @@ from registry.http.api import (
     json_response,
 )
 from registry.http.bodies import json_body
-from registry.http.caching import fetch_or_cached
+from registry.http.caching import Headers, cache_headers, parse_cache_control
 from registry.http.endpoints.session import CreatedObject
 from registry.http.errors import accepted, to_error
 from registry.http.operations import (
@@ -57,6 +57,7 @@ from registry.http.operations import (
     rejections,
 )
 from registry.http.params import (
+    CACHE_CONTROL,
     CACHED,
     DATACENTER,
     INDEX,
@@ -92,8 +93,8 @@ from registry.http.schemas.catalog_objects import (
     service_object,
 )
 from registry.http.schemas.objects import ApiObject, derived_from
-from registry.http.targets import validate_datacenter, write
-from registry.state.base import ReadResult, Refused
+from registry.http.targets import validate_datacenter, warn_unless_in_dns, write
+from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.values.catalog import InstanceHealth
 from registry.values.decoding import ObjectKind
 from registry.values.durations import MILLISECOND
@@ -260,7 +261,9 @@ async def create(request: ApiRequest) -> CreatedObject:
     if error := query_error(query):
         validate_query_write(await request.agent.permissions(), query)  # a denial comes first
         raise HttpError(500, error)
-    return {"ID": await write(request, CreateQuery(query=query))}
+    query_id = await write(request, CreateQuery(query=query))
+    warn_unless_in_dns("" if query.template.type else query.name)
+    return {"ID": query_id}
 
 
 @routes.get("/v1/query", *READ)
@@ -316,6 +319,7 @@ async def update(request: ApiRequest) -> None:
         accepted(modifiable(query.id, found.value))
         raise HttpError(500, error)
     await write(request, UpdateQuery(query=query))
+    warn_unless_in_dns("" if query.template.type else query.name)
 
 
 @routes.delete("/v1/query/", _ID, DATACENTER, *_UNKNOWN)
@@ -375,17 +379,12 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     forwarded = request.headers.get("x-forwarded-for", "").partition(",")[0].strip()
     client = _IP.of(request) or forwarded or request.client[0]
 
-    async def run() -> QueryResult:
-        ran = await execute(request.agent, query, options, client)
-        _found(request, ran.meta)  # an error is not cached
-        return ran
-
     try:
-        ran, headers = await fetch_or_cached(request, (query, options, client), run)
+        ran, headers = await _run(request, query, options, client)
     except NoPath as error:
         raise refused_read(NO_PATH.error()) from error
     meta = ran.meta
-    execution: Execution = meta.value
+    execution: Execution = _found(request, meta)
     request.declare(subjects.of_service(execution.query.service.service))
     instances = list(execution.instances)
     is_sorted = near or execution.query.service.near
@@ -403,6 +402,26 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     response = read_response(query, meta, result)
     response.headers += headers
     return response
+
+
+async def _run(
+    request: ApiRequest, query: ExecuteQuery, options: ReadOptions, client: str
+) -> tuple[QueryResult, Headers]:
+    """Return the result, and the headers of `?cached`. `Cache-Control` limits a view's age."""
+    agent = request.agent
+    if not request.is_cached:
+        return await execute(agent, query, options, client), []
+    limits = parse_cache_control(CACHE_CONTROL.of(request))
+    has_view = agent.views.peek(shared_form(query), agent.token) is not None
+    kept = await execute(agent, query, options, client, is_cached=True)
+    age_s = kept.meta.last_contact_ms // 1000
+    if age_s >= limits.usual_s:
+        try:
+            return await execute(agent, query, options, client), cache_headers(None)
+        except Unavailable:
+            if age_s >= limits.if_error_s:
+                raise
+    return kept, cache_headers(age_s if has_view or age_s else None)
 
 
 async def _explain(request: ApiRequest, name: str) -> ApiResponse:

@@ -11,16 +11,18 @@ Source: API page of prepared queries, `Service.Failover`.
 from __future__ import annotations
 
 import logging
+from functools import partial
 from itertools import islice
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered, is_anonymous
 from registry.agent import reading
 from registry.agent.facade import AgentFacade
 from registry.agent.protocols import Backend
 from registry.calls.base import LeaderCall
-from registry.errors import NoPath, PermissionDenied, RegistryError
+from registry.errors import NoPath, PermissionDenied, RegistryError, Unavailable
 from registry.features.queries.access import HIDDEN_TOKEN, without_token
 from registry.features.queries.definitions import Failover, PreparedQuery
 from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, resolve
@@ -40,41 +42,88 @@ class QueryResult(msgspec.Struct, frozen=True):
     datacenter: str
     failovers: int = 0
     has_failed: bool = False  # one of the other datacenters did not answer
+    is_denied: bool = False  # one of those has refused the token
 
 
 async def execute(
-    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, client: str
+    agent: AgentFacade,
+    query: ExecuteQuery,
+    options: ReadOptions,
+    client: str,
+    *,
+    is_cached: bool = False,
 ) -> QueryResult:
     """Execute a query by its name or id. `client` is the IP address that "_ip" stands for.
 
     If no datacenter has an instance, the last result is returned. The value is that of
     `ExecuteQuery`. Raises the errors of `AgentFacade.read` for this datacenter; other datacenters
-    that do not answer are skipped.
+    that do not answer are skipped. With `is_cached`, views answer: do not change the value.
     """
-    ran = await _execute_with_failover(agent, query, options)
-    found = ran.meta.value
-    if (
-        client
-        and isinstance(found, Execution)
-        and (query.near or found.query.service.near) == "_ip"
-    ):
-        owners = (await reading.read(agent, FindAddress(address=client), options)).value.nodes
-        if owners:
-            nearer = msgspec.structs.replace(query, agent_node=owners[0])
-            return await _execute_with_failover(agent, nearer, options)
+    read = partial(reading.read_kept if is_cached else reading.read_shared, agent, options=options)
+    first = shared_form(query) if is_cached else query
+    meta, _ = await read(first)
+    ran, found = QueryResult(meta, agent.datacenter), meta.value
+    if not isinstance(found, Execution):
+        return ran
+    if not found.instances:
+        failover = found.query.service.failover
+        if not (failover.nearest_n or failover.named_datacenters()):
+            return ran
+        return await (_kept_failover if is_cached else _failover)(agent, first, options, ran)
+    near = query.near or found.query.service.near
+    if near == "_ip" and client:
+        owners = await reading.unless_away(meta, read(FindAddress(address=client)))
+        if owners and (nodes := owners.result.value.nodes):
+            query = replace(query, agent_node=nodes[0])
+    if near in ("_agent", "_ip") and query != first:
+        nearest = await reading.unless_away(meta, read(query))
+        if nearest and nearest.result.value:  # its view may lag behind the first
+            return QueryResult(nearest.result, agent.datacenter)
     return ran
 
 
-async def _execute_with_failover(
-    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions
+def shared_form(query: ExecuteQuery) -> ExecuteQuery:
+    """The query without the agent's name, so that a server runs it once for all their views."""
+    return replace(query, agent_node="")
+
+
+class _NoAnswer(Unavailable):
+    """A failover has found no instance, and one of its datacenters did not answer."""
+
+    def __init__(self, ran: QueryResult) -> None:
+        super().__init__()
+        self.ran = ran
+
+
+async def _kept_failover(
+    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, here: QueryResult
 ) -> QueryResult:
-    ran = QueryResult(await reading.read(agent, query, options), agent.datacenter)
-    execution = ran.meta.value
-    if not isinstance(execution, Execution) or execution.instances:
+    """The failover is kept as a whole: a datacenter that answers goes before a kept one."""
+
+    async def fetch() -> QueryResult:
+        ran = await _failover(agent, query, options, here)
+        if not ran.failovers:
+            raise NoPath
+        if ran.has_failed and not (ran.is_denied or ran.meta.value.instances):
+            raise _NoAnswer(ran)
         return ran
-    definition = execution.query
+
+    key = query, here.meta.value.query
+    try:
+        ran, age_s = await reading.fetch_or_kept(agent, key, fetch, options)
+    except NoPath:
+        return here
+    except _NoAnswer as error:
+        return error.ran
+    return replace(ran, meta=reading.with_age(ran.meta, age_s))
+
+
+async def _failover(
+    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, ran: QueryResult
+) -> QueryResult:
+    definition = ran.meta.value.query
     there = RunQuery(query=definition, connect=query.connect)
-    failovers, has_failed = 0, False
+    failovers, has_failed, is_denied = 0, False, False
     others = await _alternatives(agent, definition.service.failover, definition.name)
     for datacenter, backend in others.items():
         failovers += 1
@@ -84,13 +133,11 @@ async def _execute_with_failover(
                 found = await agent.backend.ask(call)
                 is_told = found.is_filtered and not is_anonymous(agent.token)
                 filtered = Filtered.YES if is_told else Filtered.NO
-                meta = msgspec.structs.replace(ran.meta, value=found, filtered=filtered)
+                meta = replace(ran.meta, value=found, filtered=filtered)
             else:
-                meta = await backend.read(
-                    there, msgspec.structs.replace(options, datacenter=datacenter)
-                )
+                meta = await backend.read(there, replace(options, datacenter=datacenter))
             filtered = max(ran.meta.filtered, meta.filtered)
-            ran = QueryResult(msgspec.structs.replace(meta, filtered=filtered), datacenter)
+            ran = QueryResult(replace(meta, filtered=filtered), datacenter)
         except RegistryError as error:
             logger.warning(
                 "prepared query: no answer from failover datacenter:"
@@ -100,18 +147,17 @@ async def _execute_with_failover(
                 error,
             )
             has_failed = True
+            is_denied |= isinstance(error, PermissionDenied)
             continue
         if ran.meta.value.instances:
             break
-    return msgspec.structs.replace(ran, failovers=failovers, has_failed=has_failed)
+    return replace(ran, failovers=failovers, has_failed=has_failed, is_denied=is_denied)
 
 
 async def _alternatives(
     agent: AgentFacade, failover: Failover, query_name: str
 ) -> dict[str, Backend]:
     """Return the backends of the failover datacenters, in order."""
-    if not failover.nearest_n and not failover.named_datacenters():
-        return {}
     names = [each.name for each in await agent.datacenters.known()]
     paths = {name: agent.datacenters.path(name) for name in names if name != agent.datacenter}
     others = {name: path.acting_as(agent.token) for name, path in paths.items() if path is not None}
@@ -160,4 +206,4 @@ async def fail_over(state: ReplicatedState, call: FailoverCall) -> Execution:
     options = ReadOptions(datacenter=call.datacenter, mode=call.mode)
     result = await there.read(run, options, query.token)
     found: Execution = result.value
-    return msgspec.structs.replace(found, is_filtered=result.filtered is Filtered.YES)
+    return replace(found, is_filtered=result.filtered is Filtered.YES)

@@ -31,9 +31,11 @@ from registry.features.queries.definitions import (
 from registry.features.queries.templates import render_template
 from registry.state import sessions
 from registry.state.acl.declarations import any_token, unfiltered
+from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.base import (
     Command,
     DiscoveryQuery,
+    Kept,
     Listener,
     Query,
     Refused,
@@ -273,9 +275,14 @@ class Execution(msgspec.Struct, frozen=True):
     instances: list[InstanceHealth]
     is_filtered: bool = False  # only in the answer to a `FailoverCall`, which has no `ReadResult`
 
+    def __bool__(self) -> bool:
+        """A template has endless names without instances. Their views must not displace others."""
+        return bool(self.instances)
+
 
 def _visible_execution(self: Query, permissions: Permissions, value: Execution) -> Execution:
-    query = msgspec.structs.replace(without_token(value.query), session="")
+    # The id allows the use of the query's token.
+    query = msgspec.structs.replace(without_token(value.query), id="", session="")
     return Execution(
         query, [each for each in value.instances if may_read_instance(permissions, each)]
     )
@@ -296,6 +303,7 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
     connect: bool = False
 
     rpc_name = "PreparedQuery.Execute"
+    kept = Kept()
     authorize = any_token
     visible = _visible_execution
 
@@ -309,8 +317,7 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
         if not isinstance(query, PreparedQuery):
             return 0, query
         connect = self.connect or query.service.connect
-        near = self.near or query.service.near
-        near = self.agent_node if near in ("_agent", "_ip") else near
+        near = self._near(query)
         found = matching_instances(reader, query.service, connect=connect)
         coordinates.sort_by_distance(reader, near, found, lambda each: each.node.node)
         _put_first(near, found)
@@ -322,7 +329,15 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
             return (table_topic("queries"),)
         connect = self.connect or query.service.connect
         found = instance_topics(reader, query.service.service, connect=connect)
+        if query.token:
+            found += (PERMISSIONS_TOPIC,)
+        if self._near(query):
+            found += (table_topic("coordinates"),)
         return (table_topic("queries"), *found)
+
+    def _near(self, query: PreparedQuery) -> str:
+        near = self.near or query.service.near
+        return self.agent_node if near in ("_agent", "_ip") else near
 
 
 class RunQuery(Query, tag="query-run", frozen=True, kw_only=True):
@@ -356,6 +371,8 @@ class HasQueriesBelow(Query, tag="query-names-below", frozen=True, kw_only=True)
 
     name: str
 
+    kept = Kept()
+    waits_for = (table_topic("queries"),)
     authorize = any_token
     visible = unfiltered
 

@@ -47,7 +47,7 @@ from registry.http.schemas.catalog_objects import (
     service_node_object,
     service_object,
 )
-from registry.http.targets import in_datacenter, with_origin, write
+from registry.http.targets import in_datacenter, warn_unless_in_dns, with_origin, write
 from registry.runtime.background import Throttle, in_background
 from registry.server.reading.filters import Predicate
 from registry.state.base import ReadResult
@@ -96,7 +96,9 @@ async def register(request: ApiRequest) -> bool:
     """Register a node, and a service and checks on it."""
     command = await read_registration(request)
     request = in_datacenter(request, command.datacenter)
-    return bool(await write(request, with_origin(request, command)))
+    is_done = bool(await write(request, with_origin(request, command)))
+    warn_unless_in_dns(command.node, command.service.name if command.service else "")
+    return is_done
 
 
 @routes.put(
@@ -117,7 +119,7 @@ async def datacenters(request: ApiRequest) -> ApiResponse:
     """List the known datacenters, the nearest first."""
     # `?dc=` is ignored: every datacenter gives the same list.
     fetch = request.agent.datacenters.known
-    known, headers = await fetch_or_cached(request, request.pattern, fetch, is_public=True)
+    known, headers = await fetch_or_cached(request, request.pattern, fetch)
     response = json_response([each.name for each in known] or [request.agent.datacenter])
     response.headers += headers
     return response

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from registry.acl.filtering import is_anonymous
 from registry.acl.tracing import NAMES_PER_STEP, Trace, TracedPermissions
 from registry.acl.usage import RecordingPermissions
-from registry.errors import Overloaded, RegistryError
+from registry.errors import Overloaded, PermissionDenied, RegistryError
 from registry.runtime.pacing.backlog import Backlog
 from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
 from registry.runtime.tasks import is_set_within, task_group
@@ -116,6 +116,8 @@ class Audience:
     resolved: ResolvedToken | None
     #: Any token with these permissions. It only tells whether they are anonymous.
     token: str
+    #: `Query.captured_token` when these permissions were chosen.
+    captured: str
     memory: Claim = field(init=False)
     followers: dict[Follower, None] = field(default_factory=dict)
     #: None until its first update.
@@ -167,9 +169,10 @@ class SharedResults:
         if (result := self._results.get(name)) is None:
             result = self._results[name] = SharedResult(name, query)
             result.memory = self._claim(caller, result.audiences.values())
-        key = resolved and _filter_of(resolved), is_anonymous(token)
+        captured = query.captured_token(self._machine.reader) if resolved else ""
+        key = resolved and _filter_of(resolved), is_anonymous(token), captured
         if (audience := result.audiences.get(key)) is None:
-            audience = result.audiences[key] = Audience(key, result, resolved, token)
+            audience = result.audiences[key] = Audience(key, result, resolved, token, captured)
             audience.memory = self._claim(caller, [audience])
             result.due[audience] = None
         audience.followers[follower] = None
@@ -275,12 +278,14 @@ class SharedResults:
 
     async def _update(self, audience: Audience, diffs: _Diffs) -> None:
         result, history = audience.result, audience.history
+        self._validate_captured(audience)
         alike = result.by_answers.get(await self._answers(audience))
         if alike is not None and alike.history is not None:
             content, answers = alike.history.content, b""
         else:
             content = await self._read(audience)
             answers = await self._answers(audience)  # the read may have added questions
+        self._validate_captured(audience)
         is_new = history is None or history.content.version != content.version
         edits = await _edits(history.content, content, diffs) if history and is_new else []
         if not audience.followers:
@@ -295,6 +300,12 @@ class SharedResults:
             self._advance(audience, content, edits)
         if result.audiences:
             result.memory.resize(_RESULT_BYTES + result.trace.size)
+
+    def _validate_captured(self, audience: Audience) -> None:
+        """The token of one definition must not read for another. Agents open the view again."""
+        query, captured = audience.result.query, audience.captured
+        if captured and captured != query.captured_token(self._machine.reader):
+            raise PermissionDenied
 
     async def _answers(self, audience: Audience) -> bytes:
         """A digest of its answers to the traced questions; empty if it may share no read."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Final
 
@@ -94,8 +94,9 @@ class _FollowedView:
         self.size = _VIEW_BYTES + len(follow.query) + len(follow.token) + len(follow.digest)
         self.followed_at_s = asyncio.get_running_loop().time()
         self.result: Audience | None = None
-        #: The permissions for which `result` was chosen.
+        #: The permissions for which `result` was chosen, and those of `token` at that time.
         self.resolved: ResolvedToken | None = None
+        self.own: ResolvedToken | None = None
         self.terms = TokenTerms()
         self.is_confirmed = False
         self.error: RegistryError | None = None
@@ -267,12 +268,14 @@ class _Subscription:
             raise view.error
         hub = self._hub
         resolved = None if hub.access is None else hub.access.admit(view.query, view.token)
-        if view.result is None or resolved is not view.resolved:
+        # The terms are those of the caller, also if the query runs with a token of its own.
+        own = hub.access and hub.access.resolved(view.token, ignores_token=True)
+        if view.result is None or resolved is not view.resolved or own is not view.own:
             result = hub.results.join(view, view.query, resolved, view.token)
             if result is not view.result:
                 self.leave_result(view)
             view.result, view.resolved, view.is_confirmed = result, resolved, False
-            view.terms = _terms_of(resolved)
+            view.own, view.terms = own, _terms_of(own)
             # The next server must know these permissions too.
             view.position = hub.machine.index
         return view.result
@@ -328,6 +331,7 @@ class Subscriptions:
         queries = [_viewed_query(each.query) for each in call.follow]
         admitted = call.follow[: self._count_admitted(queries)]
         tokens = dict.fromkeys(each.token for each in admitted)
+        tokens |= self._captured_tokens(filter(None, queries))
         errors = {token: await self._preparation_error(token) for token in tokens}
         subscription = self._begin(caller) if call.is_first else self._of(caller)
         for number in call.unfollow:
@@ -432,11 +436,17 @@ class Subscriptions:
                         group.create_task(self._look_up_token(access, token))
 
     async def _look_up_token(self, access: Authorizer, token: str) -> None:
+        for captured in self._captured_tokens(each.query for each in self.by_token.get(token, ())):
+            await self._preparation_error(captured)
         if (error := await self._preparation_error(token)) is None:
             self._check_token(access, token)
         else:
             for view in list(self.by_token.get(token, ())):
                 view.fail(error)
+
+    def _captured_tokens(self, queries: Iterable[Query]) -> dict[str, None]:
+        tokens = (query.captured_token(self.machine.reader) for query in queries)
+        return dict.fromkeys(filter(None, tokens))
 
     def _check_token(self, access: Authorizer, token: str) -> None:
         resolved = access.resolved(token, ignores_token=True)

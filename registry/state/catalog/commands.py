@@ -62,6 +62,7 @@ from registry.state.catalog.records import (
     get_node_by_id,
     get_service,
     instances_topic,
+    name_topics,
     node_checks_topic,
     node_ids_topic,
     node_level_checks,
@@ -341,6 +342,7 @@ def _store_node(tx: Transaction, node: Node) -> None:
         NODE_IDS.put(tx, NodeName(node.node), fold(node.id))
     NODES.put(tx, node, fold(node.node))
     tx.catalog_changes.append((previous, node))
+    tx.touch(*name_topics(previous, node))
     tx.mark_changed("nodes", table_topic("nodes"), node_topic(node.node))
     for name in _service_names_on(tx, node.node):
         _mark_instances_changed(tx, name)
@@ -365,6 +367,7 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
         tx.touch(node_ids_topic(node.id))
     NODES.delete(tx, fold(name))
     tx.catalog_changes.append((node, None))
+    tx.touch(*name_topics(node, None))
     tx.mark_changed("nodes", table_topic("nodes"), node_topic(name))
     sessions.invalidate_sessions_of_node(tx, name, spares_ttl=spares_ttl)
 
@@ -404,6 +407,7 @@ def store_service(tx: Transaction, service: Service, existing: Service | None) -
     key = (fold(service.node), fold(service.id))
     SERVICES.put(tx, service, *key)
     tx.catalog_changes.append((existing, service))
+    tx.touch(*name_topics(existing, service))
     INSTANCES.put(tx, service, fold(service.name), *key)
     if destination := connect_destination(service):
         CONNECT.put(tx, Pointer(service.node, service.id), fold(destination), *key)
@@ -446,6 +450,7 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> None:
         delete_check(tx, node, check.check_id)
     SERVICES.delete(tx, fold(node), fold(service_id))
     tx.catalog_changes.append((service, None))
+    tx.touch(*name_topics(service, None))
     _unlink_destination(tx, service)
     tx.mark_changed("checks")
     tx.mark_changed("services", table_topic("services"), node_services_topic(node))

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -45,6 +45,7 @@ from registry.state.catalog.records import (
     NODE_IDS,
     NODES,
     SERVICES,
+    address_topic,
     fold,
     get_node,
     instances_topic,
@@ -53,9 +54,12 @@ from registry.state.catalog.records import (
     node_topic,
     services_of_node,
 )
+from registry.state.tables import Table, rows_under
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
-from registry.values.catalog import Node, Service
+from registry.values.catalog import Node, Service, ip_of
+
+T = TypeVar("T")
 
 #: The servers' own service. It does not count as billable.
 _OWN_SERVICE = "consul"
@@ -409,19 +413,27 @@ class AddressOwners(msgspec.Struct, frozen=True):
     nodes: list[str]
     services: list[str]
 
+    def __bool__(self) -> bool:
+        return bool(self.nodes or self.services)
+
+
+class _Addressed(msgspec.Struct, frozen=True, gc=False):
+    address: str = ""
+
+
+_decode_addressed = msgspec.msgpack.Decoder(_Addressed).decode
+
 
 class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
     """The owners of an IP address as an `AddressOwners`, in the order of node names.
 
-    The address must be spelled as in the registration. The query scans the tables and decodes only
-    records whose bytes contain the address. An index of addresses would slow down every
-    registration, and only the rare PTR queries of DNS need it.
+    Any spelling of the address matches. The query scans the tables: an index of addresses would
+    slow down every registration, and agents keep the answers.
     """
-
-    waits_for = _TOPICS
 
     address: str
 
+    kept = Kept()
     authorize = any_token
     visible = unfiltered
 
@@ -429,14 +441,19 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
         return self.run_as(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, AddressOwners]:
-        wanted = self.address.encode("utf-8", "replace")
-        nodes = NODES.containing(reader, wanted)
-        services = _readable(permissions, reader, SERVICES.containing(reader, wanted))
+        nodes = self._owners(reader, NODES)
+        services = _readable(permissions, reader, self._owners(reader, SERVICES))
         return max_index(reader, "nodes", "services"), AddressOwners(
-            [
-                node.node
-                for node in nodes
-                if node.address == self.address and may_read_node(permissions, node)
-            ],
-            [service.name for service in services if service.address == self.address],
+            [node.node for node in nodes if may_read_node(permissions, node)],
+            [service.name for service in services],
         )
+
+    def _owners(self, reader: Reader, table: Table[T]) -> Iterator[T]:
+        wanted = ip_of(self.address) or self.address
+        for _, raw in rows_under(reader, table.prefix):
+            address = _decode_addressed(raw).address
+            if address and (ip_of(address) or address) == wanted:
+                yield table.decode(raw)
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (address_topic(self.address),)

@@ -27,7 +27,7 @@ import msgspec
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-from registry.values.catalog import Check, Node, Service
+from registry.values.catalog import Check, Node, Service, ip_of
 from registry.values.catalog import fold as fold
 
 
@@ -153,6 +153,42 @@ def service_checks_topic(name: str) -> Topic:
 
 def state_checks_topic(state: str) -> Topic:
     return ("checks-state", state)
+
+
+def address_topic(address: str) -> Topic:
+    """Touched when an address, in any spelling, gets or loses an owner."""
+    ip = ip_of(address)
+    return ("names", "address " + (ip.hex() if ip else address))
+
+
+def dotted_nodes_topic(name: str) -> Topic:
+    """Touched when a node comes or goes whose name has a dot and the same last label."""
+    return ("names", "node " + fold(name).rpartition(".")[2])
+
+
+#: Touched together with each `address_topic`.
+ADDRESSES_TOPIC: Topic = ("names", "addresses")
+#: Touched when an instance comes or goes whose service has a dot in its name.
+DOTTED_SERVICES_TOPIC: Topic = ("names", "services")
+
+
+def name_topics(old: Node | Service | None, new: Node | Service | None) -> Iterator[Topic]:
+    """The topics of names and addresses that the change of a record touches."""
+    if (
+        old
+        and new
+        and (_name_of(old), old.node, old.address) == (_name_of(new), new.node, new.address)
+    ):
+        return
+    for each in filter(None, (old, new)):
+        if each.address:
+            yield from (address_topic(each.address), ADDRESSES_TOPIC)
+        if "." in _name_of(each):
+            yield dotted_nodes_topic(each.node) if isinstance(each, Node) else DOTTED_SERVICES_TOPIC
+
+
+def _name_of(record: Node | Service) -> str:
+    return record.node if isinstance(record, Node) else record.name
 
 
 def shows_checks(topics: tuple[Topic, ...]) -> bool:

@@ -55,6 +55,8 @@ class _Agent:
     replica: Replica
     datacenter: str
     node_name: str = "n1"
+    token: str = ""
+    views: None = None  # reads in the default mode use none
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
         return ReadResult(index=1, value=self.replica.ask(query))

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
-from registry.agent.result_cache import BYTES_MAX, AgeLimits, ResultCache
-from registry.errors import NoLeader, PermissionDenied
+from registry.agent.result_cache import BYTES_MAX, NO_PATH_S, AgeLimits, ResultCache
+from registry.errors import NoLeader, NoPath, PermissionDenied
+from support.timing.waiting import until
 
 
 class Source:
@@ -14,7 +17,7 @@ class Source:
         self.cache = ResultCache(lambda: self.now_s)
         self.outcome: str | Exception = "first"
 
-    async def _fetch(self) -> str:
+    async def fetch(self) -> str:
         if isinstance(self.outcome, Exception):
             raise self.outcome
         return self.outcome
@@ -22,7 +25,7 @@ class Source:
     async def get(
         self, *limits: float, key: object = "key", permissions: object = None
     ) -> tuple[str, float | None]:
-        return await self.cache.get(key, self._fetch, AgeLimits(*limits), permissions)
+        return await self.cache.get(key, self.fetch, AgeLimits(*limits), permissions)
 
 
 @pytest.fixture
@@ -71,3 +74,44 @@ async def test_a_token_displaces_only_its_own_results(source: Source) -> None:
     for number in range(10):
         await source.cache.get(number, large, AgeLimits(), token="loud")
     assert await source.get() == ("first", 65)
+
+
+async def test_a_recent_result_is_reused_and_outlasts_an_outage(source: Source) -> None:
+    assert await source.cache.recent("key", source.fetch, 10) == ("second", None)
+    source.outcome = "third"
+    assert await source.cache.recent("key", source.fetch, 10) == ("second", 0)
+    source.now_s, source.outcome = 70, NoLeader()
+    assert await source.cache.recent("key", source.fetch, 10) == ("second", 5)
+    with pytest.raises(NoLeader):
+        await source.cache.recent("key", source.fetch, 4)
+
+
+async def test_a_result_ends_some_time_after_its_datacenter(
+    source: Source, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.agent.result_cache.RECENT_S", 60)
+    source.outcome = NoPath()
+    assert await source.cache.recent("key", source.fetch, 999) == ("first", 65)
+    source.now_s += NO_PATH_S
+    for _ in range(2):
+        with pytest.raises(NoPath):
+            await source.cache.recent("key", source.fetch, 999)
+        source.outcome = "not fetched"
+
+
+async def test_a_slow_fetch_goes_on_for_later_readers(
+    source: Source, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.agent.result_cache.RECENT_S", 0.01)
+    slow = asyncio.Future[str]()
+
+    async def has_arrived() -> bool:
+        return await source.get() == ("late", 0)
+
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(source.cache.run())
+        await asyncio.sleep(0)
+        assert await source.cache.recent("key", lambda: slow, 999) == ("first", 65)
+        slow.set_result("late")
+        await until(has_arrived)
+        running.cancel()

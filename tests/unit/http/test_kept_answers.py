@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import random
 import uuid
-from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -45,8 +45,6 @@ class Question(NamedTuple):
     how: str = ""
     #: Whether a client agent must have each write that was acknowledged. A server always must.
     is_current: bool = False
-    #: Whether nothing refreshes the answer. It may be any since the token last changed.
-    is_fetched: bool = False
 
 
 BLOCKING = "stale&index=1&wait=1ms"
@@ -63,17 +61,18 @@ QUESTIONS = [
     Question("appconfig/web?instance=one", is_current=True),
     Question("appconfig/web?instance=one&format=yaml", "index=1&wait=1ms"),
     Question("query/web/execute?", is_current=True),
-    Question("query/web/execute?", "cached", is_fetched=True),
+    Question("query/web/execute?", "cached"),
     Question("web.service.consul", "A"),
     Question("a.db.service.consul", "SRV"),
+    Question("1.0.0.10.in-addr.arpa", "PTR"),
     Question("n1.node.consul", "A"),
-    Question("web.query.consul", "SRV", is_fetched=True),
+    Question("web.query.consul", "SRV"),
 ]
 
 
 async def answer(agent: Guarded, question: Question, token: str, *, is_plain: bool = False) -> Any:
     """The parts of an answer that depend neither on chance nor on the agent that gives it."""
-    if question.target.endswith(".consul"):
+    if question.target.endswith((".consul", ".arpa")):
         query = dns.message.make_query(question.target, question.how)
         reply = await dns.asyncquery.tcp(query, "127.0.0.1", 30, agent.ports.dns)
         return reply.rcode(), sorted(str(each) for records in reply.answer for each in records)
@@ -94,8 +93,6 @@ class Scene:
         self.name = ""
         self._policies: dict[str, str] = {}
         self._hidden: dict[str, str] = {}  # by token; a deleted one is missing
-        #: What the plain agent has answered since the token last changed.
-        self._earlier = {token: defaultdict[Question, list[Any]](list) for token in TOKENS}
 
     async def fill(self) -> None:
         for token in TOKENS:
@@ -134,7 +131,6 @@ class Scene:
             body = {"AccessorID": f"a{token[1:]}", "SecretID": token, "Policies": [{"Name": token}]}
             await self.server.ok("PUT acl/token", body=body)
         self._hidden[token] = what
-        self._earlier[token].clear()
 
     # Changes
 
@@ -168,23 +164,19 @@ class Scene:
     async def revoke(self) -> None:
         if self._hidden.pop(token := self.rng.choice(TOKENS), None):
             await self.server.ok(f"DELETE acl/token/a{token[1:]}")
-            self._earlier[token].clear()
 
     async def compare(self, question: Question, token: str) -> None:
         expected = await answer(self.plain, question, token, is_plain=True)
         if question.target.startswith("appconfig") and expected != 403:
             assert self.name in expected[2]  # no setting turns off the store of renderings
-        earlier = self._earlier[token][question]
-        earlier.append(expected)
-        allowed = earlier if question.is_fetched else [expected]
 
         async def has_arrived() -> bool:
-            return await answer(self.client, question, token) in allowed
+            return await answer(self.client, question, token) == expected
 
         if not question.is_current:
             await until(has_arrived, f"{SEED=} {question} {token}")
         for agent in (self.server, self.server, self.client, self.client):
-            assert await answer(agent, question, token) in allowed, (f"{SEED=}", question, token)
+            assert await answer(agent, question, token) == expected, (f"{SEED=}", question, token)
 
 
 @pytest.fixture
@@ -279,20 +271,24 @@ async def test_a_default_read_of_a_configuration_waits_once_for_a_silent_leader(
     await until(has_asked, "the leader answers, although the view still has its age")
 
 
-async def test_only_its_age_ends_the_result_of_a_query_whose_token_is_deleted(scene: Scene) -> None:
-    """security.md states this bound."""
+async def test_the_view_of_a_query_follows_the_token_of_that_query(scene: Scene) -> None:
     await scene.fill()
-    query = {"Name": "own", "Token": TOKENS[1], "Service": {"Service": "web"}}
-    await scene.server.ok("POST query", body=query)
-
-    async def status(control: str = "") -> int:
-        headers = {"X-Consul-Token": TOKENS[0], "Cache-Control": control}
-        response = await scene.client.http.get("/v1/query/own/execute?cached", headers=headers)
-        return response.status_code
-
-    assert await status() == 200
-    await scene.server.ok(f"DELETE acl/token/a{TOKENS[1][1:]}")
-    assert [await status(), await status("max-age=0"), await status()] == [200, 403, 403]
+    query = {"Name": "own", "Service": {"Service": "web"}}
+    path = "query/" + (await scene.server.ok("POST query", body=query))["ID"]
+    question, seen = Question("query/own/execute?", "cached"), []
+    for change in (
+        partial(scene.hide, TOKENS[0], 'service "web"'),
+        partial(scene.server.send, f"PUT {path}", body={**query, "Token": TOKENS[1]}),
+        partial(scene.hide, TOKENS[1], 'node "n1"'),
+        partial(scene.server.send, f"PUT {path}", body=query),
+        partial(scene.server.send, f"PUT {path}", body={**query, "Token": TOKENS[1]}),
+        partial(scene.server.send, f"DELETE acl/token/a{TOKENS[1][1:]}"),
+    ):
+        await change()
+        await scene.compare(question, TOKENS[0])
+        found = await answer(scene.plain, question, TOKENS[0], is_plain=True)
+        seen.append(found if found == 403 else len(found[1]))
+    assert seen == [0, 3, 2, 0, 2, 403]
 
 
 @pytest.mark.parametrize("rounds", [1, pytest.param(5, marks=pytest.mark.slow)])
@@ -303,5 +299,5 @@ async def test_kept_answers_equal_plain_ones(scene: Scene, rounds: int) -> None:
     for change in [scene.change_name, *scene.rng.sample(changes * rounds, len(changes) * rounds)]:
         await change()
         for question in QUESTIONS:
-            for token in TOKENS[:1] if question.target.endswith(".consul") else TOKENS:
+            for token in TOKENS[:1] if question.target.endswith((".consul", ".arpa")) else TOKENS:
                 await scene.compare(question, token)

@@ -176,7 +176,7 @@ async def test_on_a_server_a_hit_has_each_write_and_follows_the_token() -> None:
         for said in ("MISS", "HIT", "HIT"):
             assert [await read(path) for path in paths] == [(200, said, False)] * 2
         await agent.register("n2", "web")
-        assert [await read(path) for path in paths] == [(200, "HIT", True), (200, "HIT", False)]
+        assert [await read(path) for path in paths] == [(200, "HIT", True)] * 2
         assert (await agent.send("GET query/q/execute?cached")).headers["X-Cache"] == "MISS"
         await agent.ok(f"DELETE acl/token/{token.accessor}")
         assert [await read(path) for path in paths] == [(403, None, False)] * 2

@@ -37,7 +37,7 @@ from registry.features.console.state.health import NodeStates, ServiceStates
 from registry.features.console.state.overview import KvCount, LockWaits
 from registry.features.console.state.search import KvSearch
 from registry.features.console.state.times import ChangeTimes
-from registry.features.dns.names_below import HasNamesBelow
+from registry.features.dns.names_below import DottedServices, HasNamesBelow
 from registry.features.kv.versions import queries as versions
 from registry.features.mesh.entries import (
     GatewayHealth,
@@ -165,6 +165,9 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
         *asked(ServiceNodes, name=("web",), connect=(False, True), node_meta=RACKS[1:]),
     ),
     NodeServices: asked(NodeServices, node=NODE_NAMES),
+    HasNamesBelow: asked(HasNamesBelow, kind=("node", "address"), name=("10.in-addr.arpa",)),
+    HasQueriesBelow: asked(HasQueriesBelow, name=("web",)),
+    DottedServices: [DottedServices()],
     FindAddress: asked(FindAddress, address=("10.0.0.1",)),
     NodeChecks: asked(NodeChecks, node=NODES[1:]),
     ServiceChecks: asked(ServiceChecks, name=SOME_SERVICES, node_meta=RACKS, near=("", "n1")),
@@ -231,8 +234,6 @@ ACL_HISTORY = acl_history(random.Random(SEED), 400)
 NEVER_BLOCKING = {
     CatalogSearch,
     GetOrigin,
-    HasNamesBelow,
-    HasQueriesBelow,
     TxnRead,
     ChangedAfter,
     ChangeTimes,
@@ -246,7 +247,7 @@ NEVER_BLOCKING = {
     *(versions.CompareVersions, versions.OldEntry),
 }
 #: Queries without an index. They do not block.
-WITHOUT_INDEX = {ExplainQuery, ExecuteQuery, RunQuery}
+WITHOUT_INDEX = {ExplainQuery, ExecuteQuery, RunQuery, DottedServices}
 #: The start of the tags of commands that replace the whole state, which wakes all waiters.
 NEVER_DRAWN = "restore-"
 

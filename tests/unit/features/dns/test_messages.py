@@ -217,9 +217,20 @@ def test_an_answer_limit_of_zero_returns_no_records() -> None:
 
 
 @pytest.mark.parametrize(("truncate", "count"), [(True, 3), (True, 4), (False, 4)])
-def test_tc_is_set_for_instances_only_if_enabled(truncate: bool, count: int) -> None:
+def test_tc_is_set_for_the_answer_limit_only_if_enabled(truncate: bool, count: int) -> None:
     packet = encode_reply(request(), addresses(count), rules(enable_truncate=truncate))
     assert bool(read(packet).flags & dns.flags.TC) == (truncate and count > 3)
+
+
+@pytest.mark.parametrize(
+    ("how", "count"),
+    [({}, 8), ({"use_edns": 0, "payload": 4096}, 111), ({"over_tcp": True}, 1025)],
+    ids=["udp", "edns", "tcp"],
+)
+def test_tc_is_set_if_instances_do_not_fit(how: dict[str, Any], count: int) -> None:
+    for size in (2, count):
+        packet = encode_reply(request("SRV", **how), services(size), rules(udp_answer_limit=8))
+        assert ("TC" in flags(packet)) == (counts(packet)[0] < size) == (size == count)
 
 
 def test_compression_can_be_disabled() -> None:

@@ -60,7 +60,9 @@ def test_forms_of_names(name: str, lookup: Lookup) -> None:
     [
         "web.service.dc1.more.consul",
         "a.b.addr.consul",
-        "v1.web.connect.consul",
+        "web.service.default.ns.consul",
+        "web.service.other.peer.consul",
+        "web.service.http.port.dc1.consul",
     ],
 )
 def test_unknown_name_forms(name: str) -> None:

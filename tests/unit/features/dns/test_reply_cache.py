@@ -128,7 +128,7 @@ async def test_kept_replies_equal_those_of_the_leader(
             assert all(str(each.name).startswith(spelled) for each in found.answer)
     assert client.lookups <= 3 * len(questions)
     assert (strict.lookups, len(strict.views.table)) == (6 * len(questions), 0)
-    assert len(client.views.table) == 2
+    assert len(client.views.table) == 3  # the service, the node, and the names with dots
 
 
 async def test_a_write_shows_in_the_next_answer(server: Server) -> None:

@@ -332,7 +332,7 @@ async def test_how_old_an_answer_may_be(stale: bool) -> None:
     config = AgentConfig(dns_config=DnsConfig(allow_stale=stale, max_stale_ns=7_000_000_000))
     async with serving(make_facade(backend=backend, config=config, metrics=metrics)) as running:
         await ask(running.port)
-    (options,) = backend.options
+    (options,) = set(backend.options)
     expected = ReadOptions(mode="stale", max_stale_ms=7000) if stale else ReadOptions()
     assert options == expected
     _, counters, _ = metrics.cumulative()
