@@ -12,20 +12,21 @@ from collections import Counter, deque
 from collections.abc import Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import asdict
-from itertools import chain, islice, takewhile
+from itertools import chain, groupby, islice, takewhile
 
 from mutations.table import RULES
 from simulation.cluster.engine import ENGINES
+from simulation.discovery.faults import DISCOVERY_FAULTS
 from simulation.faults import FAULTS
 from simulation.faults.drills import DRILLS
 from simulation.faults.starts import STARTS
 from simulation.fleets.oracle import shortfall
-from simulation.scenario import Options, Outcome, simulate
+from simulation.scenario import Options, Outcome, simulate, start_of
 
 _PROGRESS_S = 10
 
 #: A run can leave 10 MB of objects behind. New processes start without them.
-_SEEDS_PER_POOL = 100
+_STARTS_PER_POOL = 40
 
 
 def seed_range(text: str) -> range:
@@ -39,7 +40,7 @@ def seed_range(text: str) -> range:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("python -m simulation", description=__doc__)
     add = parser.add_argument
-    faults = [fault.__name__ for fault in (*FAULTS, *DRILLS, *STARTS)]
+    faults = [fault.__name__ for fault in (*FAULTS, *DRILLS, *STARTS, *DISCOVERY_FAULTS)]
     add("--seeds", type=seed_range, default="0-99", help="such as 7, 0-99 (default) or 100-")
     add("--minutes", type=float, default="inf", help="start no further seed after this time")
     add("--jobs", type=int, default=os.cpu_count(), help="processes; default: one per core")
@@ -49,10 +50,11 @@ def _parser() -> argparse.ArgumentParser:
     add("--counts", action="store_true", help="print how often each event happened")
     add("--seconds", type=int, help="virtual time with faults; default: 60")
     add("--servers", type=int, choices=range(1, 8))
+    add("--clients", type=int, help="client agents of --fleet discovery; default: 20")
     add("--engine", choices=("raft", *ENGINES), help="where the cluster starts")
     add("--restores", choices=("yes", "no"), help="restore snapshots under load")
     add("--drills", choices=("engine",), help="end each run with a drill on an engine")
-    add("--fleet", choices=("agents", "state"), help="only rollouts; on a state machine is cheaper")
+    add("--fleet", choices=("agents", "state", "discovery"), help="only rollouts, or discovery")
     add("--faults", nargs="+", choices=faults, metavar="FAULT", help="only these: %(choices)s")
     add("--without", nargs="+", choices=RULES, metavar="RULE", help="remove: %(choices)s")
     add("--logs", nargs="?", const="info", choices=("debug", "info", "warning"), help="show a run")
@@ -70,21 +72,27 @@ def replay_command(seed: int, options: Options) -> str:
 
 
 def _outcomes(seeds: Iterator[int], options: Options, jobs: int) -> Iterator[Outcome]:
-    if jobs <= 1:
-        yield from (simulate(seed, options) for seed in seeds)
-        return
-    for first in seeds:
-        yield from _pooled(chain([first], islice(seeds, _SEEDS_PER_POOL - 1)), options, jobs)
+    blocks = (list(block) for _, block in groupby(seeds, lambda seed: start_of(seed, options)))
+    for first in blocks:
+        if jobs <= 1:
+            yield from simulate(first, options)
+        else:
+            yield from _pooled(chain([first], islice(blocks, _STARTS_PER_POOL - 1)), options, jobs)
 
 
-def _pooled(seeds: Iterator[int], options: Options, jobs: int) -> Iterator[Outcome]:
+def _simulate_all(seeds: list[int], options: Options) -> list[Outcome]:
+    return list(simulate(seeds, options))
+
+
+def _pooled(blocks: Iterator[list[int]], options: Options, jobs: int) -> Iterator[Outcome]:
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork")) as pool:
-        started: deque[Future[Outcome]] = deque()
-        for seed in seeds:
-            started.append(pool.submit(simulate, seed, options))
-            if len(started) == 5 * jobs:
-                yield started.popleft().result()
-        yield from (each.result() for each in started)
+        started: deque[Future[list[Outcome]]] = deque()
+        for seeds in blocks:
+            started.append(pool.submit(_simulate_all, seeds, options))
+            if len(started) >= (5 if len(seeds) == 1 else 2) * jobs:
+                yield from started.popleft().result()
+        for each in started:
+            yield from each.result()
 
 
 def main() -> int:

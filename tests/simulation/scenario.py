@@ -9,8 +9,9 @@ import random
 import sys
 import warnings
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -22,6 +23,7 @@ from simulation.checks import CHECKS
 from simulation.checks.recovery import Recovery
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES
+from simulation.discovery.run import DiscoveryRun
 from simulation.faults import FAULTS, Fault
 from simulation.faults.disks import empty_moved_copies
 from simulation.faults.drills import DRILLS, ENGINE_DRILLS
@@ -33,6 +35,7 @@ from simulation.workloads.backups import Backups
 from simulation.workloads.base import Workload
 from simulation.workloads.releases import Releases
 from simulation.workloads.rollouts import Rollouts
+from simulation.world.forks import in_fork
 from simulation.world.process import running
 from simulation.world.scheduler import Scheduler
 from simulation.world.substitutes import substituted
@@ -50,6 +53,9 @@ _CHEAP_GOSSIP = {
 #: All waits of faults and checks have limits; this one ends a run in which a limit is missing.
 _OVERTIME_S = 1000
 
+#: The start of many agents costs more than a fault. So this many seeds of discovery share one.
+_SEEDS_PER_START = 20
+
 
 @dataclass(frozen=True)
 class Options:
@@ -57,6 +63,7 @@ class Options:
 
     seconds: int = 60
     servers: int = 0
+    clients: int = 20
     engine: str = ""
     restores: str = ""
     drills: str = ""
@@ -208,8 +215,13 @@ class _LogReader(logging.Handler):
                 check.logged(host, record)
 
 
-def simulate(seed: int, options: Options) -> Outcome:
-    """Run one seed. This takes over the process's logging and garbage collector."""
+def start_of(seed: int, options: Options) -> int:
+    """The seed that decides how this one's cluster starts."""
+    return seed - seed % _SEEDS_PER_START if options.fleet == "discovery" else seed
+
+
+def simulate(seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
+    """Run seeds with the same start. This takes over logging and the garbage collector."""
     gc.disable()  # it would run finalizers at moments that the seed does not decide
     logging.root.setLevel(options.logs.upper() or logging.WARNING)
     # At DEBUG, requests would leave their fast paths, and the replay would be another run.
@@ -220,11 +232,12 @@ def simulate(seed: int, options: Options) -> Outcome:
         patch.object(sys, "unraisablehook", lambda error: None),
         warnings.catch_warnings(action="ignore", category=RuntimeWarning),
     ):
-        outcome = _run(Scheduler(seed, print if options.logs else None), options)
-        logging.root.handlers = [logging.NullHandler()]
-        gc.collect()
-        gc.freeze()  # or each further run would scan what this one has left behind
-    return outcome
+        try:
+            yield from _run(seeds, options)
+        finally:
+            logging.root.handlers = [logging.NullHandler()]
+            gc.collect()
+            gc.freeze()  # or each further run would scan what this one has left behind
 
 
 def _begin(scheduler: Scheduler, options: Options) -> None:
@@ -240,22 +253,51 @@ def _begin(scheduler: Scheduler, options: Options) -> None:
     scheduler.at(limit_s, scheduler.fail, "stuck", "the run does not end")
 
 
-def _run(scheduler: Scheduler, options: Options) -> Outcome:
+def _finish(scheduler: Scheduler) -> Outcome:
+    began_s = scheduler.now_s
+    scheduler.run()
+    scheduler.counts["virtual seconds"] = int(scheduler.now_s - began_s)
+    digest = scheduler.digest.hexdigest()[:16]
+    return Outcome(scheduler.seed, scheduler.failure, digest, +scheduler.counts)
+
+
+def _discover(scheduler: Scheduler, seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
+    keys = _server_keys(scheduler.rng("scenario"), options)
+    run = DiscoveryRun(scheduler, options.servers, options.clients, keys, options.faults)
+    logging.root.handlers = [_LogReader(run.site)]
+    scheduler.at(_OVERTIME_S, scheduler.fail, "stuck", "the run does not end")
+    run.site.tester.spawn(run.start())
+    scheduler.run()
+
+    def branch(seed: int) -> Outcome:
+        scheduler.continue_as(seed)
+        scheduler.note("runs", f"{len(run.site.servers)} servers with {keys}")
+        run.site.tester.spawn(run.disturb())
+        return _finish(scheduler)
+
+    return (in_fork(partial(branch, seed)) for seed in seeds)
+
+
+def _run(seeds: Sequence[int], options: Options) -> Iterator[Outcome]:
+    scheduler = Scheduler(start_of(seeds[0], options), print if options.logs else None)
+    is_discovery = options.fleet == "discovery"
     # No setting turns the compression of gossip off, and it takes a sixth of a run's CPU time.
     swim = replace(LAN_SWIM, compresses=scheduler.rng("compression").random() < 0.05)
     # Frequent comparisons meet more faults. But their entries could hide a log that is stuck.
-    pause_s = scheduler.rng("comparisons").choice((2.0, 60.0))
+    pause_s = 3600 if is_discovery else scheduler.rng("comparisons").choice((2.0, 60.0))
     pauses = {"INTERVAL_S": pause_s, "RETRY_S": pause_s, "PAUSE_MIN_S": pause_s}
     with (
         substituted(scheduler),
         patch("registry.agent.gossip.pool_settings.LAN_SWIM", swim),
         patch.multiple("registry.server.digests.comparer", **pauses),  # type: ignore[call-overload]
     ):
-        _begin(scheduler, options)
-        scheduler.run()
-        scheduler.counts["virtual seconds"] = int(scheduler.now_s)
-        digest, scheduler.show = scheduler.digest.hexdigest()[:16], None
-        outcome = Outcome(scheduler.seed, scheduler.failure, digest, +scheduler.counts)
-        for process in scheduler.processes:
-            process.dispose()
-    return outcome
+        try:
+            if is_discovery:
+                yield from _discover(scheduler, seeds, options)
+            else:
+                _begin(scheduler, options)
+                yield _finish(scheduler)
+        finally:
+            scheduler.show = None
+            for process in scheduler.processes:
+                process.dispose()

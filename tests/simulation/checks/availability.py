@@ -31,6 +31,20 @@ _EXTRA_S = 6 + _WRITE_EVERY_S
 Group = tuple[Agent, ...]
 
 
+def is_sound(server: Agent) -> bool:
+    """Whether the server runs, and no fault touches it."""
+    return (
+        server.is_running
+        and server.process.is_alive
+        and not server.driver.is_quarantined  # it has an older disk, and needs all other voters
+        and not server.store.failing
+        and server.job_s_max < 2 * JOB_S_MAX
+        and server.process.blocked_until_s <= server.scheduler.now_s
+        and "receive" not in vars(server.driver)  # see `bad_messages`
+        and not server.cluster.engines.is_disturbed(server)
+    )
+
+
 class Availability(Check):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
@@ -89,25 +103,13 @@ class Availability(Check):
                 cluster.fail("availability", f"{text}; {self._last_reply}")
 
     def _majorities(self) -> list[Group]:
-        sound = [each for each in self.cluster.servers if self._is_sound(each)]
+        sound = [each for each in self.cluster.servers if is_sound(each)]
         groups = (
             each
             for size in range(1, len(sound) + 1)
             for each in itertools.combinations(sound, size)
         )
         return [each for each in groups if self._is_majority(each) and self._is_connected(each)]
-
-    def _is_sound(self, server: Agent) -> bool:
-        return (
-            server.is_running
-            and server.process.is_alive
-            and not server.driver.is_quarantined  # it has an older disk, and needs all other voters
-            and not server.store.failing
-            and server.job_s_max < 2 * JOB_S_MAX
-            and server.process.blocked_until_s <= server.scheduler.now_s
-            and "receive" not in vars(server.driver)  # see `bad_messages`
-            and not self.cluster.engines.is_disturbed(server)
-        )
 
     def _is_majority(self, servers: Group) -> bool:
         """During a change of the voters, the group needs a majority of each list that it has."""

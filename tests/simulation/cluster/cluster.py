@@ -19,9 +19,11 @@ if TYPE_CHECKING:
 
 
 class Cluster:
-    """Servers s1, s2, … and the client agent c1, which find each other by gossip."""
+    """Servers s1, s2, … and client agents c1, …, which find each other by gossip."""
 
-    def __init__(self, scheduler: Scheduler, servers: int, server_keys: dict[str, Any]) -> None:
+    def __init__(
+        self, scheduler: Scheduler, servers: int, server_keys: dict[str, Any], clients: int = 1
+    ) -> None:
         self.scheduler, self.note, self.fail = scheduler, scheduler.note, scheduler.fail
         self.rng = scheduler.rng("cluster")
         self.network = Network(scheduler)
@@ -48,7 +50,10 @@ class Cluster:
         self.servers = [
             Agent(self, name, ip, joining | keys | server_keys) for name, ip in ips.items()
         ]
-        self.clients = [Agent(self, "c1", "10.0.1.1", joining)]
+        self.clients = [
+            Agent(self, f"c{number}", f"10.0.1.{number}", joining)
+            for number in range(1, clients + 1)
+        ]
         #: Further servers, running or gone for good. See `faults/guests.py`.
         self.guests: list[Agent] = []
 

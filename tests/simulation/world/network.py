@@ -26,6 +26,8 @@ class LinkFault:
     loss: float = 0
     duplication: float = 0
     delay_s_max: float = 0
+    #: Only packets from or to this port; 0 means all.
+    port: int = 0
 
 
 class Network:
@@ -49,15 +51,20 @@ class Network:
                 faults.remove(fault)
 
     def is_disturbed(self, sender: Host, receiver: Host) -> bool:
-        return bool(self._faults[sender.ip, receiver.ip])
+        """Whether a fault touches all ports of this link."""
+        faults = self._faults[sender.ip, receiver.ip]
+        return bool(faults) and not all(fault.port for fault in faults)
 
-    def arrivals(self, sender: str, receiver: str) -> list[float]:
+    def arrivals(self, source: Address, target: Address) -> list[float]:
         """The times at which a packet arrives that is sent now: none if it is lost."""
         random, counts = self._random, self.scheduler.counts
+        sender, receiver = source[0], target[0]
         if receiver not in self.hosts or not self.hosts[receiver].has_power:
             return []
         times = [self.scheduler.now_s + _LATENCY_S * (0.5 + random())]
         for fault in self._faults[sender, receiver]:
+            if fault.port not in (0, source[1], target[1]):
+                continue
             if random() < fault.loss:
                 counts["packet lost"] += 1
                 return []

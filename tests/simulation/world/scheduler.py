@@ -35,11 +35,21 @@ class Scheduler:
         self.runnable: deque[Process] = deque()
         self.next_number = itertools.count(1).__next__
         self.digest = hashlib.sha256()
+        self._generators: list[tuple[str, random.Random]] = []
         self._events: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
 
     def rng(self, purpose: str) -> random.Random:
         """A generator for one purpose, so that a new fault does not change all other choices."""
-        return random.Random(f"{self.seed} {purpose}")
+        self._generators.append((purpose, rng := random.Random(f"{self.seed} {purpose}")))
+        return rng
+
+    def continue_as(self, seed: int) -> None:
+        """Let a run that has ended go on, with the choices of another seed."""
+        self.seed, self.has_ended = seed, bool(self.failure)
+        self.counts.clear()
+        random.seed(f"{seed} continued")
+        for purpose, rng in self._generators:
+            rng.seed(f"{seed} {purpose} continued")
 
     def at(self, time_s: float, event: Callable[..., object], *arguments: Any) -> None:
         """Call `event` outside of all processes."""

@@ -82,7 +82,7 @@ class Socket:
 
     def sendto(self, data: bytes, address: Address) -> None:
         self.process.scheduler.record(data)
-        for time_s in self._network.arrivals(self._address[0], address[0]):
+        for time_s in self._network.arrivals(self._address, address):
             self.process.scheduler.at(time_s, self._deliver, bytes(data), address)
 
     def _deliver(self, data: bytes, address: Address) -> None:
@@ -144,7 +144,9 @@ class SocketCalls:
         *,
         sock: Stream | None = None,
         local_addr: Address | None = None,
+        **tls: object,
     ) -> tuple[Stream, Any]:
+        assert not tls.get("ssl"), "the simulator has no TLS"
         assert local_addr in (None, (self.host.ip, 0)), "a host has one address"
         stream = sock or await self._connect((host, port))
         stream.attach(protocol := factory())
@@ -154,8 +156,7 @@ class SocketCalls:
         network, wait_s = self.host.network, _SYN_AGAIN_S
         local = self.host.ip, self.next_port()
         while not (
-            (there := network.arrivals(local[0], remote[0]))
-            and (back := network.arrivals(remote[0], local[0]))
+            (there := network.arrivals(local, remote)) and (back := network.arrivals(remote, local))
         ):
             await asyncio.sleep(wait_s)
             wait_s *= 2

@@ -32,7 +32,7 @@ class Stream(asyncio.Transport):
     def __init__(self, process: Process, local: Address, remote: Address) -> None:
         super().__init__({"sockname": local, "peername": remote})
         self._process, self._scheduler = process, process.scheduler
-        self._link = local[0], remote[0]
+        self._link = local, remote
         self._protocol: Any = None
         self._unsent: deque[bytes | _Flag] = deque()
         self._received: deque[bytes | _Flag] = deque()

@@ -1,0 +1,193 @@
+"""Faults that leave the servers, or an agent, knowing too little."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+from collections.abc import Callable, Coroutine, Sequence
+
+from simulation.cluster.agent import Agent
+from simulation.cluster.engine import Mishap
+from simulation.discovery.oracle import CHANGE_S
+from simulation.discovery.site import FAILS_OPEN, SERVICES, Site
+from simulation.faults.disks import wipe
+from simulation.faults.links import CUT
+from simulation.world.network import LinkFault
+
+SiteFault = Callable[[Site], Coroutine[None, None, None]]
+
+#: The manual's times: the default `restart_grace`, and how long the servers doubt themselves.
+_GRACE_S, _DOUBT_S = 30, 20
+
+#: Long enough that a change at the start of a fault must show before its end.
+_LONG_S = CHANGE_S + 3
+
+
+def _between(some: Sequence[Agent], others: Sequence[Agent]) -> list[tuple[Agent, Agent]]:
+    return [*itertools.product(some, others), *itertools.product(others, some)]
+
+
+def _spare(site: Site, agents: Sequence[Agent], seconds: float) -> None:
+    site.spared_until_s |= dict.fromkeys(agents, site.scheduler.now_s + seconds)
+
+
+async def _terminate(site: Site, agent: Agent) -> None:
+    """Send SIGTERM, and wait for the end of the agent."""
+    node, process = agent.node, agent.process
+
+    async def error() -> str:
+        return f"{agent.name} does not stop" if process.is_alive else ""
+
+    site.note("terminated", agent.name)
+    leave = node.config.leave_on_terminate
+    process.call_soon(lambda: node.stop("terminated", leave=leave, may_return=True))
+    await site.within(90, "shutdown", error)
+
+
+async def _restart(site: Site, agent: Agent) -> None:
+    await asyncio.sleep(site.rng.uniform(0, 3))
+    _spare(site, [agent], _GRACE_S)
+    await asyncio.gather(_terminate(site, agent), asyncio.sleep(site.rng.choice((0, 5, 20))))
+    agent.start()
+    await asyncio.sleep(2)
+    _spare(site, [agent], 0)
+
+
+async def graceful_restarts(site: Site) -> None:
+    agents = site.some_clients(1, 2, 5) + site.rng.sample(site.servers, site.rng.randint(0, 1))
+    await asyncio.gather(*(_restart(site, each) for each in agents))
+
+
+async def scaled_in(site: Site) -> None:
+    """An agent gets SIGTERM, and its host never returns."""
+    (agent,) = site.some_clients(1)
+    site.clients.remove(agent)
+    await _terminate(site, agent)
+    agent.has_power = False
+
+
+async def half_lost(site: Site) -> None:
+    """Half of the hosts are really gone. No guard may hide that for long."""
+    for agent in site.some_clients(len(site.clients) // 2):
+        site.clients.remove(agent)
+        agent.crash(loses_power=True)
+
+
+async def restart_in_outage(site: Site) -> None:
+    """Agents stop or crash, and start again, while all servers are down."""
+    loses_power = site.rng.random() < 0.5
+    for server in site.servers:
+        server.crash(loses_power=loses_power)
+    await site.linger()
+    crashed, *stopped = site.some_clients(2, 3)
+    crashed.crash(loses_power=False)
+    crashed.start()
+    await asyncio.gather(*(_restart(site, each) for each in stopped))
+    await site.linger()
+    for server in site.servers:
+        server.start()
+
+
+async def emptied_servers(site: Site) -> None:
+    """All servers return with empty disks. On Raft, they know nothing then."""
+    for server in site.servers:
+        server.crash(loses_power=False)
+        wipe(server)
+    await site.linger()
+    site.has_queries = False
+    for server in site.servers:
+        server.start()
+    await site.define_queries()
+
+
+async def older_snapshot(site: Site) -> None:
+    """A restore brings back a dead instance, and lacks a new one."""
+    archive = await site.read("/v1/snapshot")
+    await site.deploy()
+    site.change_a_program()
+    await asyncio.sleep(_LONG_S)
+    site.state_lost_at_s = float("inf")
+    await site.put("/v1/snapshot", archive.body)
+    site.state_lost_at_s = site.scheduler.now_s
+
+
+async def blocked_gossip(site: Site) -> None:
+    """A firewall drops the gossip of one client, or all between clients and servers."""
+    links = site.rng.choice(
+        (_between(site.servers, site.clients), _between(site.some_clients(1, 3), site.agents))
+    )
+    with site.network.disturbed(links, LinkFault(loss=1, port=8301)):
+        await asyncio.sleep(site.rng.uniform(35, 60))
+
+
+async def short_split(site: Site) -> None:
+    """Many clients are cut off, but no longer than the servers doubt themselves."""
+    rack = site.some_clients(len(site.clients) // 2, len(site.clients))
+    others = [each for each in site.agents if each not in rack]
+    _spare(site, rack, seconds := site.rng.uniform(0.6, 0.8) * _DOUBT_S)
+    with site.network.disturbed(_between(rack, others), CUT):
+        await asyncio.sleep(seconds - 0.01)
+
+
+async def long_split(site: Site) -> None:
+    """The servers are cut off from all clients until they take them for dead."""
+    _spare(site, site.clients, _DOUBT_S)
+    site.split_off = set(site.clients)
+    with site.network.disturbed(_between(site.servers, site.clients), CUT):
+        await asyncio.sleep(site.rng.uniform(35, 60))
+    site.split_off = set()
+
+
+async def lonely_server(site: Site) -> None:
+    """A server keeps its clients, but loses the other servers."""
+    server = site.rng.choice(site.servers)
+    others = [each for each in site.servers if each is not server]
+    with (
+        site.network.disturbed(_between([server], others), CUT),
+        site.engines.disturbed([server], Mishap.REFUSED),
+    ):
+        for _ in range(3):
+            site.change_a_program()
+        await asyncio.sleep(_LONG_S + 10 * server.driver.is_leader)
+
+
+async def deleted_token(site: Site) -> None:
+    """A program dies after the token of its registration was deleted."""
+    body = json.dumps({"ServiceIdentities": [{"ServiceName": each} for each in SERVICES]})
+    reply = await site.http(site.any_agent(), "PUT", "/v1/acl/token", body)
+    if reply.status != 200:
+        return
+    program = await site.deploy(reply.json()["SecretID"])
+    await asyncio.sleep(10)
+    await site.http(site.any_agent(), "DELETE", f"/v1/acl/token/{reply.json()['AccessorID']}")
+    site.note("token deleted")
+    await site.linger()
+    site.set_killed(program, True)
+
+
+async def lost_database(site: Site) -> None:
+    """All instances of two services fail their checks. Only one of the services fails open."""
+    programs = [each for each in site.programs if each.service in (FAILS_OPEN, SERVICES[0])]
+    for program in programs:
+        program.lacks_database = True
+    await asyncio.sleep(_LONG_S)
+    for program in programs:
+        program.lacks_database = False
+
+
+#: Each fault with its relative frequency.
+DISCOVERY_FAULTS: dict[SiteFault, int] = {
+    graceful_restarts: 3,
+    scaled_in: 1,
+    half_lost: 1,
+    restart_in_outage: 2,
+    emptied_servers: 2,
+    older_snapshot: 2,
+    blocked_gossip: 1,
+    short_split: 1,
+    long_split: 1,
+    lonely_server: 2,
+    deleted_token: 4,
+    lost_database: 1,
+}

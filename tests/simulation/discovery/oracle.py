@@ -1,0 +1,143 @@
+"""What discovery must answer, from the facts: which programs and agents run, and which links work.
+
+Of the product it asks only which server leads. It reads no check, member list or catalog.
+
+Each program has a *duty*: to be listed, or to be gone. A new duty *binds* the answers of an agent
+once that agent and the program's own have reached a leader for the duty's bound. It then binds
+until the facts change, whatever happens to the servers. README.md lists the exemptions.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from enum import Enum
+
+from simulation.checks.availability import is_sound
+from simulation.cluster.agent import Agent
+from simulation.discovery.site import CHECK_INTERVAL_S, FAILS_OPEN, Program, Site
+
+#: A program has started or died beside a running agent.
+CHANGE_S = CHECK_INTERVAL_S + 15
+
+#: A program has died with its agent.
+LOSS_S = 60
+
+#: An agent is back, which the servers may have taken for dead.
+RETURN_S = 30
+
+
+class State(Enum):
+    WORKS = "works"
+    FAILS_OPEN = "fails open"
+    DEAD = "does not work"
+    LOST = "is lost with its agent"
+    UNSEEN = "has an agent that is down or cut off"
+
+
+_BOUNDS_S = {State.LOST: LOSS_S, State.UNSEEN: math.inf}
+
+
+@dataclass(eq=False)
+class Duty:
+    state: State
+    since_s: float
+    bound_s: float
+    #: The agents whose answers it binds.
+    binds: set[Agent] = field(default_factory=set)
+    #: The questions, with their agent, that have listed a new program. It binds them at once.
+    binds_early: set[tuple[Agent, str]] = field(default_factory=set)
+    is_return: bool = False
+
+    def __post_init__(self) -> None:
+        self.is_gone = self.state in (State.DEAD, State.LOST)
+
+
+class Oracle:
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self.duties: dict[Program, Duty] = {}
+        #: Since when each agent has reached the present leader.
+        self._connected_s: dict[Agent, float] = {}
+        self._processes: dict[Agent, object] = {}
+        self._leadership: object = None
+        self._looked_s = 0.0
+
+    def look(self) -> None:
+        """Compare the facts with those of the last call."""
+        site, now_s = self._site, self._site.scheduler.now_s
+        down = {
+            each
+            for each in site.agents
+            if not each.is_running or self._processes.get(each) is not each.process
+        }
+        self._processes = {each: each.process for each in site.agents}
+        self._follow_connections(down)
+        has_lost_state = site.state_lost_at_s >= self._looked_s
+        for program in site.programs:
+            program.update_port()
+            is_down = program.agent in down or program.agent not in self._processes
+            old, state = self.duties.get(program), self._state(program, is_down)
+            if old is None or state is not old.state or (has_lost_state and old.is_gone):
+                self.duties[program] = self._new_duty(program, old, state)
+                site.note("duties", f"{program} {state.value}")
+        self._looked_s = now_s
+
+    def waited_s(self, program: Program, asked: Agent) -> float:
+        """For how long nothing has kept the news of this program from that agent."""
+        duty, connected_s = self.duties[program], self._connected_s
+        reported_s = 0 if duty.state is State.LOST else connected_s.get(program.agent, math.inf)
+        return self._looked_s - max(duty.since_s, reported_s, connected_s.get(asked, math.inf))
+
+    def _state(self, program: Program, is_down: bool) -> State:
+        site, agent = self._site, program.agent
+        if not program.runs or (program.lacks_database and program.service != FAILS_OPEN):
+            return State.LOST if is_down else State.DEAD
+        is_spared = site.scheduler.now_s < site.spared_until_s.get(agent, 0)
+        if not is_spared and (is_down or self._is_cut_off(agent)):
+            return State.UNSEEN
+        return State.FAILS_OPEN if program.lacks_database else State.WORKS
+
+    def _new_duty(self, program: Program, old: Duty | None, state: State) -> Duty:
+        site = self._site
+        duty = Duty(state, site.scheduler.now_s, _BOUNDS_S.get(state, CHANGE_S))
+        if old is None:
+            return duty
+        if duty.is_gone:
+            if old.is_gone and site.state_lost_at_s < self._looked_s:
+                duty.binds = old.binds
+        elif state is State.UNSEEN:
+            if not old.is_gone and program.agent in site.split_off:
+                duty.binds = old.binds & site.split_off
+        elif old.state in (State.UNSEEN, State.LOST):
+            duty.bound_s, duty.is_return = RETURN_S, True
+            duty.binds = set() if old.is_gone else old.binds
+        return duty
+
+    def _are_linked(self, one: Agent, other: Agent) -> bool:
+        is_disturbed = self._site.network.is_disturbed
+        return not (is_disturbed(one, other) or is_disturbed(other, one))
+
+    def _is_cut_off(self, agent: Agent) -> bool:
+        """Only links count. That servers are down excuses nothing."""
+        servers = self._site.servers
+        return 2 * sum(self._are_linked(agent, each) for each in servers) <= len(servers)
+
+    def _follow_connections(self, down: set[Agent]) -> None:
+        site, leader = self._site, self._leader()
+        leadership = leader and (leader.process, leader.driver.term)
+        before = self._connected_s if leadership == self._leadership else {}
+        self._leadership = leadership
+        self._connected_s = {
+            each: before.get(each, site.scheduler.now_s)
+            for each in site.agents
+            if leader and each not in down and self._are_linked(each, leader)
+        }
+
+    def _leader(self) -> Agent | None:
+        """The leader, if no fault keeps it from a majority."""
+        servers = self._site.servers
+        if (leader := self._site.leader()) is None or not is_sound(leader):
+            return None
+        reached = sum(is_sound(each) and self._are_linked(each, leader) for each in servers)
+        return leader if 2 * reached > len(servers) else None
