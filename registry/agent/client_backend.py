@@ -9,6 +9,9 @@ answer was lost raises `OutcomeUnknown` (R-66). If no server answers, requests w
 time and then raise `NoLeader`. A server itself holds requests while its cluster has no leader, so
 its `NoLeader` is not retried, unless it is `NotServing`. A request that a server's rate limit
 refuses goes to the next server, and is retried with growing pauses for the hold time.
+
+A server without a leader still answers stale reads, so no error ends their use of it. The
+subscription of the views finds a better server (`needs_leader_status`, `move_stale_waits`).
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 from registry.agent.protocols import Backend
@@ -50,6 +53,7 @@ from registry.server.peers.fair_calls import FairTarget
 from registry.server.peers.forwarding import Hold
 from registry.server.peers.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.agent.client")
 
@@ -66,6 +70,13 @@ AFTER_RATE_LIMIT = Backoff(0.2, 1.0)
 
 #: Allowance for the network, on top of the hold time.
 _NETWORK_S = 1.0
+
+#: Blocking reads move to another server at this rate, because it has to run each of them.
+_MOVES_PER_S = 1000
+
+
+class _Moved(Exception):
+    """A blocking read must continue at the current server."""
 
 
 class ClientBackend:
@@ -97,6 +108,10 @@ class ClientBackend:
         self._gossip_servers: Sequence[str] = ()
         self._alive: Sequence[str] = ()
         self._failed: Sequence[str] = ()
+        #: The blocking stale reads, by server.
+        self._stale_waits: dict[str, dict[asyncio.Timeout, None]] = {}
+        #: Publishes when a stale read begins to wait, or a server without a leader has answered.
+        self.needs_leader_status = Publisher[None]()
 
     async def run(self) -> None:
         """Maintain connections and change servers at intervals, until cancelled."""
@@ -169,7 +184,10 @@ class ClientBackend:
         return await self.ask(CommandCall(command=command), token)
 
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
-        return await self.ask(QueryCall(query=query, options=options), token)
+        result = await self.ask(QueryCall(query=query, options=options), token)
+        if not result.known_leader:
+            self.needs_leader_status.publish(None)
+        return result
 
     def statistics(self) -> dict[str, dict[str, str]]:
         servers = self.servers.servers
@@ -222,7 +240,10 @@ class ClientBackend:
                     raise Rejected(KEYS_NEED_KEY)
                 validate_receiver(connection.peer, call.need)
                 sent = call.send(with_token(FairTarget(connection, self._calls), token))
-                return await self._timeouts.wait(server, sent, limit_s)
+                answer = self._timeouts.wait(server, sent, limit_s)
+                return await (self._movable(server, answer) if _is_stale_wait(call) else answer)
+            except _Moved:
+                continue
             except RateLimited as error:
                 self._count("client.rpc.failed")
                 refusal, refusals = error, refusals + 1
@@ -252,6 +273,35 @@ class ClientBackend:
             self.server_failed(server)
             failed += 1
 
+    async def _movable(self, server: str, answer: Awaitable[T]) -> T:
+        waits = self._stale_waits.setdefault(server, {})
+        try:
+            async with asyncio.timeout(None) as wait:
+                waits[wait] = None
+                self.needs_leader_status.publish(None)
+                return await answer
+        except TimeoutError:
+            if wait.expired():
+                raise _Moved from None
+            raise
+        finally:
+            del waits[wait]
+            if not waits:
+                del self._stale_waits[server]
+
+    @property
+    def has_stale_waits(self) -> bool:
+        return bool(self._stale_waits)
+
+    def move_stale_waits(self) -> None:
+        """Continue the blocking stale reads at the current server, which has a leader."""
+        now_s = asyncio.get_running_loop().time()
+        for server, waits in self._stale_waits.items():
+            if server != self.servers.current:
+                for count, wait in enumerate(waits):
+                    if wait.when() is None:
+                        wait.reschedule(now_s + count / _MOVES_PER_S)
+
     async def _back_off(self, server: str, refusal: RateLimited, refusals: int, hold: Hold) -> None:
         """Change to the next server if that can help. Pause if not, or after all have refused."""
         rounds, rest = refusals, 0
@@ -274,3 +324,9 @@ class ClientBackend:
     def _wake_requests(self) -> None:
         self._changed.set()
         self._changed = asyncio.Event()
+
+
+def _is_stale_wait(call: Call[Any]) -> bool:
+    if not isinstance(call, QueryCall):
+        return False
+    return call.options.mode == "stale" and bool(call.options.min_index and call.options.wait_ms)

@@ -156,7 +156,8 @@ class RemoteViews(ViewCache[RemoteView]):
         self._numbers = itertools.count()
         self._by_number: dict[int, RemoteView] = {}
         self._terms = BoundedDict[str, TokenTerms](_TERMS_MAX)
-        self._has_views = asyncio.Event()
+        self._needs_subscription = asyncio.Event()
+        backend.needs_leader_status.subscribe(lambda _: self._needs_subscription.set())
         self._subscription: Subscription | None = None
         #: Whether the server of the subscription has a leader.
         self._is_live = False
@@ -213,7 +214,7 @@ class RemoteViews(ViewCache[RemoteView]):
         position = max(position, self.position)
         view = RemoteView(self, next(self._numbers), query, key, result, version, terms, position)
         self._by_number[view.number] = view
-        self._has_views.set()
+        self._needs_subscription.set()
         if self._subscription is not None:
             self._subscription.follow(view.as_follow())
         self._put(view, version.size)
@@ -227,8 +228,6 @@ class RemoteViews(ViewCache[RemoteView]):
         view.is_confirmed, view.draft = False, None
         view.wake_waiters()
         del self._by_number[view.number]
-        if not self._by_number:
-            self._has_views.clear()
         if self._subscription is not None:
             self._subscription.unfollow(view.number)
 
@@ -237,7 +236,7 @@ class RemoteViews(ViewCache[RemoteView]):
     async def run(self) -> None:
         retries = 0
         while True:
-            await self._has_views.wait()
+            await self._needs_subscription.wait()
             server = await self._servers.wait_for_server()
             began_s = time.monotonic()
             try:
@@ -250,7 +249,7 @@ class RemoteViews(ViewCache[RemoteView]):
                 retries += 1
 
     async def _subscribe(self, server: str) -> None:
-        """Follow all views at one server. Returns if they are gone, or the agent uses another."""
+        """Follow all views at one server. Returns if nothing needs it, or another is in use."""
         subscription = Subscription(await self._servers.connect(server), self._random)
         for view in [each for each in self.table if not subscription.can_follow(each.query)]:
             self.table.drop(view.key)  # the next read gets `ServerTooOld`
@@ -262,7 +261,13 @@ class RemoteViews(ViewCache[RemoteView]):
 
         def take(answer: Updates) -> bool:
             self._take(answer)
-            return bool(self.table) and self._servers.servers.current == server
+            if self._servers.servers.current != server:
+                return False
+            if answer.has_leader:
+                self._servers.move_stale_waits()
+                if not (self.table or self._servers.has_stale_waits):
+                    self._needs_subscription.clear()
+            return self._needs_subscription.is_set()
 
         try:
             await subscription.run(take)
