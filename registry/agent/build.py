@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from registry.agent.acl.own_backend import OwnBackend
-from registry.agent.acl.resolver import TokenResolver
+from registry.agent.acl.resolver import PrefetchImplicitTokens, TokenResolver
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.acl.used_permissions import UsedPermissions
 from registry.agent.api.api import api_of_plugin, store_of_plugin
@@ -52,6 +52,8 @@ from registry.agent.roles.server import ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.reporting import report
 from registry.agent.telemetry.well_known import declare_well_known
+from registry.agent.views.outage import OutageViews
+from registry.agent.views.own_node import OwnNode
 from registry.agent.watches.runner import Render, Watches
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
@@ -182,8 +184,10 @@ class AgentParts:
                 metrics,
                 used_permissions=used_permissions,
                 age_in_outage_s=role.views.age_in_outage_s,
+                stored_grant=role.views.stored_grant,
             )
             role.views.token_changes.subscribe(resolver.forget)
+        self._resolver = resolver
         self.local = LocalState(
             config,
             self._plugins.check_type,
@@ -194,16 +198,19 @@ class AgentParts:
             metrics=metrics,
         )
         self._own_backend = OwnBackend(role.backend, tokens) if config.acl.enabled else role.backend
+        steps = [
+            create(self.local, self._own_backend, self._service_files)
+            for each in self._extensions
+            for create in each.sync_steps
+        ]
+        if resolver is not None and not config.server:
+            steps.append(PrefetchImplicitTokens(resolver))
         self.sync = AntiEntropy(
             self.local,
             self._own_backend,
             node_id,
             cluster_size=self._cluster_size,
-            steps=[
-                create(self.local, self._own_backend, self._service_files)
-                for each in self._extensions
-                for create in each.sync_steps
-            ],
+            steps=steps,
             announce=pools.announce_outdated,
             has_caught_up=resources.has_caught_up,
         )
@@ -266,6 +273,10 @@ class AgentParts:
             self._config_changed,
             self._plugins_changed,
         )
+
+    async def start_views(self) -> None:
+        if isinstance(views := self._role.views, OutageViews):
+            await views.start(OwnNode(self.local, self.facade.node_id), self._resolver)
 
     def core_tasks(self) -> Iterator[Coroutine[None, None, None]]:
         """Yield the work that must run before the front ends start."""

@@ -151,6 +151,7 @@ class AgentNode:
             leave=self._leave,
         )
         await parts.local.start(loaded.services, loaded.checks)
+        await parts.start_views()
         await pools.start()
         add_collectors(self.config, pools, resources.metrics)
         parts.sync.begin()
@@ -183,6 +184,7 @@ class AgentNode:
                 self._left.set()
                 for front_end in parts.front_ends:
                     await front_end.drain()
+                await role.views.stop()
                 self.closing.publish(None)
                 for task in tasks:
                     task.cancel()

@@ -301,6 +301,8 @@ class Kept(msgspec.Struct, frozen=True, kw_only=True):
     #: Whether a view answers without `?cached` too: stale and blocking reads always, and default
     #: reads while the servers are away. `?consistent` and `?max_stale` need a server.
     outlasts_servers: bool = False
+    #: Whether a client agent writes its views to disk. Query and result must have no secret.
+    is_stored: bool = False
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
@@ -484,3 +486,5 @@ class ReadResult(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     last_contact_ms: int = 0
     mode: str = "default"  # the consistency mode that was used
     filtered: Filtered = Filtered.NO
+    #: It has only the rows that an agent knows without a server, so it proves no absence.
+    is_partial: bool = False

@@ -45,6 +45,7 @@ DISPENSABLE = (
     "serf/*.snapshot",
     "auto_encrypt/agent.pem",
     "auto_encrypt/ca.pem",
+    "views",
     "*.crc",
     LAYOUT_FILE,  # unless it is deleted: see `tests/upgrades`
     CHECK_STATE,

@@ -48,6 +48,7 @@ from registry.state.acl.grants import Grant, ResolveToken, permissions_of
 from registry.state.base import ReadOptions
 from registry.values.bounded_dict import BoundedDict
 from registry.values.durations import SECOND
+from registry.values.publisher import Publisher
 from registry.values.recorder import NullRecorder, Recorder
 
 logger = logging.getLogger("registry.agent")
@@ -78,7 +79,8 @@ _ONLY_READS: Final = Permissions(
 class _Kept:
     grant: Grant
     permissions: Permissions
-    fresh_until: float  # on the monotonic clock
+    read_at: float  # on the monotonic clock
+    fresh_until: float
     down_until: float = -math.inf  # see `OUTAGE_S`
 
 
@@ -94,9 +96,12 @@ class TokenResolver:
         clock: Clock | None = None,
         used_permissions: UsedPermissions | None = None,
         age_in_outage_s: Callable[[str], float | None] = lambda token: None,
+        stored_grant: Callable[[str], tuple[Grant, float] | None] = lambda token: None,
     ) -> None:
-        """`age_in_outage_s` is that of the agent's `Views`."""
-        self._age_in_outage_s = age_in_outage_s
+        """`age_in_outage_s` and `stored_grant` are those of the agent's `Views`."""
+        self._age_in_outage_s, self._stored_grant = age_in_outage_s, stored_grant
+        #: Each token for which a server has reported another grant than the kept one.
+        self.grant_changes = Publisher[str]()
         self._acl, self._is_server = config.acl, config.server
         self._datacenter = config.datacenter
         recorder = recorder or NullRecorder()
@@ -116,6 +121,8 @@ class TokenResolver:
         self._renewing: dict[str, asyncio.Event] = {}
         #: Those of them that have changed since their renewal asked.
         self._overtaken: set[str] = set()
+        #: Those of them that no request has asked for.
+        self._prefetching: set[str] = set()
         #: Has each token that is kept, or has views, once at most.
         self._renewals: asyncio.Queue[str] = asyncio.Queue()
         tokens.listeners.append(self._end_old_master)
@@ -175,6 +182,37 @@ class TokenResolver:
             return kept.permissions
         return CommonPermissions(self._compile(grant, token), _ONLY_READS)
 
+    def prefetch(self, token: str) -> None:
+        """Look a token up for a later outage. No TTL begins: its next request asks a server."""
+        if token not in self._renewing:
+            self._prefetching.add(token)
+            self._start_renewal(token)
+
+    def last_permissions(self, token: str) -> Permissions:
+        """The permissions for an answer without a server: no more than this agent last knew.
+
+        Those from before a restart allow only reading.
+        """
+        if (found := self.grant_of(token) or self._stored_grant(token)) is None:
+            return NO_PERMISSIONS
+        grant, at_s = found
+        is_old = self._clock.monotonic() >= at_s + self._ttl_s(grant)
+        is_denied = is_old and self._acl.down_policy == "deny"
+        if is_denied or grant.is_expired(self._clock.wall() * 1000):
+            return NO_PERMISSIONS
+        if (kept := self._kept.get(token)) is not None:
+            return kept.permissions
+        return CommonPermissions(self._compile(grant, token), _ONLY_READS)
+
+    def grant_of(self, token: str) -> tuple[Grant, float] | None:
+        """The kept grant, and the monotonic time at which a server gave it."""
+        kept = self._kept.get(token)
+        return None if kept is None else (kept.grant, kept.read_at)
+
+    def implicit_tokens(self) -> list[str]:
+        """The tokens of requests that have none: those of DNS and of HTTP."""
+        return list(dict.fromkeys((self._tokens.dns, self._tokens.default)))
+
     def forget(self, token: str) -> None:
         """Drop the permissions of a token that has changed, and so all results cached for them.
 
@@ -225,7 +263,7 @@ class TokenResolver:
             # A renewal that was refused leaves the entry as it is. That is no outage.
             return None if latest is None or latest is kept else self._unexpired(latest)
         if latest is None or policy == "deny":
-            return None if age_s is None else NO_PERMISSIONS
+            return None if age_s is None else self.last_permissions(token)
         return self._unexpired(latest)
 
     def _left_ms(self, kept: _Kept | None) -> float:
@@ -292,19 +330,28 @@ class TokenResolver:
             self._kept.pop(token, None)
             self._renewals.put_nowait(token)
         else:
+            self._prefetching.discard(token)
             self._renewing.pop(token).set()
 
     def _keep(self, token: str, grant: Grant | None) -> None:
         before = self._kept.pop(token, None)
+        if grant != (before.grant if before else None):
+            self.grant_changes.publish(token)
         if grant is None:
             return
         permissions = (
             before.permissions if before and before.grant == grant else self._compile(grant, token)
         )
+        now_s = self._clock.monotonic()
+        fresh_until = now_s + self._ttl_s(grant)
+        if token in self._prefetching:
+            fresh_until = before.fresh_until if before else -math.inf
+        self._kept[token] = _Kept(grant, permissions, now_s, fresh_until)
+
+    def _ttl_s(self, grant: Grant) -> float:
         acl = self._acl
         role_ttl_ns = acl.role_ttl_ns if grant.has_roles else math.inf
-        ttl_s = min(acl.token_ttl_ns, acl.policy_ttl_ns, role_ttl_ns) / SECOND
-        self._kept[token] = _Kept(grant, permissions, self._clock.monotonic() + ttl_s)
+        return min(acl.token_ttl_ns, acl.policy_ttl_ns, role_ttl_ns) / SECOND
 
     def _compile(self, grant: Grant, token: str) -> Permissions:
         default_policy = "deny" if grant.denies_by_default else self._acl.default_policy
@@ -376,6 +423,20 @@ class TokenResolver:
         for changed, relied_on in self._listeners.get(token, {}).items():
             if relied_on is not permissions:
                 changed()
+
+
+@dataclass(frozen=True, slots=True)
+class PrefetchImplicitTokens:
+    """A `SyncStep`. The first question of these tokens may come when the servers are away."""
+
+    resolver: TokenResolver
+
+    async def before_sync(self) -> None:
+        for token in self.resolver.implicit_tokens():
+            self.resolver.prefetch(token)
+
+    async def after_sync(self) -> None:
+        pass
 
 
 def _master_permissions(node: str) -> Permissions:

@@ -328,7 +328,7 @@ class AntiEntropy:
             there = remote.get(service_id)
             if there is not None and service.definition.enable_tag_override:
                 self._local.override_tags(service, there.tags or ())
-            if there is None or _plain(catalog_service(service)) != _plain(there):
+            if there is None or plain_service(catalog_service(service)) != plain_service(there):
                 self._local.unsynced_services[service_id] = service
         for service_id in sorted(remote.keys() - self._local.services.keys()):
             if service_id != SERVERS_SERVICE_ID:
@@ -435,7 +435,7 @@ class AntiEntropy:
     async def _register(self, service: LocalService | None, checks: list[LocalCheck]) -> None:
         """Register a service and its checks in one write, so that readers never see only a part."""
         record = catalog_service(service) if service else None
-        sent = tuple(_catalog_check(check, self._node.node) for check in checks)
+        sent = tuple(catalog_check(check, self._node.node) for check in checks)
         command = replace(self._node, service=record, checks=sent, skip_node_update=True)
         if service is not None:
             service_id = service.definition.id
@@ -582,7 +582,7 @@ def catalog_service(service: LocalService) -> Service:
     return Service(**given)
 
 
-def _catalog_check(check: LocalCheck, node: str) -> Check:
+def catalog_check(check: LocalCheck, node: str) -> Check:
     return Check(
         check_id=check.check_id,
         name=check.name,
@@ -597,7 +597,7 @@ def _catalog_check(check: LocalCheck, node: str) -> Check:
     )
 
 
-def _plain(service: Service) -> Service:
+def plain_service(service: Service) -> Service:
     """Return it for a comparison: without what the catalog adds, and empty values as missing."""
     empty = {name: None for name in _OPTIONAL_FIELDS if getattr(service, name) in ((), {})}
     return replace(service, node="", create_index=0, modify_index=0, **empty)

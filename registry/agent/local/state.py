@@ -66,6 +66,7 @@ from registry.state.topics import TopicHub, Waiter
 from registry.values.catalog import CRITICAL, PASSING, Check, fold, is_maintenance_id
 from registry.values.durations import SECOND
 from registry.values.limits import shortened
+from registry.values.publisher import Publisher
 from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent")
@@ -147,6 +148,8 @@ class LocalState:
         self.removal_origins: dict[tuple[str, str], WriteOrigin | None] = {}
         #: Rises with each change that the catalog needs.
         self.version = 0
+        #: Publishes when `version` rises.
+        self.changes = Publisher[None]()
         self.sync_wanted = Wakeup(self.clock)
         self._checks_by_service: dict[str, dict[str, LocalCheck]] = {}  # "" = the node
         #: Topics of changes: ("service", id) and ("checks", service id or "").
@@ -201,6 +204,12 @@ class LocalState:
     def waiting_for_any(self) -> AbstractContextManager[Waiter]:
         """Return a waiter for all changes, and for each pass that was wanted (`fresh_results`)."""
         return self._topics.waiting((_ANY,))
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether anti-entropy has nothing left to write."""
+        unsynced = self.unsynced_services or self.unsynced_checks
+        return not (unsynced or self.removed_services or self.removed_checks)
 
     @property
     def has_service_checks(self) -> bool:
@@ -704,6 +713,7 @@ class LocalState:
         """Wake the waiters of this topic, and anti-entropy."""
         self._topics.publish(frozenset({(kind, fold(service_id)), _ANY}))
         self.version += 1
+        self.changes.publish(None)
         self.sync_wanted.set()
 
     # States of checks

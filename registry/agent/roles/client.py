@@ -16,7 +16,7 @@ from registry.agent.gossip.pool_settings import lan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.roles.base import AgentRole
 from registry.agent.telemetry.metrics import Metrics
-from registry.agent.views.remote import RemoteViews
+from registry.agent.views.outage import OutageViews
 from registry.config.values import AgentConfig
 from registry.membership.shell.pool import GossipPool
 from registry.rpc.pool import Pool, RpcPoolSettings
@@ -61,8 +61,8 @@ class ClientRole(AgentRole):
             burst=config.limits.rpc_max_burst,
             count=metrics.count,
         )
-        self.views = views = RemoteViews(
-            self.backend, config.performance.view_cache_mb << 20, metrics, config.acl
+        self.views = views = OutageViews(
+            self.backend, config, metrics, data_dir, lambda: self._cluster.id
         )
         metrics.collectors.append(views.set_gauges)
         self.pools = Pools(

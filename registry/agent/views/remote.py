@@ -21,6 +21,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from registry.agent.client_backend import ClientBackend
 from registry.agent.views.cache import CachedView, ViewCache
 from registry.agent.views.draft import Draft
@@ -68,7 +70,9 @@ class RemoteView(CachedView):
         """Without `terms`, the view is not served until a server has confirmed it."""
         super().__init__(views, query, key, result)
         self.number, self.digest, self.terms = number, version.digest, terms
-        self.position = position
+        self.position, self.size = position, version.size
+        #: The result on which updates build. `result` is another one after `show`.
+        self.received = result
         #: Whether the present subscription has made it current.
         self.is_confirmed = False
         self.draft: Draft | None = None
@@ -123,18 +127,31 @@ class RemoteView(CachedView):
         return Follow(self.number, self.key[0], self.token, self.digest, self.position)
 
     def add(self, piece: Piece) -> None:
-        self.draft = self.draft or Draft(type(self.query), self.result.value)
+        self.draft = self.draft or Draft(type(self.query), self.received.value)
         self.draft.add(piece)
 
     def confirm(self, current: Current) -> None:
         version = current.version
         if self.draft is not None:
-            self.result = ReadResult(
+            self.size = version.size
+            self.result = self.received = ReadResult(
                 index=version.index, value=self.draft.value, mode="stale", filtered=version.filtered
             )
         self.digest, self.position, self.terms = version.digest, current.position, current.terms
         self.draft, self.is_confirmed = None, True
         self.wake_waiters()
+
+    def show(self, value: object) -> None:
+        """Serve this value in place of the received one, until the next update."""
+        if value is not self.result.value and value != self.result.value:
+            self.result = replace(self.received, value=value)
+            self.corrections += 1
+            self.wake_waiters()
+
+    @property
+    def heard_at_s(self) -> float:
+        """When the view was last known to be current, on the monotonic clock."""
+        return time.monotonic() - self._unconfirmed_s()
 
     def note_current(self, at_s: float) -> None:
         self._current_at_s = max(self._current_at_s, at_s)
@@ -211,6 +228,20 @@ class RemoteViews(ViewCache[RemoteView]):
         terms = self._terms.get(token, None if token else TokenTerms())
         if self.position != began_at:
             terms = None  # the result may be from before that change of permissions
+        view = self._add(query, key, result, version, terms, position)
+        if terms is None and not view.is_dropped:
+            await view.wait_for_update(TERMS_WAIT_S)
+        return View(self, query, token, result) if view.is_dropped else view
+
+    def _add(
+        self,
+        query: Query,
+        key: ViewKey,
+        result: ReadResult,
+        version: Version,
+        terms: TokenTerms | None,
+        position: int,
+    ) -> RemoteView:
         position = max(position, self.position)
         view = RemoteView(self, next(self._numbers), query, key, result, version, terms, position)
         self._by_number[view.number] = view
@@ -218,9 +249,7 @@ class RemoteViews(ViewCache[RemoteView]):
         if self._subscription is not None:
             self._subscription.follow(view.as_follow())
         self._put(view, version.size)
-        if terms is None and not view.is_dropped:
-            await view.wait_for_update(TERMS_WAIT_S)
-        return View(self, query, token, result) if view.is_dropped else view
+        return view
 
     def _dropped(self, view: RemoteView) -> None:
         super()._dropped(view)

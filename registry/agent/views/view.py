@@ -12,6 +12,7 @@ from registry.agent.protocols import Backend
 from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
 from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
+from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.pages import Pages
 from registry.values.publisher import Publisher
@@ -30,6 +31,11 @@ class View:
     is its version, and callers must not change it either. Its `known_leader` and `last_contact_ms`
     are those of the moment when it was read; `age_s` tells the present.
     """
+
+    #: Whether it began without a server (`outage.py`).
+    is_substitute = False
+    #: Rises when `result` gets other rows without a server, and so with the same index.
+    corrections = 0
 
     def __init__(self, views: Views, query: Query, token: str, result: ReadResult) -> None:
         self.query, self.token, self.result = query, token, result
@@ -103,6 +109,10 @@ class Views:
         """The age of the token's views while no server keeps them current. None without any."""
         return None
 
+    def stored_grant(self, token: str) -> tuple[Grant, float] | None:
+        """The token's grant from before a restart, with its time, until a server is back."""
+        return None
+
     def peek(self, query: Query, token: str) -> View | None:
         """Return the view if there is one, whether or not its result may be served now."""
         return None
@@ -121,6 +131,9 @@ class Views:
 
     async def run(self) -> None:
         """Keep the views current until cancelled, if that needs a task."""
+
+    async def stop(self) -> None:
+        """Store what the next run of the agent needs."""
 
     async def read(self, query: Query, token: str, min_index: int = 0) -> ReadResult:
         """A stale read for a view. It blocks if `min_index` is set."""

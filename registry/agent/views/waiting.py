@@ -60,7 +60,9 @@ async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> Vie
     while first_index <= view.result.index <= options.min_index and not wait.is_over:
         if not view.use(view.result):
             return wait.rest()
+        corrections = view.corrections
         await wait.for_change(view)
+        wait.is_over |= view.corrections != corrections
         view = await views.open(view.query, view.token)
     return view if view.meets(Demand.of(options, is_cached=True)) else wait.rest()
 

@@ -37,7 +37,7 @@ class ViewResponder:
         miss = partial(_as_miss, render) if is_cached else render
 
         def from_view(view: View, has_waited: bool) -> Awaitable[ApiResponse]:
-            is_hit = view is before and not has_waited
+            is_hit = (view is before or (is_cached and view.is_substitute)) and not has_waited
             shown = partial(_as_hit, render) if is_hit else miss
             if self._cache is None or (is_cached and view is not before):
                 return shown(view.result_now(options.mode))

@@ -87,7 +87,7 @@ class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
     node: str
 
     rpc_name = "Health.NodeChecks"
-    kept = Kept()
+    kept = Kept(is_stored=True)
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_check)
@@ -253,7 +253,7 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
 
     waits_for = tuple(map(table_topic, _TABLES))
 
-    kept = Kept()
+    kept = Kept(is_stored=True)
     rest_factor = 20
     filtered_by = ("node", "service")
     authorize = any_token

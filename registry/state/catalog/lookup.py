@@ -30,10 +30,10 @@ from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Node, Service
 
 #: The order of `near` follows coordinates, which wake no readers.
-KEPT_BY_NODE = Kept(is_untracked=lambda query: query.near)
+KEPT_BY_NODE = Kept(is_untracked=lambda query: query.near, is_stored=True)
 #: Finding the topics of mesh proxies costs as much as the read.
 KEPT_INSTANCES = Kept(
-    is_untracked=lambda query: query.near or query.connect, has_many_watchers=True
+    is_untracked=lambda query: query.near or query.connect, has_many_watchers=True, is_stored=True
 )
 
 

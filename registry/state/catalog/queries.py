@@ -145,7 +145,7 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
     rpc_name = "Catalog.ListServices"
-    kept = Kept()
+    kept = Kept(is_stored=True)
     uses_subject_index = True
     authorize = any_token
 
@@ -258,7 +258,7 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
     node: str
 
     rpc_name = "Catalog.NodeServices"
-    kept = Kept()
+    kept = Kept(is_stored=True)
     uses_subject_index = True
     authorize = any_token
 

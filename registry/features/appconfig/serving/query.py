@@ -127,7 +127,7 @@ class ReadSources(Query, tag="config-sources", frozen=True, kw_only=True):
     is_loopback: bool = False  # whether the client is on the host of that node
 
     level = RELEASE_LEVEL
-    kept = Kept(outlasts_servers=True)
+    kept = Kept(outlasts_servers=True, is_stored=True)
     authorize = any_token
     visible = unfiltered
 

@@ -1,0 +1,387 @@
+"""What the views of a client agent do while the servers are away (DESIGN.md, "In an outage").
+
+If no server answers the first read, a view begins with a *substitute*: its stored result, a part
+of a wider view, or the agent's own instances. It is followed like any view, so the first server
+that returns replaces it. Until then, all views are *corrected* by the local state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.agent.acl.resolver import TokenResolver
+from registry.agent.client_backend import ClientBackend
+from registry.agent.views.own_node import OwnNode, select
+from registry.agent.views.remote import RemoteView, RemoteViews
+from registry.agent.views.saving import CHANGED, CONFIRMED, URGENT, Saver
+from registry.agent.views.stored import AGE_S_MAX, Known, StoredViews, ViewFile, token_digest
+from registry.agent.views.table import ViewKey
+from registry.agent.views.view import AGE_S_MIN, View
+from registry.config.values import AgentConfig
+from registry.errors import NoLeader, RegistryError
+from registry.runtime.background import in_background
+from registry.runtime.tasks import task_group
+from registry.server.views.messages import TokenTerms, Updates
+from registry.server.views.rows import Version
+from registry.state.acl.grants import Grant
+from registry.state.base import Query, ReadResult
+from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.queries import NodeServices, ServiceNodes
+from registry.state.machine import encode_query
+from registry.values.catalog import fold
+from registry.values.recorder import Recorder
+
+#: How long a first read waits for a connection, and as long again if there is one.
+READ_WAIT_S = 1.0
+#: The first of these waits, once a read has waited in vain.
+_OUTAGE_WAIT_S: Final = 0.01
+#: Views follow a local change after this time. A change of servers takes less.
+CORRECTION_DELAY_S = AGE_S_MIN
+#: After an outage, corrections stay until the catalog has the local state, or for this long.
+_SYNC_WAIT_S: Final = 30.0
+#: Time limit of the last write. A disk that hangs must not delay the stop.
+_STOP_WAIT_S: Final = 2.0
+
+
+class OutageViews(RemoteViews):
+    """Use: `await start(...)`, then `await run()` in a task, and `await stop()` at the end."""
+
+    _own: OwnNode
+    _resolver: TokenResolver | None
+
+    def __init__(
+        self,
+        backend: ClientBackend,
+        config: AgentConfig,
+        recorder: Recorder,
+        data_dir: Path | None,
+        cluster_id: Callable[[], str],
+    ) -> None:
+        super().__init__(backend, config.performance.view_cache_mb << 20, recorder, config.acl)
+        self._config, self._cluster_id = config, cluster_id
+        self._file = ViewFile(data_dir) if data_dir and self._is_enabled else None
+        #: What the last run has stored, until views have taken it or a server is back.
+        self._stored, self._stored_cluster = StoredViews(), cluster_id()
+        self._tokens_in_file: set[bytes] = set()
+        self._saver = Saver(self._save)
+        self._has_waited_in_vain = False
+        self._live_since_s = -math.inf
+        self._became_live, self._correction_due = asyncio.Event(), asyncio.Event()
+        self._corrected: dict[int, RemoteView] = {}
+        self.token_changes.subscribe(self._forget_stored)
+
+    async def start(self, own: OwnNode, resolver: TokenResolver | None) -> None:
+        """Read the file. The arguments need these views, so the constructor cannot take them."""
+        self._own, self._resolver = own, resolver
+        own.local.changes.subscribe(lambda _: self._request_correction())
+        if resolver is not None:
+            resolver.grant_changes.subscribe(self._grant_changed)
+        if self._file is not None:
+            self._stored = await in_background(partial(self._file.read, self._owner()))
+            self.position = self._stored.position
+            self._tokens_in_file = {*self._stored.views, *self._stored.grants}
+            if self._tokens_in_file:
+                self._needs_subscription.set()
+
+    async def run(self) -> None:
+        async with task_group() as group:
+            for work in (self._saver.run(), self._keep_correcting(), self._replace_stored()):
+                group.create_task(work)
+            await super().run()
+
+    async def stop(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_STOP_WAIT_S):
+                await self._saver.save()
+        self._file = None
+
+    # Events of the subscription
+
+    def _take(self, answer: Updates) -> None:
+        if answer.has_leader and not self._is_live:
+            self._has_waited_in_vain, self._live_since_s = False, time.monotonic()
+            self._became_live.set()
+        super()._take(answer)
+        self._saver.request(CONFIRMED)
+        for number in dict.fromkeys(each.view for each in answer.updates):
+            if (view := self._by_number.get(number)) is not None:
+                if self._resolver is not None and self._resolver.grant_of(view.token) is None:
+                    self._resolver.prefetch(view.token)
+                if number in self._corrected:
+                    self._correct(view)
+        self._request_correction()
+
+    def _stop_being_live(self, since_s: float) -> None:
+        super()._stop_being_live(since_s)
+        self._request_correction()
+
+    def _note_failure(self, server: str, error: Exception) -> None:
+        super()._note_failure(server, error)
+        if self._live_since_s > -math.inf:
+            self._live_since_s = -math.inf
+            self._saver.request(URGENT)
+
+    def _put(self, view: RemoteView, size: int) -> None:
+        if stored := self._stored_now().views:
+            stored.get(token_digest(view.token), {}).pop(view.key[0], None)
+        if _is_stored(view):
+            self._saver.request(CHANGED)
+        super()._put(view, size)
+
+    def _dropped(self, view: RemoteView) -> None:
+        super()._dropped(view)
+        self._corrected.pop(view.number, None)
+        if _is_stored(view):
+            self._saver.request(CHANGED)
+
+    # Substitutes
+
+    async def _load(self, query: Query, key: ViewKey) -> View:
+        call_later = asyncio.get_running_loop().call_later
+
+        def give_up_if_away(is_last_chance: bool) -> None:
+            nonlocal timer
+            self._needs_subscription.set()  # it tells a busy server from one that is away
+            if (is_last_chance or not self._servers.is_connected()) and self._substitute(
+                query, key
+            ):
+                wait.reschedule(0)
+            else:
+                timer = call_later(READ_WAIT_S, give_up_if_away, True)
+
+        wait_s = _OUTAGE_WAIT_S if self._has_waited_in_vain else READ_WAIT_S
+        timer = call_later(wait_s, give_up_if_away, False)
+        try:
+            async with asyncio.timeout(None) as wait:
+                view = await super()._load(query, key)
+        except (NoLeader, TimeoutError) as error:
+            timer.cancel()
+            if (known := self._substitute(query, key)) is not None:
+                return self._begin_with(known, key)
+            if isinstance(error, NoLeader):
+                raise
+            return await super()._load(query, key)  # a server has just returned
+        finally:
+            timer.cancel()
+        if isinstance(view, RemoteView) and not view.result.known_leader:
+            self._correct(view)
+        return view
+
+    def _begin_with(self, known: Known, key: ViewKey) -> View:
+        self._has_waited_in_vain = True
+        self._terms.setdefault(key[1], known.terms)
+        age_s = max(AGE_S_MIN, time.monotonic() - known.current_at_s)
+        result = replace(known.result, last_contact_ms=math.ceil(age_s * 1000))
+        version = Version(b"", result.index, result.filtered, known.size)  # no server has it
+        view = self._add(known.query, key, result, version, known.terms, known.position)
+        view.is_substitute = True
+        self._correct(view)
+        return view
+
+    def _substitute(self, query: Query, key: ViewKey) -> Known | None:
+        """The best result without a server. None if there is none, or a server is not away."""
+        if not self.silence_s() or self.table.get(key):
+            return None
+        token = key[1]
+        known = (
+            self._known(query, token) or self._narrowed(query, token) or self._blank(query, token)
+        )
+        if known is None or not self._may_serve(known, token):
+            return None
+        if not known.result.is_partial:
+            return known
+        value = self._own.corrected(query, known.result.value, self._permissions(token))
+        size = known.size or len(msgpack.encode(value))
+        return known._replace(size=size) if value else None
+
+    def _may_serve(self, known: Known, token: str) -> bool:
+        terms, latest = known.terms, self._terms.get(token, known.terms)
+        is_outdated = terms.fingerprint and latest.fingerprint and terms != latest
+        has_expired = 0 < terms.expires_ms <= time.time() * 1000
+        age_s = max(AGE_S_MIN, time.monotonic() - known.current_at_s)
+        return not (is_outdated or has_expired or age_s > self.ages_s_max[terms.has_roles])
+
+    def _known(self, query: Query, token: str) -> Known | None:
+        if (view := self.peek(query, token)) is not None:
+            return _known_of(view)
+        known = self._stored_now().views.get(token_digest(token), {}).get(encode_query(query))
+        return known if known and time.monotonic() - known.current_at_s <= AGE_S_MAX else None
+
+    def _narrowed(self, query: Query, token: str) -> Known | None:
+        """The result from a view of all instances of the service, or else of its passing ones."""
+        if not isinstance(query, ServiceHealth | ServiceNodes):
+            return None
+        needs_all = not (isinstance(query, ServiceHealth) and query.passing_only)
+        for passing_only in (False, True):
+            for name in (query.name, fold(query.name)):
+                wider = ServiceHealth(name=name, connect=query.connect, passing_only=passing_only)
+                if (known := self._known(wider, token)) is not None:
+                    result = replace(known.result, value=select(query, known.result.value))
+                    if passing_only and needs_all:
+                        result = replace(result, index=1, is_partial=True)
+                    size = known.size if result.value else 0
+                    return known._replace(query=query, result=result, size=size)
+        return None
+
+    def _blank(self, query: Query, token: str) -> Known | None:
+        """A result without rows, to which the correction adds those of this node."""
+        if not isinstance(query, ServiceHealth | ServiceNodes | NodeServices):
+            return None
+        terms, at_s = TokenTerms(), time.monotonic()
+        if self._resolver is not None:
+            if (found := self._resolver.grant_of(token) or self.stored_grant(token)) is None:
+                return None
+            terms = TokenTerms(found[0].expires_ms, found[0].has_roles)
+            if self._config.acl.down_policy == "deny":
+                at_s = found[1]  # so the view ends with the TTL of the permissions
+        value: object = None if isinstance(query, NodeServices) else []
+        result = ReadResult(index=1, value=value, mode="stale", is_partial=True)
+        return Known(query, result, terms, 0, at_s, 0)
+
+    # Corrections
+
+    def _permissions(self, token: str) -> Permissions:
+        if self._resolver is not None:
+            return self._resolver.last_permissions(token)
+        return ALL_PERMISSIONS
+
+    def _correct(self, view: RemoteView) -> None:
+        received = view.received
+        value = self._own.corrected(view.query, received.value, self._permissions(view.token))
+        if received.is_partial and not value:
+            if not view.is_dropped:
+                self.table.drop(view.key)  # other nodes may have instances
+            return
+        view.show(value)
+        if value is received.value or view.is_dropped:
+            self._corrected.pop(view.number, None)
+        else:
+            self._corrected[view.number] = view
+
+    def _request_correction(self) -> None:
+        if self._corrected or (self.table and self.silence_s()):
+            self._correction_due.set()
+
+    async def _keep_correcting(self) -> None:
+        while True:
+            await self._correction_due.wait()
+            was_synced = self._own.local.is_synced and not self.silence_s()
+            await asyncio.sleep(CORRECTION_DELAY_S)
+            self._correction_due.clear()
+            is_over = was_synced or time.monotonic() > self._live_since_s + _SYNC_WAIT_S
+            for view in list(self.table if self.silence_s() else self._corrected.values()):
+                if is_over and view.is_confirmed and not self.silence_s():
+                    view.show(view.received.value)
+                    self._corrected.pop(view.number, None)
+                else:
+                    self._correct(view)
+                await asyncio.sleep(0)
+            if not self.silence_s():
+                self._request_correction()
+
+    # The file
+
+    def stored_grant(self, token: str) -> tuple[Grant, float] | None:
+        return self._stored_now().grants.get(token_digest(token))
+
+    def age_in_outage_s(self, token: str) -> float | None:
+        age_s = super().age_in_outage_s(token)
+        # Until a view has begun, an outage is only likely.
+        return 0.0 if age_s is None and self.stored_grant(token) else age_s
+
+    def _owner(self) -> str:
+        acl = self._config.acl
+        policy = acl.default_policy if acl.enabled else "off"
+        return f"{self._cluster_id()} {self._config.datacenter} {policy}"
+
+    def _stored_now(self) -> StoredViews:
+        if self._stored_cluster != self._cluster_id():
+            self._stored, self._stored_cluster = StoredViews(), self._cluster_id()
+        return self._stored
+
+    def _own_tokens(self) -> list[str]:
+        return [""] if self._resolver is None else self._resolver.implicit_tokens()
+
+    def _forget_stored(self, token: str) -> None:
+        digest = token_digest(token)
+        self._stored.views.pop(digest, None)
+        self._stored.grants.pop(digest, None)
+        if digest in self._tokens_in_file:  # any client can send unknown tokens
+            self._saver.request(URGENT)
+
+    def _grant_changed(self, token: str) -> None:
+        self._saver.request(URGENT if token_digest(token) in self._tokens_in_file else CHANGED)
+
+    async def _replace_stored(self) -> None:
+        """Once a server is back, open the stored views whose token is known, and drop the others.
+
+        Nothing would report that their instances or their tokens are gone.
+        """
+        while self._stored.views or self._stored.grants:
+            await self._became_live.wait()
+            self._became_live.clear()
+            tokens = {token_digest(each): each for each in (*self._own_tokens(), *self._terms)}
+            views = {it: each for it, each in self._stored_now().views.items() if it in tokens}
+            self._stored = StoredViews(views=views)
+            self._saver.request(URGENT)
+            with suppress(NoLeader):
+                for digest, of_token in list(views.items()):
+                    await self._open_all(list(of_token.values()), tokens[digest])
+                    views.pop(digest, None)
+
+    async def _open_all(self, stored: list[Known], token: str) -> None:
+        try:
+            for known in stored:
+                await self.open(known.query, token)
+        except NoLeader:
+            raise
+        except RegistryError:  # for example a rate limit, which is better spent on requests
+            self._forget_stored(token)
+
+    async def _save(self) -> int:
+        if (file := self._file) is None or not self._cluster_id():
+            return 0
+        stored = self._to_store()
+        before, now = self._tokens_in_file, {*stored.views, *stored.grants}
+        self._tokens_in_file = now
+        if not (before or now):
+            return 0
+        return await in_background(partial(file.write, self._owner(), stored), is_urgent=True)
+
+    def _to_store(self) -> StoredViews:
+        old = self._stored_now()
+        stored = StoredViews(self.position, dict(old.views), dict(old.grants))
+        by_token: dict[str, dict[bytes, Known]] = {each: {} for each in self._own_tokens()}
+        for view in self.table:
+            if _is_stored(view) and (known := _known_of(view)):
+                by_token.setdefault(view.token, {})[view.key[0]] = known
+        for token, views in by_token.items():
+            digest = token_digest(token)
+            stored.views[digest] = old.views.get(digest, {}) | views
+            if self._resolver and (found := self._resolver.grant_of(token)):
+                # A view also confirms the permissions of its token.
+                at_s = max([found[1], *(each.current_at_s for each in views.values())])
+                stored.grants[digest] = found[0], at_s
+        stored.views = {digest: dict(views) for digest, views in stored.views.items() if views}
+        return stored
+
+
+def _is_stored(view: RemoteView) -> bool:
+    return view.query.kept is not None and view.query.kept.is_stored
+
+
+def _known_of(view: RemoteView) -> Known | None:
+    if view.terms is None or view.received.is_partial:
+        return None
+    return Known(view.query, view.received, view.terms, view.position, view.heard_at_s, view.size)

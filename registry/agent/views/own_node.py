@@ -1,0 +1,154 @@
+"""Corrects results by what an agent knows without a server: its own services and checks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from registry.acl.permissions import Permissions
+from registry.agent.local.anti_entropy import (
+    catalog_check,
+    catalog_service,
+    node_registration,
+    plain_service,
+)
+from registry.agent.local.state import LocalState
+from registry.state.base import Query
+from registry.state.catalog.health import AllHealth, ServiceHealth, is_passing
+from registry.state.catalog.lookup import has_meta, has_tags
+from registry.state.catalog.permissions import may_read_instance
+from registry.state.catalog.queries import (
+    NodeServices,
+    NodeServicesResult,
+    ServiceInstance,
+    ServiceNodes,
+)
+from registry.values.catalog import (
+    SERF_CHECK_ID,
+    Check,
+    InstanceHealth,
+    Node,
+    fold,
+    is_maintenance_id,
+)
+
+
+def select(query: ServiceHealth | ServiceNodes, rows: Iterable[InstanceHealth]) -> list[Any]:
+    """The result of a query for a service that has these instances. It ignores `near`."""
+    fitting = [
+        each
+        for each in rows
+        if has_tags(each.service.tags, query.tags) and has_meta(each.node.meta, query.node_meta)
+    ]
+    if isinstance(query, ServiceNodes):
+        return [ServiceInstance(each.node, each.service) for each in fitting]
+    return list(filter(is_passing, fitting)) if query.passing_only else fitting
+
+
+class OwnNode:
+    """The local state in the form of the catalog."""
+
+    def __init__(self, local: LocalState, node_id: str) -> None:
+        self.local, self._node_id = local, node_id
+        self._name = fold(local.node_name)
+        self._version = -1
+        self._by_service: dict[str, list[InstanceHealth]] = {}
+
+    def corrected(self, query: Query, value: Any, permissions: Permissions) -> Any:
+        """`value` with the present rows of this node; the same object if it has them already.
+
+        Only rows that `value` lacks need the `permissions`.
+        """
+        match query:
+            case ServiceHealth(connect=False) | ServiceNodes(connect=False):
+                own = self._instances().get(fold(query.name), [])
+                return self._merged(value, select(query, self._updated(value, own, permissions)))
+            case AllHealth():
+                return self._merged(value, self._updated(value, self._all(), permissions))
+            case NodeServices() if fold(query.node) == self._name:
+                return self._node_services(value, permissions)
+        return value
+
+    def _node_services(self, value: NodeServicesResult | None, permissions: Permissions) -> Any:
+        if value is None and not permissions.allows("node", self.local.node_name, "read"):
+            return None
+        node, services = (value.node, value.services) if value else (self._node(), [])
+        listed = [ServiceInstance(node, each) for each in services]
+        rows = sorted(self._updated(listed, self._all(), permissions), key=_key)
+        found = NodeServicesResult(node, [each.service for each in rows])
+        return value if found == value else found
+
+    def _updated(
+        self, rows: list[Any], own: list[InstanceHealth], permissions: Permissions
+    ) -> list[InstanceHealth]:
+        """Those of the `own` instances that a reader of `rows` may see."""
+        listed = {(it.service.name, it.service.id): it for it in self._own_of(rows)} if own else {}
+        return [
+            _continued(row, each) if row else each
+            for each in own
+            if (row := listed.get((each.service.name, each.service.id)))
+            or may_read_instance(permissions, each)
+        ]
+
+    def _merged(self, rows: list[Any], own: list[Any]) -> list[Any]:
+        """`rows`, with `own` in place of those of this node. Others keep their order."""
+        new, old = ({_key(each): each for each in it} for it in (own, self._own_of(rows)))
+        if new == old:
+            return rows
+        kept = [new.pop(_key(it), None) if fold(it.node.node) == self._name else it for it in rows]
+        merged = [*new.values(), *filter(None, kept)]
+        return sorted(merged, key=lambda each: fold(each.service.name)) if new else merged
+
+    def _own_of(self, rows: list[Any]) -> list[Any]:
+        return [each for each in rows if fold(each.node.node) == self._name]
+
+    def _all(self) -> list[InstanceHealth]:
+        return [each for rows in self._instances().values() for each in rows]
+
+    def _instances(self) -> dict[str, list[InstanceHealth]]:
+        if self._version != self.local.version:
+            self._version, self._by_service = self.local.version, {}
+            node, shared = self._node(), self._checks("")
+            for service_id, each in self.local.services.items():
+                service = replace(catalog_service(each), node=node.node)
+                row = InstanceHealth(node, service, shared + self._checks(service_id))
+                self._by_service.setdefault(fold(service.name), []).append(row)
+        return self._by_service
+
+    def _checks(self, service_id: str) -> list[Check]:
+        return [catalog_check(it, self.local.node_name) for it in self.local.checks_of(service_id)]
+
+    def _node(self) -> Node:
+        given = node_registration(self.local.config, self._node_id)
+        return Node(
+            node=given.node,
+            id=given.id,
+            address=given.address,
+            datacenter=given.datacenter,
+            tagged_addresses=given.tagged_addresses,
+            meta=given.node_meta,
+            locality=given.locality,
+        )
+
+
+def _key(row: InstanceHealth | ServiceInstance) -> str:
+    return fold(row.service.id)
+
+
+def _continued(listed: InstanceHealth | ServiceInstance, own: InstanceHealth) -> InstanceHealth:
+    """The present state of an instance, with those records of the catalog that are still true."""
+    is_same = plain_service(listed.service) == plain_service(own.service)
+    service = listed.service if is_same else own.service
+    if isinstance(listed, ServiceInstance):
+        return InstanceHealth(listed.node, service, own.checks)
+    checks = [each for each in listed.checks if each.check_id == SERF_CHECK_ID] + own.checks
+    if _statuses(checks) == _statuses(listed.checks):
+        return replace(listed, service=service)
+    fails_open = listed.fails_open and not any(is_maintenance_id(it.check_id) for it in checks)
+    return InstanceHealth(listed.node, service, checks, fails_open)
+
+
+def _statuses(checks: list[Check]) -> dict[str, str]:
+    return {each.check_id: each.status for each in checks}

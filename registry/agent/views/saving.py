@@ -1,0 +1,55 @@
+"""Decides when the views are written to their file. It limits the bytes per second."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
+
+from registry.runtime.tasks import is_set_within
+
+
+class Pace(NamedTuple):
+    """Limits for the time from one write to the next."""
+
+    pause_s_min: float
+    bytes_per_s: int
+
+
+#: A token has changed, or an outage has begun.
+URGENT: Final = Pace(0.1, 1 << 20)
+CHANGED: Final = Pace(1.0, 32 << 10)
+#: Only the ages have changed.
+CONFIRMED: Final = Pace(60.0, 4 << 10)
+
+
+class Saver:
+    def __init__(self, write: Callable[[], Awaitable[int]]) -> None:
+        """`write` returns the number of bytes."""
+        self._write = write
+        self._written_at_s, self._size = -math.inf, 0
+        self._pace: Pace | None = None
+        self._wakeup, self._writing = asyncio.Event(), asyncio.Lock()
+
+    def request(self, pace: Pace) -> None:
+        if self._pace is None or pace < self._pace:
+            self._pace = pace
+            self._wakeup.set()
+
+    async def run(self) -> None:
+        while True:
+            self._wakeup.clear()
+            if (pace := self._pace) is None:
+                await self._wakeup.wait()
+                continue
+            due_s = self._written_at_s + max(pace.pause_s_min, self._size / pace.bytes_per_s)
+            if not await is_set_within(self._wakeup, max(0, due_s - time.monotonic())):
+                await self.save()
+
+    async def save(self) -> None:
+        async with self._writing:
+            self._pace = None
+            self._size = await self._write()
+            self._written_at_s = time.monotonic()

@@ -1,0 +1,254 @@
+"""What a real client agent answers while its servers are away, or cut off from each other."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from itertools import accumulate
+from pathlib import Path
+from typing import Any
+
+import dns.message
+import dns.query
+import dns.rcode
+import pytest
+
+from registry.agent.views.stored import token_digest
+from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
+from registry.testing.agent_cluster import AgentCluster
+from registry.testing.process import AgentProcess, wait_until
+from support.network.netns import NamespaceNetwork, unavailable_reason
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+ROOT = "11111111-2222-3333-4444-555555555555"
+TOKENS = dict.fromkeys(("initial_management", "default"), ROOT)
+ACL = {"acl": {"enabled": True, "default_policy": "deny", "tokens": TOKENS}}
+SHORT_HOLD = {"performance": {"rpc_hold_timeout": "200ms"}}
+PASSWORD = "hunter2-in-a-check"
+
+
+def eventually(condition: Callable[[], Any], what: str) -> Any:
+    """Return the first true value. An error of the API counts as false."""
+    found = None
+
+    def is_true() -> bool:
+        nonlocal found
+        with suppress(AgentUnreachable, ApiError):
+            found = condition()
+        return bool(found)
+
+    wait_until(is_true, what, seconds=90)
+    return found
+
+
+def put(agent: AgentProcess, path: str, **fields: object) -> Response:
+    body = json.dumps(fields).encode()
+    answer: Response = eventually(lambda: agent.client.put(f"/v1/{path}", body=body), path)
+    return answer
+
+
+def register(server: AgentProcess, name: str, number: int) -> None:
+    put(
+        server,
+        "catalog/register",
+        Node=f"host{number}",
+        Address=f"10.0.0.{number}",
+        Service={"Service": name, "Tags": [f"v{number}"]},
+        Check={"Name": "up", "Status": "passing", "Output": PASSWORD},
+    )
+
+
+def run_locally(agent: AgentProcess, name: str) -> None:
+    put(agent, "agent/service/register", Name=name, Check={"TTL": "1h", "Status": "passing"})
+
+
+def dig(agent: AgentProcess, name: str) -> set[str] | str:
+    question = dns.message.make_query(f"{name}.consul", "A")
+    answer = dns.query.tcp(question, agent.address, 60, agent.ports["dns"])
+    found = {str(record) for records in answer.answer for record in records}
+    return found or dns.rcode.to_text(answer.rcode())
+
+
+def cached(agent: AgentProcess, name: str, token: str = "", **more: object) -> Response:
+    client = Client(Settings(address=agent.http_address, token=token))
+    return client.get(f"/v1/health/service/{name}", {"cached": True, **more}, timeout=120)
+
+
+def nodes(response: Response) -> list[str]:
+    return [each["Node"]["Node"] for each in response.json()]
+
+
+def stored(agent: AgentProcess) -> bytes:
+    path = agent.data_dir / "views"
+    return path.read_bytes() if path.exists() else b""
+
+
+def start_alone(agent: AgentProcess) -> None:
+    def starts() -> int:
+        return agent.log_path.read_bytes().count(b"agent running!")
+
+    before = starts()
+    agent.start(wait=False)
+    eventually(lambda: starts() > before, "the start")
+
+
+def test_an_agent_restarts_and_follows_its_own_services(tmp_path: Path) -> None:
+    config = SHORT_HOLD | {"restart_grace": "10m"}
+    with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:
+        server, agent = cluster.agents
+        remote, own = {"10.0.0.1", "10.0.0.2"}, {agent.address}
+        for number in (1, 2):
+            register(server, "web", number)
+        run_locally(agent, "web")
+        run_locally(agent, "mine")
+        eventually(lambda: len(cached(server, "web").json()) == 3, "the sync")
+        began_s = time.monotonic()
+        eventually(lambda: dig(agent, "web.service") == remote | own, "a view")
+        (tmp_path / "config/web").mkdir(parents=True)
+        (tmp_path / "config/web/default.yaml").write_text("pool: 5")
+        server.run("release", "apply", str(tmp_path / "config"))
+        eventually(lambda: agent.client.get("/v1/appconfig/web"), "a configuration")
+        eventually(lambda: dig(agent, "nothing.service") == "NXDOMAIN", "an empty view")
+        eventually(lambda: b"nothing" in stored(agent), "the file")
+        assert PASSWORD.encode() not in stored(agent)
+        server.kill()
+        eventually(lambda: cached(agent, "web").headers["age"] != "0", "an age")
+        killed_s = time.monotonic()
+
+        for end in (agent.kill, agent.stop):  # the second run is not asked
+            end()
+            start_alone(agent)
+        passed_s, answer = time.monotonic() - killed_s, cached(agent, "web")
+        assert int(passed_s) <= int(answer.headers["age"]) <= time.monotonic() - began_s + 60
+        assert "x-registry-partial" not in answer.headers
+        assert dig(agent, "web.service") == remote | own
+        assert dig(agent, "nothing.service") == "NXDOMAIN"
+        assert b"pool" in agent.client.get("/v1/appconfig/web").body
+
+        # Questions that are new.
+        assert nodes(cached(agent, "web", tag="v2", passing=True)) == ["host2"]
+        assert dig(agent, "mine.service") == dig(agent, f"{agent.name}.node") == own
+        assert cached(agent, "mine", passing=True).headers["x-registry-partial"] == "true"
+        assert dig(agent, "other.service") == dig(agent, "v1.mine.service") == "SERVFAIL"
+
+        with ThreadPoolExecutor(1) as threads:
+            watch = threads.submit(cached, agent, "web", index=answer.headers["x-consul-index"])
+            ports = iter(range(1, 1000))
+
+            def is_woken() -> bool:  # the first change may come before the watch
+                put(agent, "agent/service/register", Name="web", ID="second", Port=next(ports))
+                return bool(wait([watch], timeout=2).done)
+
+            eventually(is_woken, "the end of a blocking read")
+            assert len(watch.result().json()) == 4
+        put(agent, "agent/service/deregister/second")
+        put(agent, "agent/check/fail/service:mine")
+        put(agent, "agent/check/fail/service:web")
+        eventually(lambda: dig(agent, "mine.service") == "SERVFAIL", "no denial")
+        eventually(lambda: dig(agent, "web.service") == remote, "the dead instance to leave")
+        put(agent, "agent/check/pass/service:web")
+        eventually(lambda: dig(agent, "web.service") == remote | own, "its return")
+        put(agent, "agent/service/deregister/web")
+        eventually(lambda: dig(agent, "web.service") == remote, "its removal")
+
+        server.start()
+        register(server, "mine", 3)
+        eventually(lambda: dig(agent, "mine.service") == {"10.0.0.3"}, "the whole service")
+        assert "x-registry-partial" not in cached(agent, "mine").headers
+        eventually(lambda: PASSWORD.encode() in cached(agent, "web").body, "the server's rows")
+
+        # With a server, stored views are replaced although no client asks for them.
+        agent.stop()
+        assert b"host1" in stored(agent)
+        put(server, "catalog/deregister", Node="host1")
+        agent.start()
+        eventually(lambda: b"host2" in (now := stored(agent)) and b"host1" not in now, "new rows")
+
+
+def test_stored_views_keep_to_their_tokens(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, servers=1, clients=1, config=ACL | SHORT_HOLD) as cluster:
+        server, agent = cluster.agents
+        rules = 'node_prefix "" { policy = "read" } service_prefix "web" { policy = "read" }'
+        put(server, "acl/policy", Name="web", Rules=rules)
+        tokens = [put(server, "acl/token", Policies=[{"Name": "web"}]).json() for _ in range(2)]
+        weak, revoked = (each["SecretID"] for each in tokens)
+        register(server, "web", 1)
+        run_locally(agent, "web-admin")
+        run_locally(agent, "payroll")
+        eventually(lambda: cached(agent, "web", weak) and cached(agent, "web", revoked), "views")
+
+        def records() -> list[int]:  # one for a view, and one for the permissions
+            return [stored(agent).count(token_digest(each)) for each in (weak, revoked, ROOT)]
+
+        eventually(lambda: agent.client.get("/v1/prometheus/sd"), "a route of a plugin")
+        eventually(lambda: records() == [2, 2, 2], "the file")
+        server.client.delete(f"/v1/acl/token/{tokens[1]['AccessorID']}")
+        eventually(lambda: records() == [2, 0, 2], "the revocation")
+        assert not any(each.encode() in stored(agent) for each in (weak, ROOT))
+        cluster.kill()
+        start_alone(agent)
+
+        assert b"host1" in agent.client.get("/v1/prometheus/sd").body
+        assert nodes(cached(agent, "web", weak)) == ["host1"]
+        assert nodes(cached(agent, "web-admin", weak)) == [agent.name]
+        assert dig(agent, "payroll.service") == {agent.address}
+        for question in [("payroll", weak), ("web", revoked), ("web-admin", revoked), ("web", "x")]:
+            with pytest.raises(ApiError, match="500"):
+                cached(agent, *question)
+
+        agent.kill()
+        agent.write_config("deny.json", {"acl": {"down_policy": "deny", "token_ttl": "1ms"}})
+        start_alone(agent)
+        assert dig(agent, "payroll.service") == "SERVFAIL"
+        with pytest.raises(ApiError, match="500"):
+            cached(agent, "web", weak)
+
+
+def blocked_reads(server: AgentProcess) -> float:
+    gauges = server.client.get("/v1/agent/metrics").json()["Gauges"]
+    return float(sum(it["Value"] for it in gauges if it["Name"].endswith("rpc.queries_blocking")))
+
+
+def test_stale_watches_leave_a_server_that_is_cut_off(tmp_path: Path) -> None:
+    if reason := unavailable_reason():
+        pytest.skip(reason)
+    with (
+        ThreadPoolExecutor(4) as threads,
+        NamespaceNetwork(4, seed=1) as network,
+        network.cluster(tmp_path, clients=1) as cluster,
+    ):
+        (agent,) = cluster.clients
+
+        def watch(path: str) -> None:
+            client, query = Client(agent.client.settings), {"stale": True, "wait": "10m"}
+            while b"news" not in (found := client.get(f"/v1/{path}", query, timeout=900)).body:
+                query["index"] = found.headers["x-consul-index"]
+
+        def stream() -> None:
+            client, query = Client(agent.client.settings), {"stale": True, "topic": "services"}
+            received = accumulate(client.stream("/v1/stream", query, timeout=900))
+            assert any(b"news" in each for each in received)
+
+        # Sessions have no views, so this watch shows which server the agent uses.
+        paths = ("session/list", "health/service/news", "catalog/services")
+        watches = [threads.submit(watch, path) for path in paths] + [threads.submit(stream)]
+        used = eventually(lambda: next(filter(blocked_reads, cluster.servers), None), "a watch")
+        others = [each for each in cluster.servers if each is not used]
+        network.partition([used.address], [each.address for each in others])
+        register(others[0], "news", 1)
+        put(others[0], "session/create", Name="news", Node="host1", Checks=[], NodeChecks=[])
+        for each in watches:
+            each.result(timeout=90)
+
+        for server in others:
+            server.kill()
+
+        def is_stale() -> bool:
+            found = agent.client.get("/v1/catalog/services", {"stale": True})
+            return found.headers["x-consul-knownleader"] == "false"
+
+        eventually(is_stale, "an answer of the last server")

@@ -1,0 +1,71 @@
+"""The file of views: what it keeps, and when it is ignored."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import pytest
+
+from registry.agent.views import stored
+from registry.agent.views.stored import AGE_S_MAX, Known, StoredViews, ViewFile
+from registry.runtime.background import Unthrottled
+from registry.server.views.messages import TokenTerms
+from registry.state.base import ReadResult
+from registry.state.catalog.health import NodeChecks
+from registry.state.machine import encode_query
+from registry.values.catalog import Check, CheckSpec
+
+CHECK = Check(name="up", output="hunter2", definition=CheckSpec(header={"Key": ["hunter2"]}))
+
+
+def views(*nodes: str, rows: int = 1) -> dict[bytes, Known]:
+    result, at_s = ReadResult(index=7, value=[CHECK] * rows), time.monotonic() - 1000
+    queries = [NodeChecks(node=node) for node in nodes]
+    return {encode_query(it): Known(it, result, TokenTerms(), 7, at_s, 9 * rows) for it in queries}
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> ViewFile:
+    file = ViewFile(tmp_path)
+    file.write("ours", StoredViews(views={b"token": views("a")}), Unthrottled())
+    return file
+
+
+def test_checks_are_stored_without_output_and_definition(file: ViewFile) -> None:
+    (known,) = file.read("ours", Unthrottled()).views[b"token"].values()
+    assert known.result.value == [Check(name="up")]
+
+
+@pytest.mark.parametrize(("passed_s", "ages_ks"), [(5000, [6]), (AGE_S_MAX, []), (-5000, [])])
+def test_the_age_includes_the_time_on_disk(
+    file: ViewFile, monkeypatch: pytest.MonkeyPatch, passed_s: float, ages_ks: list[int]
+) -> None:
+    later_s = time.time() + passed_s
+    monkeypatch.setattr(time, "time", lambda: later_s)
+    found = file.read("ours", Unthrottled()).views.get(b"token", {}).values()
+    assert [round((time.monotonic() - each.current_at_s) / 1000) for each in found] == ages_ks
+
+
+def test_a_foreign_or_damaged_file_is_ignored(file: ViewFile, tmp_path: Path) -> None:
+    assert file.read("theirs", Unthrottled()) == StoredViews()
+    intact = (tmp_path / "views").read_bytes()
+    for content in (b"", intact[:-1], intact.replace(b"up", b"uq")):
+        (tmp_path / "views").write_bytes(content)
+        assert file.read("ours", Unthrottled()) == StoredViews()
+
+
+def test_a_failed_write_removes_the_old_views(file: ViewFile, tmp_path: Path) -> None:
+    (tmp_path / "views.tmp").mkdir()
+    file.write("ours", StoredViews(), Unthrottled())
+    assert not (tmp_path / "views").exists()
+
+
+def test_a_full_file_prefers_real_names_and_modest_tokens(
+    file: ViewFile, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stored, "BYTES_MAX", 1000)
+    names, real = list(map(str, range(100))), views("real", rows=2)
+    given = {b"greedy": views(*names), b"modest": views(*names, rows=0) | real}
+    assert file.write("ours", StoredViews(views=given), Unthrottled()) < 1200
+    assert real.keys() <= file.read("ours", Unthrottled()).views[b"modest"].keys()
