@@ -9,6 +9,7 @@ from typing import Generic, TypeVar, Unpack, overload
 from .client import Registry
 from .config import Config
 from .services import Service, ServiceOptions
+from .signals import is_under_server
 
 T = TypeVar("T")
 
@@ -71,7 +72,9 @@ class Lifespan(Generic[T]):
 
     @asynccontextmanager
     async def __call__(self, app: object = None) -> AsyncIterator[None]:
-        name = self.service.name
+        name, options = self.service.name, self._options.copy()
+        # A server opens its port after the lifespan has started. A test client opens none.
+        options.setdefault("wait_for_port", bool(self.service.port) and is_under_server())
         try:
             async with self._client() as self._registry:
                 # The configuration comes first: an instance that cannot start gets no traffic.
@@ -84,7 +87,7 @@ class Lifespan(Generic[T]):
                         instance=self.service.id,
                         on_disk=self._on_disk,
                     )
-                async with self._registry.service(name, **self._options):
+                async with self._registry.service(name, **options):
                     yield
         finally:
             self._registry = self._config = None

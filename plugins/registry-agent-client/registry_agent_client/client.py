@@ -95,10 +95,21 @@ class Registry:
 
         Raises `Refused`. If the agent is away, the block starts, and the registration follows.
         """
-        service = Service(name, **options)
-        self._instances[name] = service.id
-        registration = Registration(self._connection, service, self._on_registered)
-        async with registration.kept(self._tasks, self._cache_dir):
+        registration = self._registration(Service(name, **options))
+        with registration.leaving_first():
+            async with self._kept(registration) as service:
+                yield service
+
+    def _registration(self, service: Service) -> Registration:
+        return Registration(
+            self._connection, service, self._on_registered, self._tasks, self._cache_dir
+        )
+
+    @asynccontextmanager
+    async def _kept(self, registration: Registration) -> AsyncIterator[Service]:
+        service = registration.service
+        self._instances[service.name] = service.id
+        async with registration.kept():
             if service.check:
                 self._checked.add(registration)
             try:

@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import itertools
+import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypedDict
 
-from .connection import CLEANUP_S, Connection, Outage, path_of
+import msgspec
+
+from . import ports
+from .connection import CLEANUP_S, Connection, Outage, decode, path_of
 from .errors import RegistryError, Unavailable
+from .signals import Leaver, leaving_first
 from .tasks import Tasks, logger
-from .timing import PAUSE_MAX_S, Duration, api_duration, seconds
+from .timing import PAUSE_MAX_S, Duration, api_duration, pause, seconds
 from .workers import Worker
 
 HealthCheck = Callable[[], bool | Awaitable[bool]]
@@ -37,6 +44,8 @@ class ServiceOptions(TypedDict, total=False):
     ttl: Duration
     check: HealthCheck | None
     deregister_after: Duration
+    drain: Duration | None
+    wait_for_port: bool
 
 
 @dataclass
@@ -58,24 +67,42 @@ class Service:
     check: HealthCheck | None = None
     #: The agent removes an instance that is critical for this long, such as a killed one.
     deregister_after: Duration = "10m"
+    #: After SIGTERM, an instance with a port deregisters, and serves this long before the signal
+    #: takes effect. None leaves the signals alone.
+    drain: Duration | None = "2s"
+    #: Whether the instance is critical until this process listens on `port`.
+    wait_for_port: bool = False
 
     def __post_init__(self) -> None:
         if not self.name:
             raise ValueError("a service needs a name")
         if not seconds(self.ttl):
             raise ValueError("the ttl of a service must be more than 0")
+        seconds(self.drain or 0)
         if isinstance(self.tags, str):
             raise ValueError(f"tags must be a list: write tags=[{self.tags!r}]")
         self.id = self.id or f"{self.name}-{socket.gethostname()}-{self.port}"
+
+
+class _Check(msgspec.Struct, rename="pascal"):
+    notes: str = ""
 
 
 class Registration:
     """Keeps a service registered. Calls `on_registered` each time that it has registered it."""
 
     def __init__(
-        self, connection: Connection, service: Service, on_registered: Callable[[Service], None]
+        self,
+        connection: Connection,
+        service: Service,
+        on_registered: Callable[[Service], None],
+        tasks: Tasks,
+        cache_dir: Path | None,
     ) -> None:
-        self._connection, self._service, self._on_registered = connection, service, on_registered
+        self._tasks, self._worker = tasks, Worker(cache_dir, connection.address, service.id)
+        self._heartbeats: asyncio.Task[None] | None = None
+        self._has_left = False
+        self._connection, self.service, self._on_registered = connection, service, on_registered
         self._check_id = f"service:{service.id}"
         self._update_path = path_of("/v1/agent/check/update", self._check_id)
         self._deregister_path = path_of("/v1/agent/service/deregister", service.id)
@@ -89,28 +116,53 @@ class Registration:
         self._is_due.set()
         return self._next_beat
 
+    def leaving_first(self) -> AbstractContextManager[None]:
+        """Around `kept`, in the application's thread: leave before a signal stops the server."""
+        if not self.service.port or self.service.drain is None:
+            return nullcontext()
+        return leaving_first(Leaver(self._start_draining, CLEANUP_S + seconds(self.service.drain)))
+
+    def _start_draining(self) -> Future[None] | None:
+        if self._heartbeats is None:
+            return None
+        return asyncio.run_coroutine_threadsafe(self._drain(), self._heartbeats.get_loop())
+
+    async def _drain(self) -> None:
+        await self._tasks.clean_up(self._leave(retries=True))
+        if await asyncio.to_thread(ports.listening) != set():
+            await asyncio.sleep(seconds(self.service.drain or 0))
+
     @asynccontextmanager
-    async def kept(self, tasks: Tasks, cache_dir: Path | None) -> AsyncIterator[None]:
+    async def kept(self) -> AsyncIterator[None]:
         """Register, and send heartbeats during the block. Raises `Refused`.
 
         The last process of the instance deregisters it.
         """
+        pid = os.getpid()
         try:
-            await self._beat()
-        except Unavailable as error:
-            self._outage.begin(error)  # an application can start while its agent is away
-        worker = Worker(cache_dir, self._connection.address, self._service.id)
-        heartbeats = tasks.start(self._beat_forever())
-        try:
+            await self._begin()
+            self._heartbeats = self._tasks.start(self._beat_forever())
             yield
         finally:
-            heartbeats.cancel()
-            self._next_beat.set()
-            if worker.leave():
-                await tasks.clean_up(self._deregister(heartbeats))
+            if os.getpid() == pid:
+                await self._tasks.clean_up(self._leave(retries=False))
+
+    async def _begin(self) -> None:
+        try:
+            if not self.service.wait_for_port:
+                await self._worker.join(CLEANUP_S)
+                await self._beat()
+            elif await self._registered_notes() is None:  # else another process may be serving
+                await self._register("critical")
+        except Unavailable as error:
+            self._outage.begin(error)  # an application can start while its agent is away
 
     async def _beat_forever(self) -> None:
-        interval_s = min(seconds(self._service.ttl) / HEARTBEATS_PER_TTL, HEARTBEAT_S_MAX)
+        if self.service.wait_for_port:
+            await ports.wait_until_open(self.service.port)
+            await self._worker.join(CLEANUP_S)
+            self._is_due.set()
+        interval_s = min(seconds(self.service.ttl) / HEARTBEATS_PER_TTL, HEARTBEAT_S_MAX)
         while True:
             pause_s = interval_s if self._is_registered else min(interval_s, PAUSE_MAX_S)
             with suppress(TimeoutError):
@@ -137,22 +189,26 @@ class Registration:
                 # The agent may have lost the check. Its status for that differs between versions.
                 self._is_registered = False
         await self._register(update["Status"])
+        if self.service.wait_for_port:  # a check that exists keeps its status
+            await self._connection.send("PUT", self._update_path, body=update)
+        self._is_registered = True
+        self._on_registered(self.service)
 
     async def _health(self) -> dict[str, str]:
         output, failure = "", None
         try:
-            if self._service.check and not await _call(self._service.check):
+            if self.service.check and not await _call(self.service.check):
                 output = "the application's check did not return True"
         except Exception as error:
             # Many may read the output, and the text of an exception can contain a password.
             output, failure = f"the application's check raised {type(error).__name__}", error
         if output and output != self._output:
-            logger.warning("%s: service=%s", output, self._service.id, exc_info=failure)
+            logger.warning("%s: service=%s", output, self.service.id, exc_info=failure)
         self._output = output
         return {"Status": "critical" if output else "passing", "Output": output}
 
     async def _register(self, status: str) -> None:
-        service = self._service
+        service = self.service
         definition = {
             "ID": service.id,
             "Name": service.name,
@@ -163,23 +219,54 @@ class Registration:
             "Check": {
                 "CheckID": self._check_id,
                 "Name": "Heartbeat",
+                "Notes": self._notes,
                 "Status": status,
                 "TTL": api_duration(seconds(service.ttl)),
                 "DeregisterCriticalServiceAfter": api_duration(seconds(service.deregister_after)),
             },
         }
         await self._connection.send("PUT", "/v1/agent/service/register", body=definition)
-        self._is_registered = True
-        self._on_registered(service)
 
-    async def _deregister(self, heartbeats: asyncio.Task[None]) -> None:
-        await asyncio.wait([heartbeats], timeout=CLEANUP_S)
+    @property
+    def _notes(self) -> str:
+        """Tells this registration from that of a successor with the same id."""
+        return f"Registration {self._worker.group}"
+
+    async def _registered_notes(self) -> str | None:
+        """Return the notes of the check at the agent, or None if it has no such check."""
+        # The filter language has no portable way to quote every id.
+        is_plain = self._check_id.isprintable() and "`" not in self._check_id
+        wanted = {"filter": f"CheckID == `{self._check_id}`" if is_plain else None}
+        response = await self._connection.send("GET", "/v1/agent/checks", wanted)
+        check = decode(response, dict[str, _Check]).get(self._check_id)
+        return check.notes if check else None
+
+    async def _leave(self, *, retries: bool) -> None:
+        if self._has_left:
+            return
+        self._has_left = True
+        if self._heartbeats:
+            self._heartbeats.cancel()
+            await asyncio.wait([self._heartbeats], timeout=CLEANUP_S)
+        self._next_beat.set()
         try:
-            await self._connection.send(
-                "PUT", self._deregister_path, accept=[404], timeout_s=CLEANUP_S
-            )
-        except RegistryError as error:
-            logger.warning("cannot deregister the service %s: %s", self._service.id, error)
+            with self._worker.leaving() as is_last:
+                if is_last:
+                    await asyncio.wait_for(self._deregister(retries), CLEANUP_S)
+        except (RegistryError, TimeoutError) as error:
+            reason = str(error) or "the agent does not answer"
+            logger.warning("cannot deregister the service %s: %s", self.service.id, reason)
+
+    async def _deregister(self, retries: bool) -> None:
+        for attempt in itertools.count(1):
+            try:
+                if await self._registered_notes() == self._notes:
+                    await self._connection.send("PUT", self._deregister_path, accept=[404])
+                return
+            except Unavailable:
+                if not retries:
+                    raise
+            await pause(attempt, 0.5)
 
 
 async def _call(check: HealthCheck) -> bool:

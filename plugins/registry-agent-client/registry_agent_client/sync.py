@@ -9,7 +9,7 @@ from __future__ import annotations
 import builtins
 import threading
 from collections.abc import Generator, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from .client import ClientOptions, ConfigOptions, Registry
@@ -144,10 +144,11 @@ class SyncRegistry:
         finally:
             self._portal.close()
 
-    def service(
-        self, name: str, **options: Unpack[ServiceOptions]
-    ) -> AbstractContextManager[Service]:
-        return self._portal.enter(self._registry.service(name, **options))
+    @contextmanager
+    def service(self, name: str, **options: Unpack[ServiceOptions]) -> Iterator[Service]:
+        registration = self._registry._registration(Service(name, **options))
+        with registration.leaving_first(), self._portal.enter(self._registry._kept(registration)):
+            yield registration.service
 
     @overload
     def config(

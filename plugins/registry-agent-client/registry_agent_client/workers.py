@@ -1,17 +1,22 @@
 """Tells whether other processes of this host run the same service instance.
 
 The workers of uvicorn or gunicorn share a port, so they are one instance. Each holds a shared lock
-on a file. The system frees the lock of a process that is killed.
+on a file. The system frees the lock of a process that is killed. The last one holds the lock
+alone while it deregisters, so that a successor registers afterwards.
 """
 
 from __future__ import annotations
 
+import itertools
 import os
 import sys
-from contextlib import suppress
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from .last_good import cache_path
+from .timing import now, pause
 
 if sys.platform != "win32":
     import fcntl
@@ -21,29 +26,52 @@ class Worker:
     """This process as one of those of an instance. Without the file, it counts as the only one."""
 
     def __init__(self, directory: Path | None, address: str, instance: str) -> None:
+        self._name = directory, instance, address
         self._file: tuple[Path, int] | None = None
-        self._pid = os.getpid()
-        if sys.platform != "win32":
-            with suppress(OSError, RuntimeError):
-                path = cache_path(directory, instance, address, ".lock")
-                path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                self._file = path, os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-                fcntl.flock(self._file[1], fcntl.LOCK_SH | fcntl.LOCK_NB)
+        #: The same for all processes that share the file, and for no other.
+        self.group = uuid.uuid4().hex
 
-    def leave(self) -> bool:
-        """Return whether this process was the last one. Call it once."""
-        if os.getpid() != self._pid:  # the lock is the parent's
-            return False
-        if sys.platform == "win32" or self._file is None:
+    async def join(self, limit_s: float) -> None:
+        """Take the shared lock. Waits up to `limit_s` for a predecessor that is deregistering."""
+        deadline, failures = now() + limit_s, itertools.count(1)
+        with suppress(OSError, RuntimeError):
+            while not self._lock() and now() < deadline:
+                await pause(next(failures), 0.2)
+
+    def _lock(self) -> bool:
+        if sys.platform == "win32":
             return True
-        path, descriptor = self._file
+        path = cache_path(*self._name, ".lock")
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        try:
+            with suppress(BlockingIOError):
+                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                if (found := os.fstat(descriptor)).st_nlink:  # else it was just deleted
+                    self._file = path, descriptor
+                    self.group = f"{found.st_ino:x}-{found.st_mtime_ns:x}"
+        finally:
+            if not self._file:
+                os.close(descriptor)
+        return bool(self._file)
+
+    @contextmanager
+    def leaving(self) -> Iterator[bool]:
+        """Yield whether this process is the last one. Use it once."""
+        if sys.platform == "win32" or self._file is None:
+            yield True
+            return
+        (path, descriptor), is_last = self._file, True
         try:
             # Unlock first: of two that leave together, one then gets the exclusive lock.
             fcntl.flock(descriptor, fcntl.LOCK_UN)
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            path.unlink()
         except OSError as error:
-            return not isinstance(error, BlockingIOError)
+            is_last = not isinstance(error, BlockingIOError)
+        try:
+            yield is_last
         finally:
+            if is_last:
+                with suppress(OSError):
+                    path.unlink()
             os.close(descriptor)
-        return True

@@ -6,6 +6,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import Iterator
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -168,6 +169,32 @@ async def test_the_last_worker_deregisters_the_instance(
     assert (status_of(agent, name), list((tmp_path / "cache").iterdir())) == (None, [])
 
 
+async def test_a_successor_in_another_container_stays_registered(
+    registry: Registry, agent: Client, name: str, tmp_path: Path
+) -> None:
+    async with Registry(agent.settings.address, cache_dir=tmp_path) as new, AsyncExitStack() as run:
+        async with registry.service(name, id=name, ttl="1h"):
+            await run.enter_async_context(new.service(name, id=name, ttl="1h"))
+        assert status_of(agent, name) == "passing"
+    assert status_of(agent, name) is None
+
+
+async def test_a_service_passes_once_its_port_is_open(
+    registry: Registry, agent: Client, name: str
+) -> None:
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        options = {"id": name, "port": server.getsockname()[1], "ttl": "1h", "wait_for_port": True}
+        async with registry.service(name, **options):
+            assert status_of(agent, name) == "critical"
+            server.listen()
+            await until(lambda: status_of(agent, name) == "passing")
+            async with registry.service(name, **options):  # a second process that fails to start
+                pass
+            assert status_of(agent, name) == "passing"
+    assert status_of(agent, name) is None
+
+
 async def test_an_invalid_service_is_refused(registry: Registry, name: str) -> None:
     with pytest.raises(Refused, match=r"400: .*Meta"):
         async with registry.service(name, meta={"no spaces": ""}):
@@ -202,6 +229,16 @@ async def test_discovery_selects_as_dns_does(registry: Registry, agent: Client, 
     found = await registry.discover(name).instances()
     assert {each.status: each.weight for each in found} == {"passing": 5, "warning": 0}
     assert (await registry.discover(name, tag="WARNING").pick()).id == "warning"
+
+
+@pytest.mark.parametrize("agent", ["registry"], indirect=True)
+async def test_discovery_keeps_an_instance_that_fails_open(
+    registry: Registry, agent: Client, name: str
+) -> None:
+    for status in ("passing", "critical"):
+        register(agent, name, "one", status, Meta={"registry-fail-open": "50%"})
+    found = await registry.discover(name).pick()
+    assert (found.status, found.fails_open) == ("critical", True)
 
 
 async def test_discovery_says_when_it_is_not_current(

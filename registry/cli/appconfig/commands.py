@@ -8,8 +8,10 @@ import shutil
 import signal
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 
 from registry.cli.appconfig import options
 from registry.cli.appconfig.last_good import LastGood
@@ -26,6 +28,8 @@ _FAILED = "Error reading the configuration"
 
 #: How long `render` waits for the agent if it writes its files only once.
 _ONCE_WAIT_S = 60
+#: How long an agent that does not answer delays the end of the program.
+_LEAVE_S = 5
 
 
 @command("appconfig render [options]", *options.SHARED, *options.RENDER)
@@ -107,6 +111,7 @@ def _supervise(
         say=_say,
         on_running=sidecar.reporter.runs,
         on_failure=sidecar.reporter.rejects if instance.id and instance.follows else None,
+        drain=partial(_drain, instance, call["drain"] / 1e9) if instance.service else None,
     )
     if not call["once"]:
         following = call["settle"] / 1e9, events.put
@@ -160,10 +165,22 @@ def _reporting(reporter: Reporter, instance: Instance) -> Iterator[None]:
         yield
     finally:
         reporter.close()
-        try:
-            instance.deregister()
-        except RegistryError as error:
-            _say(f"cannot deregister the instance: {error}")
+        _deregister(instance)
+
+
+def _deregister(instance: Instance) -> None:
+    try:
+        instance.deregister()
+    except RegistryError as error:
+        _say(f"cannot deregister the instance: {error}")
+
+
+def _drain(instance: Instance, drain_s: float) -> None:
+    """Leave discovery, and give the clients time to notice."""
+    leaving = threading.Thread(target=_deregister, args=[instance], daemon=True)
+    leaving.start()
+    leaving.join(_LEAVE_S)
+    time.sleep(max(0, drain_s))
 
 
 @contextmanager

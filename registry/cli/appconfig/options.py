@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import socket
+import uuid
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -93,6 +94,7 @@ RENDER = (
 EXEC = (
     _list("env", "names", "Variables that a release may set, such as PORT,DB_*", patterns),
     Flag("env-prefix", "Set all other variables with this prefix, such as APP_.", namespace, ""),
+    duration_flag("drain", "With -register: time from deregistering to SIGTERM; default 2s.", 2),
     duration_flag("grace", "Time for the program to exit before it is killed; default 10s.", 10),
     Flag(
         "stop-signal", "The signal that stops the program; default TERM.", _signal, signal.SIGTERM
@@ -143,6 +145,7 @@ def _service(call: Invocation) -> dict[str, object]:
     check = {"HTTP": call["health"]} if call["health"] else {"TCP": address}
     # The agent removes the instance of a sidecar that was killed.
     check |= {"Interval": f"{call['health-interval']}ns", "DeregisterCriticalServiceAfter": "10m"}
+    check["Notes"] = f"Registration {uuid.uuid4().hex}"  # tells it from that of a successor
     return {"Address": call["address"], "Port": call["port"], "Check": check}
 
 

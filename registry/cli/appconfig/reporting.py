@@ -6,7 +6,7 @@ import random
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from registry.cli.appconfig.source import RESPONSE_S, is_outage
 from registry.cli.appconfig.supervisor import Changed
@@ -39,7 +39,7 @@ class Instance:
     profiles: list[str]
     id: str
     node: str
-    service: dict[str, object] | None
+    service: dict[str, Any] | None
     follows: bool
     _is_wanted: bool = False
     _is_registered: bool = False
@@ -61,8 +61,8 @@ class Instance:
 
     def deregister(self) -> None:
         with self._mutex:
-            if self._is_wanted:
-                self._is_wanted = False
+            was_wanted, self._is_wanted = self._is_wanted, False
+            if was_wanted and self._is_own():
                 path = key_path("/v1/agent/service/deregister", self.id)
                 self.client.put(path, accept=(200, 404), timeout=RESPONSE_S)
 
@@ -90,6 +90,12 @@ class Instance:
                 body = {"ID": self.id, "Name": self.app, **(self.service or {})}
                 self.client.put("/v1/agent/service/register", json_body=body, timeout=RESPONSE_S)
                 self._is_registered = True
+
+    def _is_own(self) -> bool:
+        """False if a successor has registered the same id."""
+        assert self.service is not None
+        checks = self.client.get("/v1/agent/checks", timeout=RESPONSE_S).json()
+        return any(each["Notes"] == self.service["Check"]["Notes"] for each in checks.values())
 
     def _is_known(self) -> bool:
         path = key_path("/v1/agent/service", self.id)

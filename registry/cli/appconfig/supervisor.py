@@ -1,7 +1,7 @@
 """Run a program with a configuration, and restart or signal it after changes.
 
-Three kinds of events can occur: the program ends, a signal arrives, or the configuration changes.
-All of them reach the main thread through one queue. It is a `SimpleQueue`, because a signal handler
+The program may end, a signal arrive, the instance leave, or the configuration change.
+The events reach the main thread through one queue. It is a `SimpleQueue`, because a signal handler
 may add to it at any moment.
 
 The program gets its own session, unless standard input is a terminal. It could not read from the
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import signal
 import sys
+import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -54,6 +55,11 @@ class Signalled:
 
 
 @dataclass(frozen=True, slots=True)
+class Drained:
+    """The instance has left discovery, so the program may get its SIGTERM."""
+
+
+@dataclass(frozen=True, slots=True)
 class Changed:
     """The configuration, or only the number of its release, has changed."""
 
@@ -64,7 +70,7 @@ class Changed:
     is_canary: bool = False
 
 
-Event = Ended | Signalled | Changed
+Event = Ended | Signalled | Drained | Changed
 Events = SimpleQueue[Event]
 
 
@@ -73,7 +79,8 @@ class Supervisor:
 
     `on_running` receives a change once the program runs with it. With a `reload_signal`, only new
     variables restart the program. `on_failure` receives the reason and the release if the program
-    fails during a rollout, and ("", 0) once it has another configuration.
+    fails during a rollout, and ("", 0) once it has another configuration. `drain` runs in a thread
+    before SIGTERM is forwarded.
     """
 
     def __init__(
@@ -88,13 +95,14 @@ class Supervisor:
         reload_signal: int = 0,
         on_running: Callable[[Changed], None] = lambda change: None,
         on_failure: Callable[[str, int], None] | None = None,
+        drain: Callable[[], None] | None = None,
     ) -> None:
         self._words, self._events, self._base = words, events, base
         self._grace_s, self._stop_signal, self._say = grace_s, stop_signal, say
         self._on_terminal = sys.stdin is not None and sys.stdin.isatty()
         self._newest = Changed({})
         self._reload_signal, self._on_running = reload_signal, on_running
-        self._on_failure = on_failure
+        self._on_failure, self._drain = on_failure, drain
         self._is_ending = False
         #: When to kill the program, while it is being stopped.
         self._kill_at: float | None = None
@@ -126,8 +134,8 @@ class Supervisor:
                 self._say(f"the program did not end within {self._grace_s:g} s and is killed")
                 self._kill_at = time.monotonic() + self._grace_s  # and again if it still runs then
                 program.kill()
-            elif isinstance(event, Signalled):
-                self._forward(event.number, program)
+            elif isinstance(event, Signalled | Drained):
+                self._take_signal(event, program)
             elif isinstance(event, Changed):
                 self._take(event, program)
             else:
@@ -161,6 +169,22 @@ class Supervisor:
                     self._on_failure("", 0)
                     return True
         return False
+
+    def _take_signal(self, event: Signalled | Drained, program: Program) -> None:
+        if isinstance(event, Drained):
+            if self._kill_at is None:  # else the program is already being stopped
+                self._forward(signal.SIGTERM, program)
+        elif event.number == signal.SIGTERM and self._drain and not self._is_ending:
+            self._is_ending = True
+            threading.Thread(target=self._run_drain, args=[self._drain], daemon=True).start()
+        else:
+            self._forward(event.number, program)
+
+    def _run_drain(self, drain: Callable[[], None]) -> None:
+        try:
+            drain()
+        finally:
+            self._events.put(Drained())
 
     def _forward(self, number: int, program: Program) -> None:
         self._is_ending = self._is_ending or number in ENDING

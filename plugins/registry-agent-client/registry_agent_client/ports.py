@@ -1,0 +1,46 @@
+"""Tells on which ports this process listens. Only Linux shows that.
+
+A trial connection could not: it may reach the predecessor, or miss a port that is mapped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import sys
+from contextlib import suppress
+
+from .timing import now
+
+#: Behind a proxy or a port mapping, a process listens on another port than the one it registers.
+OTHER_PORT_S = 5.0
+#: A server does not tell its application when it listens.
+POLL_S = 0.1
+
+
+def listening() -> set[int] | None:
+    """Return the ports, with 0 for a Unix socket. None if the system does not show them."""
+    if sys.platform != "linux" or not os.path.isdir("/proc/self/fd"):
+        return None
+    ports = set()
+    with suppress(OSError):  # it is out of descriptors
+        for name in os.listdir("/proc/self/fd"):
+            # With SOCK_NONBLOCK, Python leaves the mode of the descriptor alone.
+            with suppress(OSError):
+                found = socket.SocketType(-1, socket.SOCK_NONBLOCK, 0, int(name))
+                try:
+                    if found.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+                        ports.add(0 if found.family == socket.AF_UNIX else found.getsockname()[1])
+                finally:
+                    found.detach()
+    return ports
+
+
+async def wait_until_open(port: int) -> None:
+    """Wait until this process listens on `port`; after `OTHER_PORT_S`, on any."""
+    deadline = now() + OTHER_PORT_S
+    while (ports := await asyncio.to_thread(listening)) is not None:
+        if port in ports or (ports and now() > deadline):
+            return
+        await asyncio.sleep(POLL_S)

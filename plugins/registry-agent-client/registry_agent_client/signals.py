@@ -1,0 +1,127 @@
+"""Holds back the signal that stops a server, until its instances have left discovery.
+
+A server closes its port before it tells the application that it stops. So the client takes the
+signal first, and sends it again later. A thread does that, since the event loop may be stuck.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import os
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, wait
+from contextlib import contextmanager
+from types import FrameType
+from typing import NamedTuple
+
+
+class Leaver(NamedTuple):
+    """`start` makes an instance leave, from any thread. The signal waits at most `limit_s`."""
+
+    start: Callable[[], Future[None] | None]
+    limit_s: float
+
+
+def is_under_server() -> bool:
+    """Whether this thread has a handler of SIGTERM, as under a server, but not a test client."""
+    handler = signal.getsignal(signal.SIGTERM)
+    if isinstance(handler, _Handler):
+        handler = handler.former
+    return _is_main_thread() and callable(handler)
+
+
+@contextmanager
+def leaving_first(leaver: Leaver) -> Iterator[None]:
+    """Run `leaver` before SIGTERM takes effect. It does nothing outside the main thread."""
+    found = signal.getsignal(signal.SIGTERM)
+    if not _is_main_thread() or found in (None, signal.SIG_IGN):
+        yield
+        return
+    handler = found if isinstance(found, _Handler) else _Handler()
+    handler.leavers.append(leaver)
+    try:
+        yield
+    finally:
+        handler.leavers.remove(leaver)
+        if not handler.leavers and _is_main_thread():
+            handler.uninstall()
+
+
+class _Handler:
+    """The installed handler of all instances of this process."""
+
+    def __init__(self) -> None:
+        self.leavers: list[Leaver] = []
+        self.pid, self.former = os.getpid(), signal.getsignal(signal.SIGTERM)
+        self._held: int | None = None
+        self._has_begun = False
+        # Other programs may go on after Ctrl-C, so it only counts if it means the same as SIGTERM.
+        is_same = signal.getsignal(signal.SIGINT) == self.former
+        self._numbers = [signal.SIGTERM, signal.SIGINT] if is_same else [signal.SIGTERM]
+        for number in self._numbers:
+            signal.signal(number, self)
+
+    def uninstall(self) -> None:
+        for number in self._numbers:
+            if signal.getsignal(number) is self:
+                signal.signal(number, self.former)
+        if self.pid == os.getpid():
+            self._release()
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        is_own = self.pid == os.getpid()
+        if is_own and not self._has_begun:
+            self._has_begun, can_hold = True, not _is_event_loop(self.former)
+            self._held = number if can_hold else None
+            _thread.start_new_thread(self._leave, ())  # `threading` takes locks, and waits
+            if can_hold:
+                return
+        elif is_own and self._held and number == signal.SIGTERM:
+            return  # a worker gets it from its parent, after the signal for the whole group
+        self._held = None
+        self._pass_on(number, frame)
+
+    def _leave(self) -> None:
+        try:
+            if leavers := list(self.leavers):
+                started = [future for each in leavers if (future := each.start())]
+                wait(started, max(each.limit_s for each in leavers))
+        finally:
+            self._release()
+
+    def _release(self) -> None:
+        number, self._held = self._held, None
+        if number and os.name == "posix":
+            os.kill(self.pid, number)
+        elif number:  # on Windows, `kill` would end the process
+            signal.raise_signal(number)
+
+    def _pass_on(self, number: int, frame: FrameType | None) -> None:
+        if callable(self.former):
+            self.former(number, frame)
+        else:
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+
+
+def _is_event_loop(handler: object) -> bool:
+    """After `add_signal_handler`, the loop learns of a signal through a pipe: it cannot be held."""
+    is_uvloop = isinstance(getattr(handler, "__self__", None), asyncio.AbstractEventLoop)
+    return is_uvloop or getattr(handler, "__module__", "") == "asyncio.unix_events"
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+def _after_fork() -> None:
+    """The instances stay the parent's, so a child gets the former handlers back."""
+    if isinstance(handler := signal.getsignal(signal.SIGTERM), _Handler):
+        handler.uninstall()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
