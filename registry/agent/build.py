@@ -12,6 +12,7 @@ First come the `Resources`, then the role (`build_role`), then all other `AgentP
 from __future__ import annotations
 
 import asyncio
+import uuid
 from collections.abc import (
     Awaitable,
     Callable,
@@ -22,6 +23,8 @@ from collections.abc import (
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
+
+from msgspec.structs import replace
 
 from registry.agent.acl.own_backend import OwnBackend
 from registry.agent.acl.resolver import PrefetchImplicitTokens, TokenResolver
@@ -40,6 +43,7 @@ from registry.agent.identity import node_id, server_id
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.sourced import SourcedServices
 from registry.agent.local.state import LocalState
+from registry.agent.local.sync_reports import SyncReports
 from registry.agent.plugin_calls import send_call
 from registry.agent.plugin_facts import agent_facts
 from registry.agent.process.logs import LogTap
@@ -55,6 +59,7 @@ from registry.agent.telemetry.well_known import declare_well_known
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.own_node import OwnNode
 from registry.agent.watches.runner import Render, Watches
+from registry.calls.syncs import AgentProof
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.hooks import FrontEndServer
@@ -205,6 +210,7 @@ class AgentParts:
         ]
         if resolver is not None and not config.server:
             steps.append(PrefetchImplicitTokens(resolver))
+        self.proof = AgentProof(config.node_name, uuid.uuid4().hex)
         self.sync = AntiEntropy(
             self.local,
             self._own_backend,
@@ -213,6 +219,10 @@ class AgentParts:
             steps=steps,
             announce=pools.announce_outdated,
             has_caught_up=resources.has_caught_up,
+            withdraw=lambda call: role.backend.ask(replace(call, proof=self.proof)),
+        )
+        self._reports = SyncReports(
+            self.sync, role.backend, self.proof, self._cluster_size, self.local.rng
         )
         if config.acl.enabled:
             tokens.listeners.append(self.sync.trigger_full)
@@ -283,6 +293,7 @@ class AgentParts:
         for part in (self._role.pools, self._role.views, self.local, self.sync, self.watches):
             yield part.run()
         yield self.facade.results.run()
+        yield self._reports.run()
         if self.facade.resolver is not None:
             yield self.facade.resolver.run()
 
@@ -325,7 +336,7 @@ class AgentParts:
     def _user_event(self, event: UserEvent) -> None:
         name, payload = event.name, event.payload
         if name == NEW_LEADER:
-            self.sync.trigger_full()
+            self._reports.leader_announced()
         elif name == SYNC and payload.lower() == self.facade.node_name.lower().encode():
             self.sync.trigger_full_soon()
         elif name.startswith(PREFIX):

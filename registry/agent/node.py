@@ -30,6 +30,7 @@ from registry.agent.reloading import Reloader
 from registry.agent.roles.base import AgentRole
 from registry.agent.telemetry.reporting import add_collectors
 from registry.errors import RegistryError
+from registry.membership.agent_tags import PROOF_TAG, proof_tag
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.reading.reads import OWN_CHECKS_WAIT_S
 from registry.values.durations import SECOND
@@ -154,6 +155,7 @@ class AgentNode:
         await parts.start_views()
         await pools.start()
         add_collectors(self.config, pools, resources.metrics)
+        pools.announce(PROOF_TAG, proof_tag(parts.proof.secret))
         parts.sync.begin()
         role.pools_started()
         try:

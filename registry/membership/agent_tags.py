@@ -5,6 +5,8 @@ Source: gossip.md, section 12.2.
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import re
 from collections.abc import Mapping
 
@@ -24,6 +26,9 @@ _OBSOLETE_LEVEL_TAG = "ft_commands"
 
 #: Present while the catalog may show failed checks of the agent as healthy.
 OUTDATED_TAG = "outdated"
+
+#: The hash of a secret that the agent chooses at its start, and shows only to servers.
+PROOF_TAG = "proof"
 
 #: Set by an agent that stops: the seconds for which the leader waits for its return.
 RESTART_TAG = "restart"
@@ -156,6 +161,11 @@ def restart_grace_s(tags: Mapping[str, str]) -> int:
     """The grace that a stopping agent has asked for, or 0."""
     text = tags.get(RESTART_TAG, "")
     return min(int(text), RESTART_GRACE_S_MAX) if text.isdecimal() else 0
+
+
+def proof_tag(secret: str) -> str:
+    """The value of `PROOF_TAG`. It has 120 bits, because all tags share 512 bytes."""
+    return base64.urlsafe_b64encode(hashlib.sha256(secret.encode()).digest()[:15]).decode()
 
 
 def is_client(tags: Mapping[str, str]) -> bool:

@@ -91,13 +91,13 @@ class Pool:
         self._settings = settings = settings or RpcPoolSettings()
         self._random = rng or random.Random()
         #: The id of this agent's cluster. Servers of other clusters refuse new connections.
-        self.cluster = ""
+        self.cluster = self.former_cluster = ""
         #: The address of each server that has refused for that reason.
         self.foreign_servers = Publisher[str]()
         self._dial_peer = dial_peer or (
             lambda address: dial(
                 address,
-                replace(hello, cluster=self.cluster),
+                replace(hello, cluster=self.cluster, former_cluster=self.former_cluster),
                 limits=settings.limits,
                 timeout_s=settings.connect_timeout_s,
                 security=settings.security,

@@ -76,6 +76,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1):
     #: The feature level of a server's version, whatever its `feature_level_max`. 0 from a server of
     #: version 1.0, which does not send the field.
     sent_level: int = 0
+    #: The cluster that a client agent has just left, because its servers were replaced.
+    former_cluster: str = ""
 
     @property
     def feature_level(self) -> int:

@@ -23,6 +23,7 @@ from registry.calls.base import CallHandlers
 from registry.calls.cluster import AbsentNodesCall, LeavingCall, PeersCall, PingAgentsCall
 from registry.calls.credentials import ServerTokenCall
 from registry.calls.log_engines import MigrateCall, MovedCall, SealCall
+from registry.calls.syncs import BlockedRecordsCall, SyncReportCall, WarmUpCall, WithdrawCall
 from registry.membership.addresses import format_address
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
@@ -38,6 +39,7 @@ from registry.server.acl.stored_grants import StoredGrants
 from registry.server.acl.unchecked import UncheckedCalls
 from registry.server.change_feed import ChangeFeed
 from registry.server.cluster.agent_pings import AgentPings
+from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
@@ -46,6 +48,7 @@ from registry.server.cluster.peer_verifier import PeerVerifier
 from registry.server.cluster.readiness import ReadinessProbe
 from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.rejoin import Rejoin
+from registry.server.cluster.warm_up import WarmUp
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
 from registry.server.digests.local import LocalDigests
@@ -124,7 +127,7 @@ def build_server(
     core = _Core(settings, store, machine, host, caches, rng)
     access = _checked_access(core, settings.acl) if settings.acl else _unchecked_access(core)
     own_token = access.authorizer.server_tokens.own if access.authorizer else ""
-    cluster = _Cluster(core, own_token)
+    cluster = _Cluster(core, access.state, own_token)
     state, reads = access.state, access.reads
     reads.failures.subscribe(host.on_failure)
 
@@ -229,6 +232,7 @@ def build_server(
             leader.run,
             cluster.bootstrap.run,
             cluster.rejoin.run,
+            *([cluster.warm_up.run] if settings.warms_up else []),
             core.feed.run,
             subscriptions.run,
             core.datacenters.run,
@@ -333,6 +337,7 @@ class _Core:
         self.count_query = recorder.counter("rpc.query").add
         self.feed = ChangeFeed(machine, self.proposer.propose, host.plugins.sinks, host.show_record)
         self.plugins = host.plugins
+        self.is_warm = asyncio.Event()
 
     def admit(self, request: object, consistency: str) -> None:
         self.host.limit(request, consistency, self.driver.is_leader)
@@ -502,6 +507,7 @@ def _reads(core: _Core, authorizer: Authorizer | None) -> tuple[Reads, Replicate
         acl_mode_check=core.acl_mode_check,
         has_own_checks=core.host.has_own_checks,
         caches=core.caches,
+        is_warm=core.is_warm if core.settings.warms_up else None,
     )
     return reads, ReplicatedState(
         core.machine, reads.admit, core.proposer.propose, core.datacenters
@@ -529,7 +535,7 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
 class _Cluster:
     """The parts that keep the Raft configuration and the catalog in step with the members."""
 
-    def __init__(self, core: _Core, own_token: str) -> None:
+    def __init__(self, core: _Core, state: ReplicatedState, own_token: str) -> None:
         settings, driver, network, members = core.settings, core.driver, core.network, core.members
         facts = settings.facts
 
@@ -574,6 +580,20 @@ class _Cluster:
             ask=lambda address: core.peers.ask_at(address, PeersCall()),
             replace_former=self.rejoin.replace_former,
         )
+        self.warm_up = WarmUp(
+            facts.node_name,
+            driver,
+            state,
+            core.host.gossip,
+            core.forwarding,
+            own_token,
+            core.is_warm,
+        )
+        self.syncs = AgentSyncs(driver, state, self.warm_up, self.reconciler.member_changed)
+        core.machine.topics.listen(self.warm_up.state_changed)
+        network.hellos.subscribe(self.warm_up.agent_called)
+        members.changes.subscribe(self.warm_up.member_changed)
+        members.changes.subscribe(self.syncs.member_changed)
         self.verifier.confirmed.subscribe(lambda _: self.reconciler.request_pass())
         self.liveness.verdicts.subscribe(self.reconciler.member_changed)
         network.rpc.connected.subscribe(self.liveness.agent_connected)
@@ -605,6 +625,10 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         **dict.fromkeys((MigrateCall, SealCall, MovedCall), migrations.answer),
         PingAgentsCall: cluster.pings.answer,
         AbsentNodesCall: cluster.reconciler.absent_nodes,
+        SyncReportCall: cluster.syncs.report,
+        WithdrawCall: cluster.syncs.withdraw,
+        BlockedRecordsCall: cluster.syncs.blocked_records,
+        WarmUpCall: cluster.warm_up.answer,
         LeavingCall: core.departure.answer,
         **({ServerTokenCall: access.authorizer.server_tokens.answer} if access.authorizer else {}),
     }

@@ -3,23 +3,17 @@
 from __future__ import annotations
 
 import os
-import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import dns.exception
-import dns.message
-import dns.query
-import dns.rcode
 import pytest
 
-from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.agents.answers import always, over_dns, over_http, read
 from support.agents.commands import command
 from support.from_consul.consul import ConsulCluster
 from support.network.frame_relay import Link
@@ -36,29 +30,6 @@ TOKENS = dict.fromkeys(("initial_management", "default"), "11111111-2222-3333-44
 ACL = {"acl": {"enabled": True, "default_policy": "deny", "tokens": TOKENS}}
 LEFT = 3
 
-Count = Callable[[AgentProcess], int | None]
-
-
-def read(agent: AgentProcess, path: str, **parameters: bool) -> Any:
-    """Return None if there is no answer."""
-    with suppress(AgentUnreachable, ApiError):
-        return agent.client.get(f"/v1/{path}", parameters).json()
-    return None
-
-
-def over_http(agent: AgentProcess) -> int | None:
-    found = read(agent, "health/service/web", passing=True)
-    return None if found is None else len(found)
-
-
-def over_dns(agent: AgentProcess) -> int | None:
-    with suppress(OSError, EOFError, dns.exception.Timeout):
-        question = dns.message.make_query("web.service.consul", "A")
-        answer = dns.query.tcp(question, agent.address, 5, agent.ports["dns"])
-        if answer.rcode() != dns.rcode.SERVFAIL:
-            return sum(map(len, answer.answer))
-    return None
-
 
 def absent(agent: AgentProcess) -> dict[str, str] | None:
     found = read(agent, "internal/ui/absent-nodes")
@@ -74,29 +45,6 @@ def degraded(agent: AgentProcess) -> str:
 
 def status_of(member: AgentProcess, agent: AgentProcess) -> Any:
     return {each["Name"]: each["Status"] for each in read(agent, "agent/members")}.get(member.name)
-
-
-@contextmanager
-def always(expected: int, agents: Sequence[AgentProcess], *counts: Count) -> Iterator[None]:
-    """Within the block, each answer of each agent has this number of instances."""
-    ended, seen = threading.Event(), set()
-    wanted = {(agent.name, count.__name__, expected) for agent in agents for count in counts}
-
-    def ask(agent: AgentProcess) -> None:
-        while not ended.wait(0.1):
-            seen.update([(agent.name, count.__name__, count(agent)) for count in counts])
-
-    wait_until(lambda: all(c(a) == expected for a in agents for c in counts), "all instances")
-    with ThreadPoolExecutor(len(agents)) as threads:
-        asking = threads.map(ask, agents)
-        try:
-            yield
-            seen.difference_update(wanted)
-            wait_until(lambda: wanted <= seen, lambda: f"answers at the end: {seen}")
-        finally:
-            ended.set()
-        list(asking)
-    assert {each for each in seen if each[2] is not None} == wanted
 
 
 def test_a_rolling_restart_changes_no_answer(tmp_path: Path) -> None:

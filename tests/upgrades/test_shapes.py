@@ -18,6 +18,7 @@ from support.upgrades.shapes import RECORD, Shapes, differences, present
 #: Empty it when a release is recorded.
 HARMLESS = {
     "bytes of a frame, 1, sent_level": "its default stands for the level of those that omit it",
+    "bytes of a frame, 1, former_cluster": "a server that ignores it does not wait for the agents",
     "call relay, need": "only a relay that has the level gets a call with a need",
     **dict.fromkeys(
         ("call compare", "call comparison", "call raft.digest", "call raft.findings"),

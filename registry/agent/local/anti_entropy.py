@@ -19,7 +19,10 @@ service stays healthy until the check has run here.
 With access control on, each record is written with its own token, and the node with the agent
 token. A denial is no failure of the sync: the record loses its mark, so that it holds up no other
 record, and a later full sync finds it again. The same holds for a record with a field that the
-servers are too old for: it is written after their upgrade.
+servers are too old for: it is written after their upgrade. Such a record is *blocked*.
+
+Bad news is never blocked. If the write of a critical check or the removal of a service is refused,
+the agent *withdraws* it, which needs no token (`registry.server.cluster.agent_syncs`).
 """
 
 from __future__ import annotations
@@ -37,9 +40,17 @@ from msgspec.structs import asdict, replace
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.agent.records import LocalCheck, LocalService
+from registry.calls.syncs import BLOCKED_MAX, TEXT_MAX, BlockedRecord, Cause, WithdrawCall
 from registry.config.definitions import ServiceDefinition
 from registry.config.values import AgentConfig
-from registry.errors import PermissionDenied, RegistryError, Rejected, ServerTooOld, Unavailable
+from registry.errors import (
+    PermissionDenied,
+    RegistryError,
+    Rejected,
+    ServerTooOld,
+    TokenNotFound,
+    Unavailable,
+)
 from registry.runtime.backoff import Backoff, retry_pause_s
 from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
@@ -63,7 +74,7 @@ CatalogWrite = Callable[[], Awaitable[None]]
 
 #: Time from a denial to the next full sync, doubled while denials continue. It starts short because
 #: tokens are often created a moment after the agent has started.
-AFTER_DENIAL = Backoff(1.0, 120.0)
+AFTER_DENIAL = Backoff(1.0, 30.0)
 #: Shortest time between two full syncs if a hint requested the second one.
 HINT_INTERVAL_S = 1.0
 #: Time from an edit of the files to the next full sync; further edits in this time share it.
@@ -90,7 +101,7 @@ def scale_factor(nodes: int) -> int:
 
 
 class SyncStep(Protocol):
-    """Work that a feature adds to each full sync. A `RegistryError` fails the sync."""
+    """Work that a feature adds to each full sync. An outage fails the sync."""
 
     async def before_sync(self) -> None:
         """Runs before the comparison, so that the sync includes its changes of local records."""
@@ -108,6 +119,7 @@ class AntiEntropy:
         cluster_size: returns the current number of nodes in the pool.
         announce: tells the leader whether the catalog may show failed checks as healthy.
         steps: what features add to each full sync.
+        withdraw: sends the call with this agent's proof.
 
     Use: `await run()` in a task. `sync_changes` may be awaited from anywhere.
     """
@@ -122,6 +134,7 @@ class AntiEntropy:
         steps: Sequence[SyncStep],
         announce: Callable[[bool], None],
         has_caught_up: asyncio.Event,
+        withdraw: Callable[[WithdrawCall], Awaitable[None]],
     ) -> None:
         self._local = local
         self._backend = backend
@@ -138,7 +151,13 @@ class AntiEntropy:
         self._full_due = self._clock.monotonic()
         self._failures, self._logged_failure = 0, ""
         #: What the servers have denied since the last full sync began: ("service", id) and so on.
-        self._denied: set[tuple[str, str]] = set()
+        self._denied: dict[tuple[str, str], BlockedRecord] = {}
+        #: The first of them at the end of the last sync.
+        self.blocked: tuple[BlockedRecord, ...] = ()
+        self.blocked_changed = asyncio.Event()
+        self._send_withdrawal = withdraw
+        #: Set at the end of the next full sync that begins.
+        self._next_full: list[asyncio.Event] = []
         self._denied_syncs = 0  # full syncs in a row that followed a denial
         self._announce, self._is_outdated = announce, False
         #: Set once the catalog has no healthy state that this agent lost at its start.
@@ -179,6 +198,13 @@ class AntiEntropy:
         `HINT_INTERVAL_S` after the one before.
         """
         self._sync_fully_by(self._full_began + HINT_INTERVAL_S)
+
+    async def next_full(self, *, at_once: bool) -> None:
+        """Request a full sync, and wait until it has written all that the servers accept."""
+        self._next_full.append(ended := asyncio.Event())
+        self._failures = 0
+        self._sync_fully_by(self._full_began + (0 if at_once else HINT_INTERVAL_S))
+        await ended.wait()
 
     def files_edited(self) -> None:
         """Write the changed definitions now. A full sync follows and stores their sources."""
@@ -227,11 +253,17 @@ class AntiEntropy:
             interval *= scale_factor(self._cluster_size())
             # Set before the sync, so that a request that arrives during it is not lost.
             self._full_began, self._full_due = now, now + interval * self._rng.uniform(1.0, 2.0)
+            waiting = len(self._next_full)
             try:
                 await self.sync_full()
-            except RegistryError:
+            except RegistryError as error:
                 self._full_due = now
+                if isinstance(error, Unavailable):
+                    waiting = 0
                 raise
+            finally:
+                for _ in range(waiting):
+                    self._next_full.pop(0).set()
         else:
             await self.sync_changes()
 
@@ -272,6 +304,7 @@ class AntiEntropy:
             try:
                 if version is None or version > self._synced_version:
                     await self._write_marked()
+                    self._publish_blocked()
             except RegistryError:
                 self._sync_fully_by(self._clock.monotonic())
                 raise
@@ -291,22 +324,55 @@ class AntiEntropy:
             for step in self._steps:
                 with self._unless_denied("node", self._node.node):
                     await step.after_sync()
+            self._publish_blocked()
 
     @contextmanager
     def _unless_denied(self, kind: str, name: str) -> Iterator[None]:
-        """End the block at a denial, which is logged and retried by a full sync."""
+        """End the block if the servers refuse a request. A full sync tries again."""
         try:
             yield
         except PermissionDenied as denied:
-            self._retry_later(kind, name, "ACLs", f"accessor={denied.accessor} error={denied}")
+            cause: Cause = "unknown-token" if isinstance(denied, TokenNotFound) else "denied"
+            self._log_blocked(kind, name, "ACLs", f"accessor={denied.accessor} error={denied}")
+            self._retry_later(kind, name, cause)  # not every reader of a report may see the error
         except ServerTooOld as error:
-            self._retry_later(kind, name, "an older server", f"error={error}")
+            self._log_blocked(kind, name, "an older server", f"error={error}")
+            self._retry_later(kind, name, "old-server", str(error))
+        except Rejected as error:
+            self._log_blocked(kind, name, "the catalog", f"error={error}")
+            self._retry_later(kind, name, "rejected", str(error))
+            if not self._denied_syncs:  # another client may have removed the service of a check
+                self._sync_fully_by(self._clock.monotonic())
 
-    def _retry_later(self, kind: str, name: str, cause: str, details: str) -> None:
+    def _log_blocked(self, kind: str, name: str, cause: str, details: str) -> None:
         if (kind, name) not in self._denied:
             logger.warning("sync blocked by %s: %s=%s %s", cause, kind, name, details)
-        self._denied.add((kind, name))
+
+    def _retry_later(self, kind: str, name: str, cause: Cause, error: str = "") -> None:
+        service = ""
+        if kind == "check" and (check := self._local.checks.get(name)):
+            service = check.service_name
+        elif kind == "service" and (found := self._local.services.get(name)):
+            service = found.definition.name
+        else:  # a removal, which the agent token could do
+            kind, name = "node", self._node.node
+        self._denied[kind, name] = BlockedRecord(
+            "", kind, name[:TEXT_MAX], service[:TEXT_MAX], cause, error[:TEXT_MAX]
+        )
         self._sync_fully_by(self._clock.monotonic() + AFTER_DENIAL.pause_s(self._denied_syncs))
+
+    def _publish_blocked(self) -> None:
+        blocked = tuple(self._denied[key] for key in sorted(self._denied)[:BLOCKED_MAX])
+        if blocked != self.blocked:
+            self.blocked = blocked
+            self.blocked_changed.set()
+
+    async def _withdraw(self, call: WithdrawCall) -> bool:
+        """Return False if this is refused too, as by servers of 1.0."""
+        with suppress(Rejected, ServerTooOld):
+            await self._send_withdrawal(call)
+            return True
+        return False
 
     async def _compare(self) -> None:
         options = ReadOptions(datacenter=self._node.datacenter)
@@ -391,6 +457,7 @@ class AntiEntropy:
         for check_id, owner in list(self._local.removed_checks.items()):
             if owner == service_id:
                 del self._local.removed_checks[check_id]
+                self._denied.pop(("check", check_id), None)
 
     async def _remove_check(self, check_id: str) -> None:
         await self._remove("check", check_id, Deregister(node=self._node.node, check_id=check_id))
@@ -400,16 +467,21 @@ class AntiEntropy:
 
     async def _remove(self, kind: str, name: str, command: Deregister) -> None:
         """After a denial, a full sync finds the record and removes it with the agent token."""
-        try:
-            with self._unless_denied(kind, name):
-                command = replace(command, origin=self._local.removal_origins.get((kind, name)))
+        self._denied.pop((kind, name), None)
+        command = replace(command, origin=self._local.removal_origins.get((kind, name)))
+        with self._unless_denied(kind, name):
+            try:
                 await self._write(command, self._local.removal_tokens.get((kind, name)))
+            except PermissionDenied:
+                if not (command.service_id and await self._withdraw(WithdrawCall(service_id=name))):
+                    raise
+            except Rejected as error:
+                if not self._local.config.acl.enabled:
+                    raise
+                # Without write on the node, a missing record is an error that no retry can end.
+                logger.info("the catalog rejected a removal: %s=%s error=%s", kind, name, error)
+            else:
                 logger.info("Deregistered %s: %s=%s", kind, kind, name)
-        except Rejected as error:
-            if not self._local.config.acl.enabled:
-                raise
-            # Without write on the node, a missing record is an error that no retry can end.
-            logger.info("the catalog rejected a removal: %s=%s error=%s", kind, name, error)
 
     async def _register_node(self) -> None:
         node = self._node
@@ -441,11 +513,14 @@ class AntiEntropy:
             service_id = service.definition.id
             command = replace(command, origin=service.origin)
             with self._unless_denied("service", service_id):
-                await self._write_service(command, service, checks)
-                self._denied.discard(("service", service_id))
+                await self._write_checks(command, self._local.token_of(service))
+                self._denied.pop(("service", service_id), None)
                 level = logging.DEBUG if service.is_repeated else logging.INFO
                 logger.log(level, "Synced service: service=%s", service_id)
                 service.is_repeated = False
+            if checks and ("service", service_id) in self._denied:
+                # The catalog may have an earlier definition, whose health must stay current.
+                await self._register_checks(replace(command, service=None), checks)
             service.origin = None
             if self._local.unsynced_services.get(service_id) is service:
                 del self._local.unsynced_services[service_id]
@@ -457,18 +532,6 @@ class AntiEntropy:
             if is_current and _same_check(check, written):
                 del self._local.unsynced_checks[check.check_id]
 
-    async def _write_service(
-        self, command: Register, service: LocalService, checks: list[LocalCheck]
-    ) -> None:
-        try:
-            await self._write_checks(command, self._local.token_of(service))
-        except ServerTooOld:
-            # The catalog may have an earlier definition, whose health must stay current.
-            if checks:
-                with suppress(Rejected):
-                    await self._register_checks(replace(command, service=None), checks)
-            raise
-
     async def _register_checks(self, command: Register, checks: list[LocalCheck]) -> None:
         """Write checks of one service or of the node, with one write for each token and author."""
         service_id = checks[0].service_id
@@ -479,12 +542,19 @@ class AntiEntropy:
             by_sender.setdefault((token, check.origin), []).append(record)
         for (token, origin), records in by_sender.items():
             part = replace(command, checks=tuple(records), origin=origin)
-            try:
-                with self._unless_denied("check", records[0].check_id):
+            with self._unless_denied("check", records[0].check_id):
+                try:
                     await self._write_checks(part, token)
-            except Rejected:  # expected if the catalog lacks the service because of a denial
-                if ("service", service_id) not in self._denied:
-                    raise
+                except Rejected:
+                    await self._withdraw_failed(records)
+                    if ("service", service_id) not in self._denied:  # else that is the cause
+                        raise
+
+    async def _withdraw_failed(self, checks: Sequence[Check]) -> None:
+        for each in checks:
+            if each.status == CRITICAL:
+                texts = {key: getattr(each, key)[:TEXT_MAX] for key in ("name", "notes", "output")}
+                await self._withdraw(WithdrawCall(check=replace(each, service_tags=None, **texts)))
 
     async def _write_checks(self, command: Register, token: str | None) -> None:
         # The catalog copies the service's tags into each check itself.
@@ -492,6 +562,7 @@ class AntiEntropy:
         for start in range(0, len(checks) or 1, LIST.maximum):
             await self._write(replace(command, checks=checks[start : start + LIST.maximum]), token)
         for check in command.checks:
+            self._denied.pop(("check", check.check_id), None)
             logger.debug("Synced check: check=%s", check.check_id)
 
     async def _write(self, command: Command, token: str | None = None) -> None:

@@ -30,6 +30,9 @@ from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.agent")
 
+#: For this time after its servers were replaced, an agent tells the new ones so.
+MOVED_S = 60.0
+
 
 class ClientRole(AgentRole):
     """A client agent: keeps views, and sends other requests to live servers of the LAN pool."""
@@ -93,6 +96,9 @@ class ClientRole(AgentRole):
 
     def _member_changed(self, member: Member) -> None:
         self._cluster.member_changed(member)
+        if self._connections.cluster not in ("", self._cluster.id):
+            self._connections.former_cluster = self._connections.cluster
+            asyncio.get_running_loop().call_later(MOVED_S, self._forget_former_cluster)
         self._connections.cluster = self._cluster.id
         server = server_of(member)
         if server is None:
@@ -102,6 +108,9 @@ class ClientRole(AgentRole):
             asyncio.get_running_loop().call_soon(self._update)
         if member.status is MemberStatus.ALIVE:
             self.backend.server_is_alive(server.rpc_address)
+
+    def _forget_former_cluster(self) -> None:
+        self._connections.former_cluster = ""
 
     def _update(self) -> None:
         self._is_update_due = False

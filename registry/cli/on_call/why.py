@@ -9,7 +9,7 @@ from urllib.parse import quote
 import msgspec
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
-from registry.cli.on_call import capacity, screen
+from registry.cli.on_call import blocked, capacity, screen
 from registry.cli.on_call.capacity import Histories, check_text
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
@@ -69,11 +69,14 @@ def why(call: Invocation) -> int:
         if asked["Datacenter"]:
             reader = Reader(call, asked["Datacenter"])
         path = key_path(f"/v1/health/{'connect' if asked['Connect'] else 'service'}", service)
+        not_synced = blocked.read_blocked(reader, service)
         if not (entries := reader.get(path).json()):
             if asked["Connect"] and not reader.incomplete:
                 text = f'The catalog has no Connect proxy and no native instance of "{service}"'
             else:
                 text = no_instances_text(reader, service)
+            if not_synced:
+                text += f". {blocked.TITLE}: {', '.join(not_synced[0].cells())}"
             raise CommandError(screen.plain(text))
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
     narrowed = {"tag": tag, "dc": reader.datacenter}
@@ -84,12 +87,17 @@ def why(call: Invocation) -> int:
     )
     if call.wants_json:
         about = dns and {key: dns[key] for key in ("Name", "IsServed", "Problems", "Notes")}
-        reader.print_json({"Service": service, "DNS": about, "Query": query, "Instances": rows})
+        found = {"Service": service, "DNS": about, "Query": query, "Instances": rows}
+        reader.print_json(found | {"NotSynced": not_synced})
     else:
         _print(rows, dns, query)
+        if not_synced:
+            print()
+            screen.say(f"{blocked.TITLE}:", screen.BOLD)
+            screen.say_table([(screen.YELLOW, each.cells()) for each in not_synced], "  ")
         reader.warn_of_limits()
     included = sum(each.is_returned for each in rows)
-    return 0 if included == len(rows) else DEGRADED if included else OUTAGE
+    return 0 if included == len(rows) and not not_synced else DEGRADED if included else OUTAGE
 
 
 def _read_dns(reader: Reader, name: str, tag: str) -> Any:

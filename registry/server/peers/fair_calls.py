@@ -12,7 +12,9 @@ from functools import partial
 from registry.calls.base import WITH_TOKEN, CallTarget, TokenEnvelope, decode
 from registry.calls.datacenters import RelayCall
 from registry.calls.state import NEXT, READ, ReadCall
+from registry.calls.syncs import SyncReportCall
 from registry.errors import RemoteProtocolError
+from registry.rpc.connection import Connection
 from registry.runtime.shares import CallBudget
 
 
@@ -25,6 +27,8 @@ class FairTarget:
 
     async def call(self, method: str, body: bytes) -> bytes:
         send = partial(self.target.call, method, body)
+        if method == SyncReportCall.method and isinstance(self.target, Connection):
+            send = partial(self.target.call, method, body, is_long_poll=True)
         return await self.budget.run(len(body), send, blocks=is_blocking(method, body))
 
 
@@ -37,7 +41,7 @@ def is_blocking(method: str, body: bytes) -> bool:
         if method == WITH_TOKEN:
             envelope = decode(body, TokenEnvelope)
             method, body = envelope.method, envelope.body
-        if method == NEXT:
+        if method in (NEXT, SyncReportCall.method):
             return True
         return method == READ and decode(body, ReadCall).options.min_index != 0
     except RemoteProtocolError:

@@ -22,6 +22,7 @@ from registry.server.peers.peer_authenticator import PeerAuthenticator
 from registry.server.peers.raft_transport import RpcTransport, wrong_server
 from registry.state.level import announced_level
 from registry.values.members import Member, MemberStatus
+from registry.values.publisher import Publisher
 from registry.values.recorder import Recorder
 
 #: The longest pause between attempts to reach a Raft peer. After a partition, a server is cut off
@@ -74,6 +75,8 @@ class ServerNetwork:
         raft_settings = replace(settings.pool, backoff_max_s=RAFT_BACKOFF_MAX_S)
         self.transport = RpcTransport(self.hello, self.addresses, raft_settings, state_level)
         self._authenticator = PeerAuthenticator(settings.server_id, self.addresses, self.pool)
+        #: The Hello of each caller, also of one that is refused.
+        self.hellos = Publisher[Hello]()
         self.rpc = RpcServer(
             self.hello,
             recorder,
@@ -121,6 +124,7 @@ class ServerNetwork:
             self.rpc.admit_again()
 
     def _admit(self, hello: Hello) -> str:
+        self.hellos.publish(hello)
         return hello_error(msgspec.structs.replace(self.hello, cluster=self.pool.cluster), hello)
 
     def _address_changed(self, server_id: str) -> None:

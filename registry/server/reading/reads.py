@@ -29,7 +29,9 @@ from registry.server.reading.list_cache import ListCache
 from registry.server.reading.query_cache import QueryCache
 from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.state.catalog.records import shows_checks
+from registry.state.catalog.health import NodeChecks
+from registry.state.catalog.queries import NodeServices
+from registry.state.catalog.records import shows_checks, shows_many_nodes
 from registry.state.machine import StateMachine, encode_query
 from registry.state.memory_query import MemoryQuery
 from registry.state.pages import Pages
@@ -46,12 +48,18 @@ OWN_CHECKS_WAIT_S = 2.0
 REST_MAX_S = 3.0
 
 _SHARED = ReadOptions(mode="stale", takes_pages=True)
+_OF_ONE_NODE = NodeServices, NodeChecks
 
 
 def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
     """Whether a server whose last contact to a leader is this old may answer a stale read."""
     # Without any contact to a leader, the age of the state is unknown (section 7).
     return contact_ms <= (NEVER_MS - 1 if options.max_stale_ms is None else options.max_stale_ms)
+
+
+def _waits_for_warm_up(query: Query, options: ReadOptions) -> bool:
+    """A sync reads its own node, and subscriptions hold their updates themselves."""
+    return options is not _SHARED and not isinstance(query, _OF_ONE_NODE)
 
 
 async def _from_cache(
@@ -81,11 +89,13 @@ class Reads:
         acl_mode_check: AclModeCheck | None,
         has_own_checks: asyncio.Event | None,
         caches: Iterable[QueryCache] = (),
+        is_warm: asyncio.Event | None = None,
     ) -> None:
         """`access` is None while access control is off. Only then `acl_mode_check` matters.
 
         `has_own_checks` is not set while the catalog has states of this node's checks from before a
-        reboot. It is None if there is no agent.
+        reboot, and `is_warm` while it may lack the records of any agent. Both are None if there is
+        no agent.
         """
         self._access = access
         self._acl_mode_check = acl_mode_check if access is None else None
@@ -101,7 +111,7 @@ class Reads:
         self.failures = Publisher[Exception]()
         #: The number of sleeping reads, for the metric `rpc.queries_blocking`.
         self.blocking = 0
-        self._has_own_checks = has_own_checks
+        self._has_own_checks, self._is_warm = has_own_checks, is_warm
 
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         """Answer `query`; with `options.min_index`, sleep until the index is above it.
@@ -217,6 +227,11 @@ class Reads:
             mode = await self.admit(options)
             if access is not None and access.needs_preparation(token):
                 await access.prepare_read(query, token)
+            if self.may_lack_records(query) and _waits_for_warm_up(query, options):
+                assert self._is_warm is not None
+                if not await is_set_within(self._is_warm, self._hold_timeout_s):
+                    raise NoLeader("the servers wait until the agents have synced their services")
+                continue
             generation = self._machine.generation
             try:
                 resolved = given if access is None else access.admit(query, token)
@@ -303,6 +318,13 @@ class Reads:
         A consistent read also needs its quorum round.
         """
         return self._is_current(options) and self._acl_mode_error() is None
+
+    def may_lack_records(self, query: Query) -> bool:
+        """Whether the query reads the catalog, and that is warming up."""
+        if self._is_warm is None or self._is_warm.is_set():
+            return False
+        topics = query.topics(self._machine.reader)
+        return isinstance(query, _OF_ONE_NODE) or shows_many_nodes(topics)
 
     async def admit(self, options: ReadOptions) -> str:
         """Wait until the local state is current enough. Returns the mode of the answer."""

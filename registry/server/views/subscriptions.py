@@ -48,6 +48,7 @@ from registry.server.views.rows import NotViewable
 from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.acl.tables import acl_index
 from registry.state.base import Query, ReadOptions
+from registry.state.catalog.records import WARM_TOPIC
 from registry.state.machine import StateMachine, decode_query
 from registry.state.recent import LEADERSHIP
 from registry.state.topics import ALL, Topic
@@ -240,6 +241,10 @@ class _Subscription:
         if view.error is None and self._hub.is_behind(view):
             self._wait_for_state(view)
             return iter(())
+        if view.error is None and self._hub.is_held(view):
+            self.leave_result(view)  # so it gets no result that was read meanwhile
+            self._behind[view] = None
+            return iter(())
         self._behind.pop(view, None)
         try:
             result = self._result_for_token(view)
@@ -400,7 +405,19 @@ class Subscriptions:
         waited_s = asyncio.get_running_loop().time() - view.followed_at_s
         return not (waited_s > LOST_S and self._consensus.try_lease_read())
 
+    def is_held(self, view: _FollowedView) -> bool:
+        """Whether the view keeps its result for a warm-up. A change of permissions ends that."""
+        if not self._reads.may_lack_records(view.query):
+            return False
+        if self.access is None or view.resolved is None:
+            return True
+        now = self.access.resolved(view.token, ignores_token=True)
+        return now.fingerprint() == view.resolved.fingerprint()
+
     def _note_changes(self, topics: frozenset[Topic]) -> None:
+        if WARM_TOPIC in topics:
+            for subscription in self._by_caller.values():
+                subscription.retry_behind()
         if PERMISSIONS_TOPIC in topics or ALL in topics:
             self._permissions_changed.set()
         if LEADERSHIP in topics:

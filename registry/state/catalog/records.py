@@ -195,3 +195,14 @@ def shows_checks(topics: tuple[Topic, ...]) -> bool:
     """Whether the answer of a query with these topics depends on checks."""
     kinds = ("service", "checks-node", "checks-service", "checks-state")
     return any(topic[0] in kinds or topic == table_topic("checks") for topic in topics)
+
+
+#: Published, by no command, when the warm-up of this server's catalog ends.
+WARM_TOPIC: Topic = ("catalog-warm",)
+
+
+def shows_many_nodes(topics: tuple[Topic, ...]) -> bool:
+    """Whether the answer of a query with these topics can depend on the sync of any agent."""
+    kinds = ("service", "instances", "connect", "checks-service", "checks-state")
+    tables = [table_topic(name) for name in ("nodes", "services", "checks")]
+    return any(topic[0] in kinds or topic in tables for topic in topics)

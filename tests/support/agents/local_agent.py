@@ -16,6 +16,7 @@ from registry.agent.local.state import LocalState
 from registry.builtins import registry_check_types
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
+from registry.errors import ServerTooOld
 from support.timing.manual_clock import ManualClock
 
 KINDS = {kind.key: kind for kind in registry_check_types()}
@@ -42,6 +43,10 @@ def make_local(
     return LocalState(config, KINDS.get, backend, data_dir, clock, random.Random(1))
 
 
+async def _refuse_withdrawal(call: object) -> None:
+    raise ServerTooOld("s1", 4, "withdraw")
+
+
 def make_sync(local: LocalState, backend: Any, **options: Any) -> AntiEntropy:
     alone: dict[str, Any] = {
         "cluster_size": lambda: 1,
@@ -49,6 +54,7 @@ def make_sync(local: LocalState, backend: Any, **options: Any) -> AntiEntropy:
         "announce": lambda _: None,
         "has_caught_up": asyncio.Event(),
     }
+    options.setdefault("withdraw", _refuse_withdrawal)
     return AntiEntropy(local, backend, NODE.id, **alone | options)
 
 

@@ -107,6 +107,7 @@ def running_site(**more: Any) -> Iterator[Site]:
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
     with running_site() as running:
+        wait_until(lambda: running.root.get("/v1/internal/ui/blocked-records").json(), "a report")
         yield running
 
 
@@ -135,6 +136,8 @@ def test_status_ranks_by_lost_capacity_and_keeps_maintenance_apart(run: RunComma
         ["cache", "1 of 1 healthy, 1 with a warning"],
         ["Failing nodes:"],
         ["dead", "critical"],
+        ["Not synced to the catalog:"],  # it has no agent token
+        ["test-node", "node test-node"],
         ["Nodes in maintenance:"],
         ["planned", "maintenance"],
         ["Services in maintenance:"],

@@ -16,6 +16,7 @@ from registry.calls.cluster import (
     ReplicationHistoryCall,
     ServerHealth,
 )
+from registry.calls.syncs import BlockedRecord, BlockedRecordsCall
 from registry.features.console.state.overview import COUNTED_MAX, KvCount, LockWaits
 from registry.features.console.state.times import ChangeTimes
 from registry.http import subjects
@@ -45,6 +46,7 @@ EXPIRIES_MAX = 100
 _KEY_PLUGINS = {"appconfig", "kv"}
 
 _SESSION = Parameter("session", "The ID of the session.")
+_SERVICE = Parameter("service", "Only the records of the service with this name.")
 
 
 class OverviewObject(ApiObject, frozen=True):
@@ -219,6 +221,15 @@ async def absent_nodes(request: ApiRequest) -> list[AbsentNode]:
     `doubted`, or it is `unknown` to the leader's gossip.
     """
     return await request.agent.backend.ask(AbsentNodesCall())
+
+
+@routes.get("/v1/internal/ui/blocked-records", DATACENTER, _SERVICE)
+async def blocked_records(request: ApiRequest) -> list[BlockedRecord]:
+    """List the nodes, services and checks that their agents cannot write to the catalog.
+
+    At most 32 of each agent, and 2,000 in all.
+    """
+    return await request.agent.backend.ask(BlockedRecordsCall(service=_SERVICE.of(request)))
 
 
 @routes.get("/v1/internal/ui/cluster", DATACENTER)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from registry.agent.local.anti_entropy import AFTER_EDIT_S, AntiEntropy, scale_factor
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
-from registry.errors import NoLeader, RegistryError, Rejected, ServerTooOld
+from registry.errors import NoLeader, RegistryError, ServerTooOld
 from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
@@ -421,9 +421,24 @@ async def test_a_rejected_write_does_not_stop_the_others(
     catalog.refuse = "bad"
     for name in ("a", "bad", "c"):
         await local.add_service(service(name))
-    with pytest.raises(Rejected, match="no such luck"):
-        await sync.sync_changes()
+    await sync.sync_changes()
     assert sorted(await catalog.services()) == ["a", "c"]
+    assert [(each.id, each.error) for each in sync.blocked] == [("bad", "no such luck")]
+    catalog.refuse = ""
+    await sync.sync_full()
+    assert (sorted(await catalog.services()), sync.blocked) == (["a", "bad", "c"], ())
+
+
+async def test_the_health_of_a_rejected_definition_stays_current(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog
+) -> None:
+    await local.add_service(service("web"))
+    await sync.sync_full()
+    catalog.refuse = "bad"
+    await local.add_service(service("web", tags=("bad",)))
+    await local.add_check(replace(ttl("alive"), service_id="web"))
+    await sync.sync_changes()
+    assert (await catalog.checks())["alive"].status == "critical"
 
 
 async def test_a_service_removed_from_the_catalog_is_restored_with_its_check(

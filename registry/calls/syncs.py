@@ -1,0 +1,119 @@
+"""The calls by which agents and servers learn whether the catalog has what the agents know."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.calls.base import LeaderCall
+from registry.state.acl.declarations import any_token, needs
+from registry.state.level import RELEASE_LEVEL
+from registry.values.catalog import Check
+
+#: How long the leader holds a report without news. It forgets one after twice that time.
+REPORT_WAIT_S: Final = 60.0
+
+#: The blocked records in one report, and the length of each of their texts.
+BLOCKED_MAX, TEXT_MAX = 32, 256
+
+#: The agents that sync per second when all have to. A smaller fleet syncs at once.
+SYNCS_PER_S: Final = 200
+
+Cause = Literal["unknown-token", "denied", "old-server", "rejected"]
+
+
+def spread_s(nodes: int) -> float:
+    """The time over which a fleet of this size spreads its syncs."""
+    return nodes / SYNCS_PER_S if nodes > SYNCS_PER_S / 2 else 0.0
+
+
+class Epoch(msgspec.Struct, frozen=True, array_like=True):
+    """Changes whenever the catalog may have lost records of a node."""
+
+    #: New for each leadership, and after each restore.
+    id: str = ""
+    #: The `create_index` of the node; 0 if the catalog lacks it.
+    node_index: int = 0
+
+
+class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
+    """A "node", "service" or "check" that its agent cannot sync. `Service` is a name, or ""."""
+
+    node: str
+    kind: str
+    id: str = msgspec.field(name="ID")
+    service: str
+    cause: Cause
+    error: str
+
+
+class AgentProof(msgspec.Struct, frozen=True, array_like=True):
+    """Shows that the caller is the agent of a node: its gossip tag is the hash of the secret."""
+
+    node: str = ""
+    secret: str = ""
+
+
+class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
+    """Reports in which epoch an agent has synced, and waits for another one."""
+
+    method = "sync-report"
+    level = RELEASE_LEVEL
+    authorize = any_token  # the handler checks the proof
+    ignores_token = True
+
+    proof: AgentProof = AgentProof()
+    synced: Epoch = Epoch()
+    blocked: tuple[BlockedRecord, ...] = ()
+
+    @property
+    def takes_s(self) -> float:
+        return REPORT_WAIT_S
+
+
+class WithdrawCall(LeaderCall[None], frozen=True, array_like=True):
+    """Marks a check of the caller's own node as critical, or else removes one of its services."""
+
+    method = "withdraw"
+    level = RELEASE_LEVEL
+    authorize = any_token  # the handler checks the proof
+    ignores_token = True
+
+    proof: AgentProof = AgentProof()
+    check: Check | None = None
+    service_id: str = ""
+
+
+class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_like=True):
+    """Asks what the agents cannot sync: of the service with this name, or of all."""
+
+    method = "blocked-records"
+    level = RELEASE_LEVEL
+    authorize = any_token
+
+    service: str = ""
+
+    def visible(self, permissions: Permissions, value: list[BlockedRecord]) -> list[BlockedRecord]:
+        return [
+            each
+            for each in value
+            if permissions.allows("node", each.node, "read")
+            and (not each.service or permissions.allows("service", each.service, "read"))
+        ]
+
+
+class WarmUpCall(LeaderCall[int], frozen=True, array_like=True):
+    """Waits until the leader's catalog has warmed up. Returns the index of its state."""
+
+    method = "warm-up"
+    level = RELEASE_LEVEL
+    authorize = needs("operator", "write")
+
+    #: The cluster of an agent that has called the asking server, if that was not its own.
+    former_cluster: str = ""
+
+    @property
+    def takes_s(self) -> float:
+        return REPORT_WAIT_S

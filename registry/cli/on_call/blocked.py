@@ -1,0 +1,44 @@
+"""What agents cannot sync, with the cause and the remedy."""
+
+from __future__ import annotations
+
+import msgspec
+
+from registry.cli.on_call.reading import Reader
+from registry.values.capacity import Fact
+
+TITLE = "Not synced to the catalog"
+
+_CAUSES = {
+    "unknown-token": "its token was deleted or has expired: {renew}",
+    "denied": "its token lacks a permission, usually {needed}: grant it, or {renew}",
+    "old-server": "finish the upgrade of the servers: {error}",
+    "rejected": "the servers reject it, so correct its definition: {error}",
+}
+
+
+class Blocked(Fact, frozen=True):
+    """`kind` is "node", "service" or "check". `service` is a name, or ""."""
+
+    node: str
+    kind: str
+    id: str = msgspec.field(name="ID")
+    service: str
+    cause: str
+    error: str
+
+    def cells(self) -> list[str]:
+        renew = "register it again with a valid token"
+        if self.kind == "node" or not self.service:
+            renew = "run `registry acl set-agent-token agent` there"
+        needed = "service:write" if self.service else "node:write"
+        text = _CAUSES[self.cause].format(renew=renew, needed=needed, error=self.error)
+        return [self.node, f"{self.kind} {self.id}", text]
+
+
+def read_blocked(reader: Reader, service: str = "") -> list[Blocked]:
+    """Return those of one service, or all."""
+    path, parameters = "/v1/internal/ui/blocked-records", {"service": service or None}
+    found = reader.optional(path, parameters) if reader.leader else None
+    records = msgspec.convert(found or [], list[Blocked])
+    return sorted(records, key=lambda each: (each.kind == "node", each.node, each.id))

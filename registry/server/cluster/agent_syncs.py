@@ -1,0 +1,173 @@
+"""The leader's side of anti-entropy: tells agents when to sync, and hears what they cannot sync.
+
+Each agent has one `SyncReportCall` open, which ends when the epoch of its node changes. So an agent
+that was cut off misses nothing. Reports are only in memory: a new leader has a new epoch.
+
+These calls need no token, because they must work when the tokens are gone. The caller proves that
+it is the node's member of the gossip pool. That member can already fail or remove its whole node,
+so `withdraw` gives it no new power. A name and an address would prove less: all programs of a host
+share them.
+"""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import islice
+
+from msgspec.structs import astuple, replace
+
+from registry.calls.syncs import (
+    BLOCKED_MAX,
+    REPORT_WAIT_S,
+    TEXT_MAX,
+    AgentProof,
+    BlockedRecord,
+    BlockedRecordsCall,
+    Epoch,
+    SyncReportCall,
+    WithdrawCall,
+)
+from registry.errors import NotLeader, Rejected, TooLarge
+from registry.membership.agent_tags import PROOF_TAG, proof_tag
+from registry.runtime.tasks import is_set_within
+from registry.server.cluster.warm_up import WarmUp
+from registry.server.consensus import Consensus
+from registry.server.host import ReplicatedState
+from registry.state.base import Command, ReadOptions, WriteOrigin
+from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.records import (
+    checks_of_instance,
+    fold,
+    get_check,
+    get_node,
+    get_service,
+    node_level_checks,
+    node_topic,
+)
+from registry.state.limits import validate_command
+from registry.state.recent import LEADERSHIP
+from registry.storage.store import Reader
+from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check
+from registry.values.members import Member, MemberStatus
+
+#: How long a report waits until the leader has registered a missing node.
+NODE_WAIT_S = 1.0
+
+#: The blocked records in one answer.
+LISTED_MAX = 2000
+
+
+@dataclass(eq=False)
+class AgentSyncs:
+    consensus: Consensus
+    state: ReplicatedState
+    warm_up: WarmUp
+    #: Makes the leader register a member.
+    reconcile: Callable[[Member], None]
+
+    def __post_init__(self) -> None:
+        self._run_id = uuid.uuid4().hex  # an old copy of the disk repeats terms
+        self._members: dict[str, Member] = {}
+        #: By node, with the time of the report.
+        self._blocked: dict[str, tuple[float, tuple[BlockedRecord, ...]]] = {}
+
+    def member_changed(self, member: Member) -> None:
+        self._members[member.name] = member
+        if member.status.is_gone:
+            self._blocked.pop(member.name, None)
+        if member.status is MemberStatus.REAPED:
+            del self._members[member.name]
+
+    async def report(self, call: SyncReportCall) -> Epoch:
+        name = (await self._proven(call.proof)).name
+        self._note_blocked(name, call.blocked)
+        if self._epoch(name) == call.synced:
+            self.warm_up.agent_synced(name)
+            await self._wait_for_change(name, REPORT_WAIT_S)
+        member = self._members.get(name)
+        if member and member.status is MemberStatus.ALIVE and not self._epoch(name).node_index:
+            self.reconcile(member)
+            await self._wait_for_change(name, NODE_WAIT_S)
+        return self._epoch(name)
+
+    async def withdraw(self, call: WithdrawCall) -> None:
+        member, reader = await self._proven(call.proof), self.state.machine.reader
+        node = get_node(reader, member.name)
+        if node is None or (node.node, node.id) != (member.name, member.tags.get("id")):
+            return
+        if command := withdrawal(reader, node.node, call):
+            validate_command(command)
+            await self.state.propose(replace(command, origin=WriteOrigin(agent=node.node)))
+
+    async def blocked_records(self, call: BlockedRecordsCall) -> list[BlockedRecord]:
+        await self.state.admit(ReadOptions())
+        oldest_s, service = time.monotonic() - 2 * REPORT_WAIT_S, fold(call.service)
+        found = (each for at_s, all_ in self._blocked.values() if at_s > oldest_s for each in all_)
+        wanted = (each for each in found if not service or fold(each.service) == service)
+        return list(islice(wanted, LISTED_MAX))
+
+    async def _proven(self, proof: AgentProof) -> Member:
+        await self.state.admit(ReadOptions())
+        member = self._members.get(proof.node)
+        if member is None or member.tags.get(PROOF_TAG) != proof_tag(proof.secret):
+            raise Rejected("the leader's gossip does not know the caller as the agent of this node")
+        return member
+
+    def _note_blocked(self, node: str, records: tuple[BlockedRecord, ...]) -> None:
+        texts = (text for each in records for text in astuple(each))
+        if len(records) > BLOCKED_MAX or any(len(text) > TEXT_MAX for text in texts):
+            raise TooLarge("the report of a sync is too large")
+        if records:
+            self._blocked[node] = time.monotonic(), tuple(replace(r, node=node) for r in records)
+        else:
+            self._blocked.pop(node, None)
+
+    def _epoch(self, name: str) -> Epoch:
+        if not self.consensus.is_leader:
+            raise NotLeader(self.consensus.leader_id)
+        machine = self.state.machine
+        node = get_node(machine.reader, name)
+        of_state = f"{self._run_id}/{self.consensus.term}/{machine.index_floor}"
+        return Epoch(of_state, node.create_index if node else 0)
+
+    async def _wait_for_change(self, name: str, limit_s: float) -> None:
+        with self.state.machine.topics.waiting((node_topic(name), LEADERSHIP)) as changed:
+            await is_set_within(changed.event, limit_s)
+
+
+def withdrawal(reader: Reader, node: str, call: WithdrawCall) -> Command | None:
+    """The command for a call, or None if it would change nothing or is not the agent's matter."""
+    service_id = call.check.service_id if call.check else call.service_id
+    if fold(service_id) == SERVERS_SERVICE_ID:
+        return None
+    if call.check is None:
+        is_known = get_service(reader, node, service_id) is not None
+        return Deregister(node=node, service_id=service_id) if is_known else None
+    check = _failed_check(reader, node, call.check)
+    return check and Register(node=node, skip_node_update=True, checks=(check,))
+
+
+def _failed_check(reader: Reader, node: str, sent: Check) -> Check | None:
+    if fold(sent.check_id) in ("", fold(SERF_CHECK_ID)):
+        return None
+    if known := get_check(reader, node, sent.check_id):
+        is_news = known.status != CRITICAL and known.service_id == sent.service_id
+        return replace(known, status=CRITICAL, output=sent.output) if is_news else None
+    service = get_service(reader, node, sent.service_id)
+    if sent.service_id and service is None:
+        return None
+    others = checks_of_instance(reader, service) if service else node_level_checks(reader, node)
+    if any(each.status == CRITICAL and each.check_id != SERF_CHECK_ID for each in others):
+        return None  # one is enough, and a caller without a token must not fill the catalog
+    return Check(
+        check_id=sent.check_id,
+        name=sent.name,
+        status=CRITICAL,
+        notes=sent.notes,
+        output=sent.output,
+        service_id=sent.service_id,
+        type=sent.type,
+    )

@@ -1,0 +1,221 @@
+"""The time in which a server's catalog may know less than the agents. Discovery waits for its end.
+
+A warm-up begins
+
+    when the server starts      its disk may be an old copy, or the log may have lost its tail
+    after a restore
+    when an agent of a former cluster calls a server that has started blank, or has restored
+
+On the leader it ends when all live agents have synced, and on a follower when the leader's has
+ended. So a new cluster, and a server that joins a running one, wait for no agent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from registry.calls.syncs import WarmUpCall, spread_s
+from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
+from registry.membership.agent_tags import PROOF_TAG
+from registry.rpc.stream import Hello
+from registry.runtime.tasks import is_set_within, task_group
+from registry.server.cluster.reconcile import orphans
+from registry.server.consensus import ClusterConsensus
+from registry.server.host import Gossip, ReplicatedState
+from registry.server.long_reads import read_on_snapshot
+from registry.server.peers.forwarding import Forwarding
+from registry.state.base import ReadOptions
+from registry.state.catalog.records import WARM_TOPIC, get_check
+from registry.state.cluster import cluster_identity
+from registry.state.topics import ALL, Topic
+from registry.storage.store import Reader
+from registry.values.catalog import PASSING, SERF_CHECK_ID
+from registry.values.members import Member, MemberStatus
+
+logger = logging.getLogger("registry.server")
+
+#: The longest warm-up once there is a leader. After a start, usually nothing is missing. After a
+#: known loss, the time over which the fleet spreads its syncs is added.
+AFTER_START_S, AFTER_LOSS_S = 5.0, 15.0
+
+#: An agent that has no server finds a returned one within this time.
+ARRIVAL_S = 3.0
+
+#: Agents of Consul and of 1.0 report nothing. They get this time after a hint by gossip.
+HINTED_S = 4.0
+
+#: Any caller can name a former cluster. So that counts once, and only for this time.
+REBUILD_S = 600.0
+
+#: The pause before a follower looks again for an answer of the leader, or for its entries.
+_RETRY_S = 0.1
+
+
+@dataclass(eq=False)
+class WarmUp:
+    """`run` must be running."""
+
+    node_name: str
+    consensus: ClusterConsensus
+    state: ReplicatedState
+    gossip: Gossip
+    forwarding: Forwarding
+    token: str
+    #: Not set during a warm-up.
+    is_warm: asyncio.Event
+
+    def __post_init__(self) -> None:
+        self._machine = self.state.machine
+        self._index_floor = self._machine.index_floor
+        self._rebuild_ends_s = -math.inf if self._cluster() else time.monotonic() + REBUILD_S
+        self._former_cluster, self._has_restored = "", False
+        #: The live members that report, and those of them that have not yet.
+        self._reporting, self._awaited = {self.node_name}, {self.node_name}
+        #: The healthy nodes of the catalog that gossip has not found yet.
+        self._missing: set[str] = set()
+        self._changed, self._is_due = asyncio.Event(), asyncio.Event()
+
+    def _cluster(self) -> str:
+        return cluster_identity(self._machine.reader).id
+
+    # What begins a warm-up
+
+    def state_changed(self, topics: frozenset[Topic]) -> None:
+        self._changed.set()
+        if ALL in topics and self._index_floor != self._machine.index_floor:
+            self._index_floor, self._has_restored = self._machine.index_floor, True
+            self._rebuild_ends_s = time.monotonic() + REBUILD_S
+            self._awaited = set(self._reporting)
+            self._begin()
+
+    def agent_called(self, hello: Hello) -> None:
+        if not hello.server_id:
+            self._note_cluster(hello.former_cluster or hello.cluster)
+
+    def _note_cluster(self, cluster: str) -> None:
+        if time.monotonic() < self._rebuild_ends_s and cluster not in ("", self._cluster()):
+            self._rebuild_ends_s, self._former_cluster = -math.inf, cluster
+            self._begin()
+            self._machine.topics.publish(frozenset({ALL}))  # drops the cached answers
+
+    def _begin(self) -> None:
+        self.is_warm.clear()
+        self._is_due.set()
+
+    # What ends it
+
+    def member_changed(self, member: Member) -> None:
+        name = member.name
+        if member.status is MemberStatus.ALIVE and PROOF_TAG in member.tags:
+            if name not in self._reporting:
+                self._reporting.add(name)
+                self._awaited.add(name)
+        elif name != self.node_name:
+            self._reporting.discard(name)
+            self._awaited.discard(name)
+        self._missing.discard(name)
+        self._changed.set()
+
+    def agent_synced(self, name: str) -> None:
+        self._awaited.discard(name)
+        self._changed.set()
+
+    async def answer(self, call: WarmUpCall) -> int:
+        await self.state.admit(ReadOptions())
+        self._note_cluster(call.former_cluster)
+        await self.is_warm.wait()
+        return self._machine.index
+
+    async def run(self) -> None:
+        self._is_due.set()
+        while True:
+            await self._is_due.wait()
+            try:
+                await self.consensus.wait_for_leader()
+            except NotLeader:
+                return  # the server stops
+            self._is_due.clear()
+            async with task_group() as group:
+                work = group.create_task(self._warm_up())
+                limit = group.create_task(self._wait_for_limit())
+                await asyncio.wait((work, limit), return_when=asyncio.FIRST_COMPLETED)
+                work.cancel()
+                limit.cancel()
+            if not self._is_due.is_set():
+                self._end(is_complete=not work.cancelled())
+
+    async def _wait_for_limit(self) -> None:
+        """Return at the bound, or when a new warm-up begins."""
+        if self._has_restored or self._former_cluster:
+            await is_set_within(self._is_due, AFTER_LOSS_S)
+            await is_set_within(self._is_due, spread_s(len(self._reporting)))
+        else:
+            await is_set_within(self._is_due, AFTER_START_S)
+
+    def _end(self, *, is_complete: bool) -> None:
+        if not is_complete and self.consensus.is_leader:
+            text = "discovery answers although some agents have not synced: agents=%d first=%s"
+            logger.warning(text, len(self._awaited), min(self._awaited, default=""))
+        self._former_cluster, self._has_restored = "", False
+        self.is_warm.set()
+        self._machine.topics.publish(frozenset({WARM_TOPIC}))
+
+    async def _warm_up(self) -> None:
+        call = WarmUpCall(former_cluster=self._former_cluster)
+        while True:
+            try:
+                index = await self.forwarding.to_leader(call, self._lead, token=self.token)
+                break
+            except ServerTooOld:
+                return
+            except StorageError:
+                raise
+            except RegistryError:
+                await asyncio.sleep(_RETRY_S)
+        while self._machine.index < index:
+            self._changed.clear()
+            await is_set_within(self._changed, _RETRY_S)  # not every entry has a topic
+
+    async def _lead(self) -> int:
+        """Wait for the agents. Raises `NotLeader`."""
+        await self.state.admit(ReadOptions())
+        is_rebuilt = self._former_cluster not in ("", self._cluster())
+        if is_rebuilt:
+            await asyncio.sleep(ARRIVAL_S)
+        elif not self._cluster():
+            return 0  # a new cluster
+        elif not self._has_restored:
+            await self._wait_for_members()
+        members = self.gossip.members()
+        others = (m for m in members if m.status is MemberStatus.ALIVE and m.name != self.node_name)
+        if any(PROOF_TAG not in each.tags for each in others):
+            self.gossip.announce_leader()
+            await asyncio.sleep(HINTED_S if is_rebuilt or self._has_restored else 0)
+        await self._wait_until(lambda: not self._awaited)
+        return 0
+
+    async def _wait_for_members(self) -> None:
+        members = self.gossip.members()
+
+        def read(reader: Reader) -> set[str]:
+            checks = (get_check(reader, n.node, SERF_CHECK_ID) for n in orphans(reader, members))
+            return {each.node for each in checks if each and each.status == PASSING}
+
+        self._missing = await read_on_snapshot(self._machine.snapshot(), read)
+        self._missing -= {each.name for each in self.gossip.members()}
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ARRIVAL_S):
+                await self._wait_until(lambda: not self._missing)
+
+    async def _wait_until(self, is_done: Callable[[], bool]) -> None:
+        while not is_done():
+            if not self.consensus.is_leader:
+                raise NotLeader(self.consensus.leader_id)
+            self._changed.clear()
+            await self._changed.wait()

@@ -1,0 +1,127 @@
+"""Discovery when the servers know less than the agents, and when agents may not tell them."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from registry.client import Client, Settings
+from registry.testing.agent_cluster import AgentCluster, rpc_address
+from registry.testing.process import AgentProcess, wait_until
+from support.agents.answers import always, over_dns, over_http, read
+from support.agents.commands import command
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+#: No periodic sync repairs anything.
+RARE_SYNCS = {"ae_interval": "1h"}
+ROOT = "11111111-2222-3333-4444-555555555555"
+
+
+def register(client: Client, service_id: str, name: str = "web") -> None:
+    body = {"ID": service_id, "Name": name, "Check": {"TTL": "1h", "Status": "passing"}}
+    client.put("/v1/agent/service/register", body=json.dumps(body).encode())
+
+
+def wait_for_passing(agent: AgentProcess, *ids: str) -> None:
+    def passing() -> list[str] | None:
+        found = read(agent, "health/service/web", passing=True)
+        return found and sorted(each["Service"]["ID"] for each in found)
+
+    wait_until(lambda: passing() == sorted(ids), lambda: f"{ids}, not {passing()}", seconds=60)
+
+
+def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, servers=1, clients=2, config=RARE_SYNCS) as cluster:
+        server, a, b = cluster.agents
+        register(a.client, "dead")
+        wait_for_passing(server, "dead")
+        command(server, "snapshot", "save", str(tmp_path / "snapshot"))
+        server.stop()
+        shutil.copytree(server.data_dir, tmp_path / "copy")
+        server.start()
+        a.client.put("/v1/agent/service/deregister/dead")
+        register(a.client, "a")
+        register(b.client, "b")
+        wait_for_passing(server, "a", "b")
+
+        with always(2, cluster.agents, over_dns, over_http):
+            server.kill()
+            shutil.rmtree(server.data_dir)
+            shutil.copytree(tmp_path / "copy", server.data_dir)
+            peer = {"id": (server.data_dir / "node-id").read_text(), "address": rpc_address(server)}
+            (server.data_dir / "raft").mkdir(exist_ok=True)
+            (server.data_dir / "raft" / "peers.json").write_text(json.dumps([peer]))
+            server.start()
+            wait_for_passing(server, "a", "b")
+
+        with always(2, cluster.agents, over_dns, over_http):
+            command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
+
+        with always(2, cluster.clients, over_dns, over_http):
+            server.kill()
+            shutil.rmtree(server.data_dir)
+            server.start()
+            wait_for_passing(server, "a", "b")
+
+        server.client.put("/v1/catalog/deregister", body=json.dumps({"Node": a.name}).encode())
+        wait_for_passing(server, "a", "b")
+        command(server, "force-leave", b.name)
+        wait_for_passing(server, "a", "b")
+
+
+def test_followers_deny_nothing_after_a_restore(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, clients=1, config=RARE_SYNCS) as cluster:
+        command(cluster.clients[0], "snapshot", "save", str(tmp_path / "snapshot"))
+        for agent in cluster.agents:
+            register(agent.client, agent.name)
+        with always(4, cluster.agents, over_dns, over_http):
+            command(cluster.clients[0], "snapshot", "restore", str(tmp_path / "snapshot"))
+
+
+def test_a_dead_service_leaves_without_any_token(tmp_path: Path) -> None:
+    acl = {"enabled": True, "default_policy": "deny"}
+    cluster = AgentCluster(tmp_path, servers=1, clients=1, config=RARE_SYNCS | {"acl": acl})
+    server, agent = cluster.agents
+    tokens = {"initial_management": ROOT, "default": ROOT}
+    server.write_config("tokens.json", {"acl": {"tokens": tokens}})
+    agent.client = Client(Settings(address=agent.http_address, token=ROOT))
+
+    def blocked() -> set[str] | None:
+        found = read(server, "internal/ui/blocked-records")
+        return found and {each["ID"].removeprefix("service:") for each in found if each["Service"]}
+
+    with cluster:
+        wait_until(lambda: read(server, "acl/token/self"), "access control")
+        body = json.dumps({"ServiceIdentities": [{"ServiceName": "web"}]}).encode()
+        token = server.client.put("/v1/acl/token", body=body).json()
+        team = Client(Settings(address=agent.http_address, token=token["SecretID"]))
+        for name in ("fails", "rests", "stays"):
+            register(team, name)
+        in_file = {"id": "goes", "name": "web", "token": token["SecretID"]}
+        file = agent.write_config("web.json", {"service": in_file})
+        agent.client.put("/v1/agent/reload")
+        wait_for_passing(server, "fails", "goes", "rests", "stays")
+        server.client.delete(f"/v1/acl/token/{token['AccessorID']}")
+
+        agent.client.put("/v1/agent/check/fail/service:fails")
+        wait_for_passing(server, "goes", "rests", "stays")
+        agent.client.put("/v1/agent/service/maintenance/rests", {"enable": "true"})
+        file.unlink()
+        agent.client.put("/v1/agent/reload")
+        wait_for_passing(server, "stays")
+
+        agent.client.put("/v1/agent/check/pass/service:fails")  # good news needs the token
+        wait_until(lambda: "fails" in (blocked() or ()), "the report", seconds=60)
+        wait_for_passing(server, "stays")
+        for words in (["status"], ["why", "web"]):
+            assert "its token was deleted or has expired" in command(server, *words, status=3)
+
+        agent.client.put("/v1/agent/service/deregister/rests")
+        for name in ("fails", "stays"):
+            register(agent.client, name)
+        wait_for_passing(server, "fails", "stays")
+        wait_until(lambda: blocked() == set(), "only the missing agent token", seconds=60)

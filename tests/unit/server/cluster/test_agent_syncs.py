@@ -1,0 +1,91 @@
+"""What an agent may do without a token, and what other callers may not."""
+
+from __future__ import annotations
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from registry.acl.permissions import NO_PERMISSIONS
+from registry.calls.syncs import (
+    AgentProof,
+    BlockedRecord,
+    BlockedRecordsCall,
+    SyncReportCall,
+    WithdrawCall,
+)
+from registry.errors import Rejected, TooLarge
+from registry.membership.agent_tags import PROOF_TAG, proof_tag
+from registry.server.cluster.agent_syncs import AgentSyncs
+from registry.server.host import ReplicatedState
+from registry.state.catalog.commands import Register
+from registry.state.catalog.records import checks_of_node
+from registry.testing.consensus import InstantBackend
+from registry.values.catalog import Check, Service
+from registry.values.members import Member
+
+OWN = AgentProof("n1", "secret of n1")
+HEALTHY = dict.fromkeys(("consul", "serfHealth", "web"), "passing")
+
+
+def check(check_id: str, service_id: str = "") -> Check:
+    return Check(check_id=check_id, service_id=service_id, status="passing")
+
+
+def states(syncs: AgentSyncs) -> dict[str, str]:
+    return {each.check_id: each.status for each in checks_of_node(syncs.state.machine.reader, "n1")}
+
+
+@pytest.fixture
+async def syncs() -> AgentSyncs:
+    backend = InstantBackend()
+    for name in ("web", "consul"):
+        checks, service = (check("serfHealth"), check(name, name)), Service(name=name)
+        await backend.write(Register(node="n1", address="10.0.0.1", service=service, checks=checks))
+    state = ReplicatedState(backend.machine, AsyncMock(), backend.write, Mock())
+    syncs = AgentSyncs(Mock(), state, Mock(), Mock())
+    for name in ("n1", "N1", "n2"):
+        tags = {"id": "", PROOF_TAG: proof_tag(f"secret of {name}")}
+        syncs.member_changed(Member(name, "10.0.0.1", 8301, tags))
+    return syncs
+
+
+@pytest.mark.parametrize("secret", ["", "secret of n2", proof_tag(OWN.secret)])
+async def test_only_its_agent_speaks_for_a_node(syncs: AgentSyncs, secret: str) -> None:
+    with pytest.raises(Rejected):
+        await syncs.withdraw(WithdrawCall(proof=AgentProof("n1", secret), service_id="web"))
+    with pytest.raises(Rejected):
+        await syncs.report(SyncReportCall(proof=AgentProof("n1", secret)))
+    assert states(syncs) == HEALTHY
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        WithdrawCall(proof=OWN),
+        WithdrawCall(proof=OWN, service_id="Consul"),
+        WithdrawCall(proof=OWN, check=check("SerfHealth")),
+        WithdrawCall(proof=OWN, check=check("consul", "web")),
+        WithdrawCall(proof=OWN, check=check("new", "unknown")),
+        WithdrawCall(proof=AgentProof("N1", "secret of N1"), service_id="web"),
+    ],
+)
+async def test_what_a_withdrawal_leaves_alone(syncs: AgentSyncs, call: WithdrawCall) -> None:
+    await syncs.withdraw(call)
+    assert states(syncs) == HEALTHY
+
+
+async def test_a_withdrawal_adds_one_check_and_only_as_critical(syncs: AgentSyncs) -> None:
+    for name in ("first", "second", "web", "web"):
+        await syncs.withdraw(WithdrawCall(proof=OWN, check=check(name, "web")))
+    assert states(syncs) == HEALTHY | {"first": "critical", "web": "critical"}
+
+
+async def test_a_report_is_about_the_own_node_and_bounded(syncs: AgentSyncs) -> None:
+    record, call = BlockedRecord("n2", "service", "web", "web", "denied", ""), BlockedRecordsCall()
+    await syncs.report(SyncReportCall(proof=OWN, blocked=(record,)))
+    with pytest.raises(TooLarge):
+        await syncs.report(SyncReportCall(proof=OWN, blocked=(record,) * 33))
+    found = await syncs.blocked_records(call)
+    assert [each.node for each in found] == ["n1"]
+    assert call.visible(NO_PERMISSIONS, found) == []
