@@ -104,6 +104,11 @@ class Agent(Host):
         return self._has_node and not self.process.is_paused and self.node.running.is_set()
 
     @property
+    def is_serving(self) -> bool:
+        """Whether it runs, and was not told to stop."""
+        return self.is_running and not self.node._stopping.is_set()
+
+    @property
     def has_consensus(self) -> bool:
         """Whether `driver` belongs to a process that is alive, though perhaps paused."""
         return self._driver_process is not None and self._driver_process.is_alive

@@ -168,9 +168,7 @@ class Caller:
         return None
 
     def _must_answer(self) -> bool:
-        agent = self._agent
-        is_same = agent.process is self._process and agent.is_running
-        return is_same and not agent.node._stopping.is_set()
+        return self._agent.process is self._process and self._agent.is_serving
 
     def _describe(self, question: str, program: Program) -> str:
         duty, asked = self._oracle.duties[program], question.format(self._service)

@@ -69,7 +69,7 @@ class Oracle:
         down = {
             each
             for each in site.agents
-            if not each.is_running or self._processes.get(each) is not each.process
+            if not each.is_serving or self._processes.get(each) is not each.process
         }
         self._processes = {each: each.process for each in site.agents}
         self._follow_connections(down)
