@@ -217,7 +217,7 @@ def test_dns_names_of_the_other_datacenter(world: World, asked: str) -> None:
     for unknown in ("named.service.dc3.consul.", "named.service.consul."):
         assert answer(unknown, "A") == "NXDOMAIN"
     world.two.client.put("/v1/catalog/deregister", json_body={"Node": "far"})
-    assert answer(name, "A") == "NXDOMAIN"
+    wait_until(lambda: answer(name, "A") == "NXDOMAIN", "the kept result is fetched again")
 
 
 @pytest.mark.parametrize("asked", ["server", "client"])

@@ -274,7 +274,7 @@ class _Subscription:
         hub = self._hub
         resolved = None if hub.access is None else hub.access.admit(view.query, view.token)
         # The terms are those of the caller, also if the query runs with a token of its own.
-        own = hub.access and hub.access.resolved(view.token, ignores_token=True)
+        own = None if hub.access is None else hub.access.resolved(view.token, ignores_token=True)
         if view.result is None or resolved is not view.resolved or own is not view.own:
             result = hub.results.join(view, view.query, resolved, view.token)
             if result is not view.result:

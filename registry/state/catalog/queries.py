@@ -59,7 +59,7 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Node, Service, ip_of
 
-T = TypeVar("T")
+T = TypeVar("T", Node, Service)
 
 #: The servers' own service. It does not count as billable.
 _OWN_SERVICE = "consul"

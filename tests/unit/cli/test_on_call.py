@@ -319,8 +319,6 @@ def test_why_accepts_dns_names(run: RunCommand, site: Site, line: str) -> None:
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        ("my.app", 'the service "app" with the tag "my"'),
-        ("my.app.service.consul", 'the service "app" with the tag "my"'),
         ("x" * 64, "not valid in DNS"),
         ("http.port.api.service.consul", 'no port named "http"'),
     ],
@@ -328,6 +326,11 @@ def test_why_accepts_dns_names(run: RunCommand, site: Site, line: str) -> None:
 def test_why_a_name_finds_nothing(run: RunCommand, name: str, text: str) -> None:
     done = run("why", name)
     assert (done.status, text in done.out, "DNS returns 0 of" in done.out) == (2, True, True)
+
+
+@pytest.mark.parametrize("name", ["my.app", "my.app.service.consul"])
+def test_why_finds_a_service_with_a_dot(run: RunCommand, name: str) -> None:
+    assert "DNS returns 1 of" in run("why", name).out
 
 
 @pytest.mark.parametrize(

@@ -52,7 +52,13 @@ from registry.state.catalog.health import (
     ServiceChecks,
     ServiceHealth,
 )
-from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
+from registry.state.catalog.queries import (
+    FindAddress,
+    ListNodes,
+    ListServices,
+    NodeServices,
+    ServiceNodes,
+)
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvDelete, KvGet, KvSet
 from registry.state.machine import SCHEMA, encode_query
@@ -486,7 +492,7 @@ async def test_each_token_sees_what_it_would_read(agent: Guarded) -> None:
     queries += [ListServices(), ListServices(node_meta={"rack": "1"}), NodeServices(node="n2")]
     queries += [ServiceHealth(name="web"), ServiceHealth(name="none"), ServiceNodes(name="web")]
     queries += [NodeChecks(node="none"), ServiceChecks(name="web"), ChecksInState(state="any")]
-    queries += [AllHealth()]
+    queries += [AllHealth(), FindAddress(address="10.0.0.1")]
     kept = {each for each in SCHEMA.queries if each.kept and ".state." in each.__module__}
     assert {KvGet, *map(type, queries)} == kept  # `KvGet` is not filtered
     tokens = [
