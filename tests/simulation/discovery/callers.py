@@ -85,6 +85,8 @@ class Caller:
     def difference(self) -> str:
         """The first way in which the last answers are not the truth, or ""."""
         for program, duty in self._duties() if self._process else ():
+            if not (duty.is_gone or program.agent.is_serving):
+                continue
             for question in (*_QUESTIONS, *_WATCHES):
                 answer = self._answers.get(question, ())
                 if duty.is_gone == (program.number in answer):
@@ -168,7 +170,9 @@ class Caller:
         return None
 
     def _must_answer(self) -> bool:
-        return self._agent.process is self._process and self._agent.is_serving
+        agent = self._agent
+        is_up = agent.process is self._process and agent.is_serving
+        return is_up and not self._oracle.may_fail(agent)
 
     def _describe(self, question: str, program: Program) -> str:
         duty, asked = self._oracle.duties[program], question.format(self._service)

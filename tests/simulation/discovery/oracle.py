@@ -60,24 +60,25 @@ class Oracle:
         #: Since when each agent has reached the present leader.
         self._connected_s: dict[Agent, float] = {}
         self._processes: dict[Agent, object] = {}
+        self._settled: set[object] = set()  # processes that have had a leader for a while
         self._leadership: object = None
         self._looked_s = 0.0
 
     def look(self) -> None:
         """Compare the facts with those of the last call."""
         site, now_s = self._site, self._site.scheduler.now_s
+        agents = [each.agent for each in site.programs]
         down = {
             each
-            for each in site.agents
+            for each in agents
             if not each.is_serving or self._processes.get(each) is not each.process
         }
-        self._processes = {each: each.process for each in site.agents}
+        self._processes = {each: each.process for each in agents}
         self._follow_connections(down)
         has_lost_state = site.state_lost_at_s >= self._looked_s
         for program in site.programs:
             program.update_port()
-            is_down = program.agent in down or program.agent not in self._processes
-            old, state = self.duties.get(program), self._state(program, is_down)
+            old, state = self.duties.get(program), self._state(program, program.agent in down)
             if old is None or state is not old.state or (has_lost_state and old.is_gone):
                 self.duties[program] = self._new_duty(program, old, state)
                 site.note("duties", f"{program} {state.value}")
@@ -88,6 +89,10 @@ class Oracle:
         duty, connected_s = self.duties[program], self._connected_s
         reported_s = 0 if duty.state is State.LOST else connected_s.get(program.agent, math.inf)
         return self._looked_s - max(duty.since_s, reported_s, connected_s.get(asked, math.inf))
+
+    def may_fail(self, agent: Agent) -> bool:
+        """A server that has just started cannot tell how old its state is, and serves none."""
+        return agent not in self._site.clients and agent.process not in self._settled
 
     def _state(self, program: Program, is_down: bool) -> State:
         site, agent = self._site, program.agent
@@ -133,6 +138,9 @@ class Oracle:
             for each in site.agents
             if leader and each not in down and self._are_linked(each, leader)
         }
+        for server in site.servers:
+            if site.scheduler.now_s > self._connected_s.get(server, math.inf) + CHANGE_S:
+                self._settled.add(server.process)
 
     def _leader(self) -> Agent | None:
         """The leader, if no fault keeps it from a majority."""

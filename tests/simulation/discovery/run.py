@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
+from simulation.checks.availability import Availability
 from simulation.checks.logs import Logs
 from simulation.checks.recovery import Recovery
 from simulation.discovery.callers import Caller
@@ -13,8 +14,10 @@ from simulation.discovery.faults import DISCOVERY_FAULTS, SiteFault, deleted_tok
 from simulation.discovery.oracle import RETURN_S, Oracle
 from simulation.discovery.site import SERVICES, Site
 from simulation.faults import FAULTS, engines
+from simulation.faults.differences import planted_difference
 from simulation.faults.disks import empty_moved_copies
 from simulation.faults.drills import DRILLS
+from simulation.faults.forgeries import forged_gossip
 from simulation.faults.starts import guarded_start, plain_start
 from simulation.world.scheduler import Scheduler
 
@@ -33,6 +36,9 @@ _AFTERMATH_S = {12: 85, 40: 12, 140: 3}
 #: The bounds begin with a leader. This limit also ends a run in which none comes.
 _RECOVERY_S = 180
 
+#: The two that are left out falsify the state on purpose.
+_DRILLS = [each for each in DRILLS if each not in (forged_gossip, planted_difference)]
+
 
 class DiscoveryRun:
     def __init__(
@@ -47,7 +53,7 @@ class DiscoveryRun:
         self.site = site = Site(
             scheduler, servers or rng.choices((1, 3, 5), (3, 16, 1))[0], keys, clients
         )
-        site.checks.append(Logs(site))
+        site.checks += [Logs(site), Availability(site)]  # drills use the second
         for agent in site.agents if rng.random() < 0.8 else ():
             agent.keys |= _RARE_PROBES
         self._named = named
@@ -89,9 +95,11 @@ class DiscoveryRun:
         site.scheduler.has_ended = True
 
     def _faults(self) -> list[SiteFault]:
-        """The named faults in their order, or else one or two by chance."""
+        """The named faults in their order, or else by chance: one, two, or a drill."""
         known: list[SiteFault] = [*DISCOVERY_FAULTS, *FAULTS, *DRILLS]
         named = [each for name in self._named for each in known if each.__name__ == name]
+        if not named and self._rng.random() < 0.05:
+            return [self._rng.choice(_DRILLS)]
         return named or [self._any_fault() for _ in range(self._rng.choice((1, 1, 2)))]
 
     def _any_fault(self) -> SiteFault:

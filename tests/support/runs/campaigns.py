@@ -62,6 +62,11 @@ def _rollouts(scale: float) -> Iterator[str]:
         yield f"simulation --fleet {depth} --seeds 0-{last} --keep-going --counts"
 
 
+def _discovery(scale: float) -> Iterator[str]:
+    last = math.ceil(2000 * scale) - 1
+    yield f"simulation --fleet discovery --seeds 0-{last} --keep-going --counts"
+
+
 def _on_engines(_scale: float) -> Iterator[str]:
     files = _files_with("ClusterOnChosenEngine", "tests/conformance", "tests/cluster")
     for engine in ("postgres", "etcd"):
@@ -143,6 +148,10 @@ CAMPAIGNS = {
     "rollouts": Campaign(
         "2,200 simulated fleets get good, fatal and withdrawn releases while servers fail",
         _rollouts,
+    ),
+    "discovery": Campaign(
+        "2,000 simulated faults among 20 client agents; each answer is compared with the truth",
+        _discovery,
     ),
     "engine-size": Campaign(
         "30 minutes of writes each on PostgreSQL and a default etcd; their size stays bounded",
