@@ -64,7 +64,7 @@ from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.query_cache import QueryCache
-from registry.server.reading.reads import Reads
+from registry.server.reading.reads import CatalogTrust, Reads
 from registry.server.reading.secondary import SecondaryReads
 from registry.server.restores import drop_abandoned, prepare_restore
 from registry.server.routing import (
@@ -337,7 +337,7 @@ class _Core:
         self.count_query = recorder.counter("rpc.query").add
         self.feed = ChangeFeed(machine, self.proposer.propose, host.plugins.sinks, host.show_record)
         self.plugins = host.plugins
-        self.is_warm = asyncio.Event()
+        self.trust = CatalogTrust()
 
     def admit(self, request: object, consistency: str) -> None:
         self.host.limit(request, consistency, self.driver.is_leader)
@@ -507,7 +507,7 @@ def _reads(core: _Core, authorizer: Authorizer | None) -> tuple[Reads, Replicate
         acl_mode_check=core.acl_mode_check,
         has_own_checks=core.host.has_own_checks,
         caches=core.caches,
-        is_warm=core.is_warm if core.settings.warms_up else None,
+        trust=core.trust if core.settings.warms_up else None,
     )
     return reads, ReplicatedState(
         core.machine, reads.admit, core.proposer.propose, core.datacenters
@@ -587,7 +587,7 @@ class _Cluster:
             core.host.gossip,
             core.forwarding,
             own_token,
-            core.is_warm,
+            core.trust,
         )
         self.syncs = AgentSyncs(driver, state, self.warm_up, self.reconciler.member_changed)
         core.machine.topics.listen(self.warm_up.state_changed)

@@ -67,6 +67,9 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
             server.start()
             wait_for_passing(server, "a", "b")
 
+        lost = {"index": 1 << 40, "wait": "10m"}  # a watch of the former state does not wait
+        assert len(b.client.get("/v1/health/service/web", lost).json()) == 2
+
         server.client.put("/v1/catalog/deregister", body=json.dumps({"Node": a.name}).encode())
         wait_for_passing(server, "a", "b")
         command(server, "force-leave", b.name)

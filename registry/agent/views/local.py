@@ -50,6 +50,8 @@ class LocalView(CachedView):
 
     async def changed(self, min_index: int) -> None:
         latest = await self._views.read(self.query, self.token, min_index)
+        if latest.index < min_index:
+            self.corrections += 1  # the caller's index is of a lost state, so its wait ends
         if latest.index > self.result.index:
             self.outdate()  # an index can rise without a write to the view's topics
         newer = await self._views.open(self.query, self.token)

@@ -30,6 +30,7 @@ from registry.server.consensus import ClusterConsensus
 from registry.server.host import Gossip, ReplicatedState
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.forwarding import Forwarding
+from registry.server.reading.reads import CatalogTrust
 from registry.state.base import ReadOptions
 from registry.state.catalog.records import WARM_TOPIC, get_check
 from registry.state.cluster import cluster_identity
@@ -53,6 +54,9 @@ HINTED_S = 4.0
 #: Any caller can name a former cluster. So that counts once, and only for this time.
 REBUILD_S = 600.0
 
+#: For this time after indexes may have fallen, a watch with a former index is answered at once.
+RESET_S = 60.0
+
 #: The pause before a follower looks again for an answer of the leader, or for its entries.
 _RETRY_S = 0.1
 
@@ -67,13 +71,13 @@ class WarmUp:
     gossip: Gossip
     forwarding: Forwarding
     token: str
-    #: Not set during a warm-up.
-    is_warm: asyncio.Event
+    trust: CatalogTrust
 
     def __post_init__(self) -> None:
         self._machine = self.state.machine
         self._index_floor = self._machine.index_floor
-        self._rebuild_ends_s = -math.inf if self._cluster() else time.monotonic() + REBUILD_S
+        self._was_blank = not self._cluster()
+        self._rebuild_ends_s = time.monotonic() + REBUILD_S if self._was_blank else -math.inf
         self._former_cluster, self._has_restored = "", False
         #: The live members that report, and those of them that have not yet.
         self._reporting, self._awaited = {self.node_name}, {self.node_name}
@@ -83,6 +87,9 @@ class WarmUp:
 
     def _cluster(self) -> str:
         return cluster_identity(self._machine.reader).id
+
+    def _is_rebuilt(self) -> bool:
+        return self._former_cluster not in ("", self._cluster())
 
     # What begins a warm-up
 
@@ -105,7 +112,7 @@ class WarmUp:
             self._machine.topics.publish(frozenset({ALL}))  # drops the cached answers
 
     def _begin(self) -> None:
-        self.is_warm.clear()
+        self.trust.is_warm.clear()
         self._is_due.set()
 
     # What ends it
@@ -129,7 +136,7 @@ class WarmUp:
     async def answer(self, call: WarmUpCall) -> int:
         await self.state.admit(ReadOptions())
         self._note_cluster(call.former_cluster)
-        await self.is_warm.wait()
+        await self.trust.is_warm.wait()
         return self._machine.index
 
     async def run(self) -> None:
@@ -162,8 +169,11 @@ class WarmUp:
         if not is_complete and self.consensus.is_leader:
             text = "discovery answers although some agents have not synced: agents=%d first=%s"
             logger.warning(text, len(self._awaited), min(self._awaited, default=""))
+        may_be_old_copy = self.consensus.is_leader and not self._was_blank
+        if (self._is_rebuilt() or may_be_old_copy) and not self._has_restored:
+            self.trust.resets_until_s = time.monotonic() + RESET_S
         self._former_cluster, self._has_restored = "", False
-        self.is_warm.set()
+        self.trust.is_warm.set()
         self._machine.topics.publish(frozenset({WARM_TOPIC}))
 
     async def _warm_up(self) -> None:
@@ -185,7 +195,7 @@ class WarmUp:
     async def _lead(self) -> int:
         """Wait for the agents. Raises `NotLeader`."""
         await self.state.admit(ReadOptions())
-        is_rebuilt = self._former_cluster not in ("", self._cluster())
+        is_rebuilt = self._is_rebuilt()
         if is_rebuilt:
             await asyncio.sleep(ARRIVAL_S)
         elif not self._cluster():

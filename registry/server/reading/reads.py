@@ -7,7 +7,10 @@ of the query's topics changes. There is no polling: a sleeping read is one waite
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from typing import Any
 
 from msgspec.structs import replace
@@ -51,6 +54,16 @@ _SHARED = ReadOptions(mode="stale", takes_pages=True)
 _OF_ONE_NODE = NodeServices, NodeChecks
 
 
+@dataclass(slots=True)
+class CatalogTrust:
+    """What `registry.server.cluster.warm_up` tells the reads of the catalog."""
+
+    #: Not set while the catalog may lack the records of agents.
+    is_warm: asyncio.Event = field(default_factory=asyncio.Event)
+    #: Until this monotonic time, an index that is too high is taken for one of a lost state.
+    resets_until_s: float = -math.inf
+
+
 def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
     """Whether a server whose last contact to a leader is this old may answer a stale read."""
     # Without any contact to a leader, the age of the state is unknown (section 7).
@@ -89,13 +102,12 @@ class Reads:
         acl_mode_check: AclModeCheck | None,
         has_own_checks: asyncio.Event | None,
         caches: Iterable[QueryCache] = (),
-        is_warm: asyncio.Event | None = None,
+        trust: CatalogTrust | None = None,
     ) -> None:
         """`access` is None while access control is off. Only then `acl_mode_check` matters.
 
         `has_own_checks` is not set while the catalog has states of this node's checks from before a
-        reboot, and `is_warm` while it may lack the records of any agent. Both are None if there is
-        no agent.
+        reboot. It is None if there is no agent, and so is `trust`.
         """
         self._access = access
         self._acl_mode_check = acl_mode_check if access is None else None
@@ -111,7 +123,7 @@ class Reads:
         self.failures = Publisher[Exception]()
         #: The number of sleeping reads, for the metric `rpc.queries_blocking`.
         self.blocking = 0
-        self._has_own_checks, self._is_warm = has_own_checks, is_warm
+        self._has_own_checks, self._trust = has_own_checks, trust
 
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         """Answer `query`; with `options.min_index`, sleep until the index is above it.
@@ -145,6 +157,7 @@ class Reads:
                 result = await answer(query, options, token)
                 left = deadline - loop.time()
                 restored = self._machine.generation != generation
+                restored |= result.index < options.min_index and self._resets_index(query)
                 is_newer = result.index > options.min_index
                 if is_newer and access is not None and not (has_slept or result.value):
                     # Such a listing has the index of all keys, which is nearly always newer.
@@ -228,8 +241,8 @@ class Reads:
             if access is not None and access.needs_preparation(token):
                 await access.prepare_read(query, token)
             if self.may_lack_records(query) and _waits_for_warm_up(query, options):
-                assert self._is_warm is not None
-                if not await is_set_within(self._is_warm, self._hold_timeout_s):
+                assert self._trust is not None
+                if not await is_set_within(self._trust.is_warm, self._hold_timeout_s):
                     raise NoLeader("the servers wait until the agents have synced their services")
                 continue
             generation = self._machine.generation
@@ -321,8 +334,14 @@ class Reads:
 
     def may_lack_records(self, query: Query) -> bool:
         """Whether the query reads the catalog, and that is warming up."""
-        if self._is_warm is None or self._is_warm.is_set():
-            return False
+        trust = self._trust
+        return trust is not None and not trust.is_warm.is_set() and self._reads_catalog(query)
+
+    def _resets_index(self, query: Query) -> bool:
+        is_recent = self._trust is not None and time.monotonic() < self._trust.resets_until_s
+        return is_recent and self._reads_catalog(query)
+
+    def _reads_catalog(self, query: Query) -> bool:
         topics = query.topics(self._machine.reader)
         return isinstance(query, _OF_ONE_NODE) or shows_many_nodes(topics)
 
