@@ -303,6 +303,8 @@ class Kept(msgspec.Struct, frozen=True, kw_only=True):
     outlasts_servers: bool = False
     #: Whether a client agent writes its views to disk. Query and result must have no secret.
     is_stored: bool = False
+    #: Whether these arguments may have a secret, so that this one view is not stored.
+    names_secret: Callable[[Any], object] = lambda query: False
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):

@@ -62,6 +62,11 @@ def register(server: AgentProcess, name: str, number: int) -> None:
     )
 
 
+def put_query(server: AgentProcess) -> str:
+    body = json.dumps({"Name": "db", "Token": PASSWORD, "Service": {"Service": "web"}}).encode()
+    return str(server.client.request("POST", "/v1/query", body=body).json()["ID"])
+
+
 def run_locally(agent: AgentProcess, name: str) -> None:
     put(agent, "agent/service/register", Name=name, Check={"TTL": "1h", "Status": "passing"})
 
@@ -108,13 +113,16 @@ def test_an_agent_restarts_and_follows_its_own_services(tmp_path: Path) -> None:
         eventually(lambda: len(cached(server, "web").json()) == 3, "the sync")
         began_s = time.monotonic()
         eventually(lambda: dig(agent, "web.service") == remote | own, "a view")
+        query_id = put_query(server)
+        eventually(lambda: dig(agent, "db.query") == remote | own, "a query")
+        eventually(lambda: dig(agent, f"{query_id}.query") == remote | own, "a query by its id")
         (tmp_path / "config/web").mkdir(parents=True)
         (tmp_path / "config/web/default.yaml").write_text("pool: 5")
-        server.run("release", "apply", str(tmp_path / "config"))
+        server.run("release", "apply", str(tmp_path / "config"), "-m", "first")
         eventually(lambda: agent.client.get("/v1/appconfig/web"), "a configuration")
         eventually(lambda: dig(agent, "nothing.service") == "NXDOMAIN", "an empty view")
         eventually(lambda: b"nothing" in stored(agent), "the file")
-        assert PASSWORD.encode() not in stored(agent)
+        assert not any(each.encode() in stored(agent) for each in (PASSWORD, query_id))
         server.kill()
         eventually(lambda: cached(agent, "web").headers["age"] != "0", "an age")
         killed_s = time.monotonic()
@@ -125,7 +133,7 @@ def test_an_agent_restarts_and_follows_its_own_services(tmp_path: Path) -> None:
         passed_s, answer = time.monotonic() - killed_s, cached(agent, "web")
         assert int(passed_s) <= int(answer.headers["age"]) <= time.monotonic() - began_s + 60
         assert "x-registry-partial" not in answer.headers
-        assert dig(agent, "web.service") == remote | own
+        assert dig(agent, "web.service") == dig(agent, "db.query") == remote | own
         assert dig(agent, "nothing.service") == "NXDOMAIN"
         assert b"pool" in agent.client.get("/v1/appconfig/web").body
 
@@ -150,6 +158,7 @@ def test_an_agent_restarts_and_follows_its_own_services(tmp_path: Path) -> None:
         put(agent, "agent/check/fail/service:web")
         eventually(lambda: dig(agent, "mine.service") == "SERVFAIL", "no denial")
         eventually(lambda: dig(agent, "web.service") == remote, "the dead instance to leave")
+        eventually(lambda: dig(agent, "db.query") == remote, "the same in the query")
         put(agent, "agent/check/pass/service:web")
         eventually(lambda: dig(agent, "web.service") == remote | own, "its return")
         put(agent, "agent/service/deregister/web")

@@ -149,6 +149,7 @@ class OutageViews(RemoteViews):
 
     async def _load(self, query: Query, key: ViewKey) -> View:
         call_later = asyncio.get_running_loop().call_later
+        timer: asyncio.TimerHandle
 
         def give_up_if_away(is_last_chance: bool) -> None:
             nonlocal timer
@@ -179,7 +180,7 @@ class OutageViews(RemoteViews):
         return view
 
     def _begin_with(self, known: Known, key: ViewKey) -> View:
-        self._has_waited_in_vain = True
+        self._has_waited_in_vain = bool(self.silence_s())
         self._terms.setdefault(key[1], known.terms)
         age_s = max(AGE_S_MIN, time.monotonic() - known.current_at_s)
         result = replace(known.result, last_contact_ms=math.ceil(age_s * 1000))
@@ -190,13 +191,16 @@ class OutageViews(RemoteViews):
         return view
 
     def _substitute(self, query: Query, key: ViewKey) -> Known | None:
-        """The best result without a server. None if there is none, or a server is not away."""
-        if not self.silence_s() or self.table.get(key):
+        """The best result without a server, if any.
+
+        A server with a leader may hold reads while it warms up. Only a stored result answers then.
+        """
+        if self.table.get(key):
             return None
         token = key[1]
-        known = (
-            self._known(query, token) or self._narrowed(query, token) or self._blank(query, token)
-        )
+        known = self._known(query, token)
+        if known is None and self.silence_s():
+            known = self._narrowed(query, token) or self._blank(query, token)
         if known is None or not self._may_serve(known, token):
             return None
         if not known.result.is_partial:
@@ -378,7 +382,8 @@ class OutageViews(RemoteViews):
 
 
 def _is_stored(view: RemoteView) -> bool:
-    return view.query.kept is not None and view.query.kept.is_stored
+    kept = view.query.kept
+    return kept is not None and kept.is_stored and not kept.names_secret(view.query)
 
 
 def _known_of(view: RemoteView) -> Known | None:

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.agent.local.anti_entropy import (
     catalog_check,
     catalog_service,
@@ -16,7 +16,7 @@ from registry.agent.local.anti_entropy import (
 )
 from registry.agent.local.state import LocalState
 from registry.state.base import Query
-from registry.state.catalog.health import AllHealth, ServiceHealth, is_passing
+from registry.state.catalog.health import AllHealth, InstanceSelection, ServiceHealth, is_passing
 from registry.state.catalog.lookup import has_meta, has_tags
 from registry.state.catalog.permissions import may_read_instance
 from registry.state.catalog.queries import (
@@ -69,7 +69,16 @@ class OwnNode:
                 return self._merged(value, self._updated(value, self._all(), permissions))
             case NodeServices() if fold(query.node) == self._name:
                 return self._node_services(value, permissions)
+        if isinstance(value, InstanceSelection):  # it may have been read with another token
+            rows = self._without_new(value.selected())
+            return value if rows is value.selected() else value.among(rows)
         return value
+
+    def _without_new(self, rows: list[InstanceHealth]) -> list[InstanceHealth]:
+        """Update or remove the rows of this node, but add none."""
+        names = dict.fromkeys(fold(each.service.name) for each in self._own_of(rows))
+        own = [each for name in names for each in self._instances().get(name, ())]
+        return self._merged(rows, self._updated(rows, own, NO_PERMISSIONS))
 
     def _node_services(self, value: NodeServicesResult | None, permissions: Permissions) -> Any:
         if value is None and not permissions.allows("node", self.local.node_name, "read"):

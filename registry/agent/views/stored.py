@@ -27,6 +27,7 @@ from registry.server.views.messages import VIEWS_MAX, TokenTerms
 from registry.server.views.rows import row_decoder, rows_of, value_of
 from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadResult
+from registry.state.catalog.health import InstanceSelection
 from registry.state.machine import decode_query, encode_query
 from registry.values.catalog import Check, CheckSpec, InstanceHealth
 
@@ -162,6 +163,8 @@ def _record(token: bytes, known: Known, now_s: float, throttle: Throttle) -> _Vi
 
 
 def _redacted(row: Any) -> Any:
+    if isinstance(row, InstanceSelection):
+        return row.among(list(map(_redacted, row.selected())))
     if type(row) is InstanceHealth:
         return replace(row, checks=list(map(_redacted, row.checks)))
     return replace(row, output="", definition=CheckSpec()) if type(row) is Check else row

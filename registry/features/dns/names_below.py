@@ -34,7 +34,7 @@ class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
     kind: str
     name: str
 
-    kept = Kept()
+    kept = Kept(is_stored=True)
     rest_factor = 20
     authorize = any_token
     visible = unfiltered
@@ -76,7 +76,7 @@ class DottedServices(Query, tag="dotted-services", frozen=True, kw_only=True):
     """
 
     level = RELEASE_LEVEL
-    kept = Kept()
+    kept = Kept(is_stored=True)
     waits_for = (DOTTED_SERVICES_TOPIC,)
     rest_factor = 20
     authorize = any_token

@@ -443,7 +443,7 @@ class IngressHealth(DiscoveryQuery, tag="health-ingress", frozen=True, kw_only=T
     passing_only: bool = False
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
-    kept = Kept(is_untracked=lambda query: True)
+    kept = Kept(is_untracked=lambda query: True, is_stored=True)
     uses_subject_index = True
     authorize = any_token
     asks_for_hidden = _may_be_hidden

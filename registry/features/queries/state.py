@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 import uuid
+from functools import partial
 
 import msgspec
 
@@ -43,7 +44,7 @@ from registry.state.base import (
     max_index,
 )
 from registry.state.catalog import coordinates
-from registry.state.catalog.health import health_where
+from registry.state.catalog.health import InstanceSelection, health_where
 from registry.state.catalog.lookup import find_instances, has_meta, instance_topics
 from registry.state.catalog.permissions import may_read_instance
 from registry.state.catalog.records import fold
@@ -268,7 +269,7 @@ class ExplainQuery(DiscoveryQuery, tag="query-explain", frozen=True, kw_only=Tru
         return 0, resolve(reader, self.name, self.segment)
 
 
-class Execution(msgspec.Struct, frozen=True):
+class Execution(InstanceSelection, frozen=True):
     """The result of a query in this datacenter: the rendered query and its healthy instances."""
 
     query: PreparedQuery
@@ -279,13 +280,27 @@ class Execution(msgspec.Struct, frozen=True):
         """A template has endless names without instances. Their views must not displace others."""
         return bool(self.instances)
 
+    def selected(self) -> list[InstanceHealth]:
+        return self.instances
+
+    def among(self, instances: list[InstanceHealth]) -> Execution:
+        wanted = self.query.service
+        found = [it for it in instances if _fits(wanted, it.service) and _is_healthy(it, wanted)]
+        return Execution(_without_secrets(self.query), found)
+
+
+def _without_secrets(query: PreparedQuery) -> PreparedQuery:
+    """The id allows the use of the query's token."""
+    return msgspec.structs.replace(without_token(query), id="", session="")
+
+
+#: A name may be the id of a query.
+_KEPT_BY_NAME = Kept(is_stored=True, names_secret=lambda query: _UUID.fullmatch(query.name))
+
 
 def _visible_execution(self: Query, permissions: Permissions, value: Execution) -> Execution:
-    # The id allows the use of the query's token.
-    query = msgspec.structs.replace(without_token(value.query), id="", session="")
-    return Execution(
-        query, [each for each in value.instances if may_read_instance(permissions, each)]
-    )
+    found = [each for each in value.instances if may_read_instance(permissions, each)]
+    return Execution(_without_secrets(value.query), found)
 
 
 class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=True):
@@ -303,7 +318,7 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
     connect: bool = False
 
     rpc_name = "PreparedQuery.Execute"
-    kept = Kept()
+    kept = _KEPT_BY_NAME
     authorize = any_token
     visible = _visible_execution
 
@@ -371,7 +386,7 @@ class HasQueriesBelow(Query, tag="query-names-below", frozen=True, kw_only=True)
 
     name: str
 
-    kept = Kept()
+    kept = _KEPT_BY_NAME
     waits_for = (table_topic("queries"),)
     authorize = any_token
     visible = unfiltered
@@ -420,18 +435,18 @@ def matching_instances(
     reader: Reader, wanted: ServiceQuery, *, connect: bool
 ) -> list[InstanceHealth]:
     """The healthy instances that match the conditions."""
-
-    def fits(service: Service) -> bool:
-        has_tags = _tags_match(service.tags, wanted.tags)
-        return has_tags and has_meta(service.meta, wanted.service_meta or {})
-
     services = find_instances(reader, wanted.service, connect=connect)
-    found = health_where(reader, wanted.service, services, fits, connect=connect)
+    found = health_where(reader, wanted.service, services, partial(_fits, wanted), connect=connect)
     return [
         each
         for each in found
         if has_meta(each.node.meta, wanted.node_meta or {}) and _is_healthy(each, wanted)
     ]
+
+
+def _fits(wanted: ServiceQuery, service: Service) -> bool:
+    has_tags = _tags_match(service.tags, wanted.tags)
+    return has_tags and has_meta(service.meta, wanted.service_meta or {})
 
 
 def _is_healthy(each: InstanceHealth, wanted: ServiceQuery) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import cache, lru_cache
 from itertools import groupby
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 
@@ -79,6 +79,17 @@ def is_passing(instance: InstanceHealth) -> bool:
         if check.status != PASSING:
             return instance.fails_open
     return True
+
+
+class InstanceSelection(msgspec.Struct, frozen=True):
+    """The base of a feature's result with instances, so that agents can correct and store it."""
+
+    def selected(self) -> list[InstanceHealth]:
+        raise NotImplementedError
+
+    def among(self, instances: list[InstanceHealth]) -> Self:
+        """A copy without secrets, with those of these instances that it would select."""
+        raise NotImplementedError
 
 
 class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):

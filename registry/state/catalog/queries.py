@@ -433,7 +433,7 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
 
     address: str
 
-    kept = Kept()
+    kept = Kept(is_stored=True)
     authorize = any_token
     visible = unfiltered
 

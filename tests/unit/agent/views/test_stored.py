@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 import time
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
+from registry.agent.client_backend import ClientBackend
+from registry.agent.local.state import LocalState
 from registry.agent.views import stored
+from registry.agent.views.outage import OutageViews
+from registry.agent.views.own_node import OwnNode
 from registry.agent.views.stored import AGE_S_MAX, Known, StoredViews, ViewFile
+from registry.config.values import AgentConfig
+from registry.errors import NoLeader
+from registry.rpc.pool import Pool, RpcPoolSettings
+from registry.rpc.stream import Hello
 from registry.runtime.background import Unthrottled
 from registry.server.views.messages import TokenTerms
 from registry.state.base import ReadResult
 from registry.state.catalog.health import NodeChecks
 from registry.state.machine import encode_query
 from registry.values.catalog import Check, CheckSpec
+from registry.values.recorder import NullRecorder
 
 CHECK = Check(name="up", output="hunter2", definition=CheckSpec(header={"Key": ["hunter2"]}))
 
@@ -69,3 +79,22 @@ def test_a_full_file_prefers_real_names_and_modest_tokens(
     given = {b"greedy": views(*names), b"modest": views(*names, rows=0) | real}
     assert file.write("ours", StoredViews(views=given), Unthrottled()) < 1200
     assert real.keys() <= file.read("ours", Unthrottled()).views[b"modest"].keys()
+
+
+@pytest.mark.parametrize(
+    ("expires_ms", "cluster", "is_served"),
+    [(1 << 50, "ours", True), (1, "ours", False), (1 << 50, "rebuilt", False)],
+)
+async def test_a_stored_view_ends_with_its_token_or_cluster(
+    file: ViewFile, tmp_path: Path, expires_ms: int, cluster: str, is_served: bool
+) -> None:
+    kept = {key: it._replace(terms=TokenTerms(expires_ms)) for key, it in views("a").items()}
+    file.write("ours dc1 off", StoredViews(views={stored.token_digest(""): kept}), Unthrottled())
+    config, clusters = AgentConfig(), ["ours"]
+    pool = Pool(Hello("dc1", "client"), RpcPoolSettings())
+    backend = ClientBackend(pool, hold_timeout_s=0.001, count=lambda name: None)
+    restarted = OutageViews(backend, config, NullRecorder(), tmp_path, lambda: clusters[-1])
+    await restarted.start(OwnNode(LocalState(config, lambda kind: pytest.fail(kind)), ""), None)
+    clusters.append(cluster)
+    with nullcontext() if is_served else pytest.raises(NoLeader):
+        assert (await restarted.open(NodeChecks(node="a"), "")).age_s >= 1000
