@@ -116,10 +116,10 @@ def test_an_agent_restarts_and_follows_its_own_services(tmp_path: Path) -> None:
         query_id = put_query(server)
         eventually(lambda: dig(agent, "db.query") == remote | own, "a query")
         eventually(lambda: dig(agent, f"{query_id}.query") == remote | own, "a query by its id")
-        (tmp_path / "config/web").mkdir(parents=True)
-        (tmp_path / "config/web/default.yaml").write_text("pool: 5")
+        (tmp_path / "config/shop").mkdir(parents=True)
+        (tmp_path / "config/shop/default.yaml").write_text("pool: 5")
         server.run("release", "apply", str(tmp_path / "config"), "-m", "first")
-        eventually(lambda: agent.client.get("/v1/appconfig/web"), "a configuration")
+        eventually(lambda: agent.client.get("/v1/appconfig/shop"), "a configuration")
         eventually(lambda: dig(agent, "nothing.service") == "NXDOMAIN", "an empty view")
         eventually(lambda: b"nothing" in stored(agent), "the file")
         assert not any(each.encode() in stored(agent) for each in (PASSWORD, query_id))
@@ -135,7 +135,7 @@ def test_an_agent_restarts_and_follows_its_own_services(tmp_path: Path) -> None:
         assert "x-registry-partial" not in answer.headers
         assert dig(agent, "web.service") == dig(agent, "db.query") == remote | own
         assert dig(agent, "nothing.service") == "NXDOMAIN"
-        assert b"pool" in agent.client.get("/v1/appconfig/web").body
+        assert b"pool" in agent.client.get("/v1/appconfig/shop").body
 
         # Questions that are new.
         assert nodes(cached(agent, "web", tag="v2", passing=True)) == ["host2"]
