@@ -105,6 +105,13 @@ class LocalCheck:
         if self.probe == before.probe:
             self.progress, self.has_result = before.progress, before.has_result
 
+    def run_early(self, since: float) -> None:
+        """Make the check run soon, until it has passed since this monotonic time."""
+        if self.wanted_since is None or self.wanted_since < since:
+            self.wanted_since = since
+            if self.wakeup is not None:
+                self.wakeup.set()
+
     def has_passed_since(self, since: float) -> bool:
         """A check that follows something, as an alias does, has no runs: its result is current."""
         if not self.definition.ttl_ns and (self.runner is None or hasattr(self.runner, "follow")):

@@ -226,8 +226,8 @@ class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
     index: int
 
 
-class PingAgentsCall(Call[list[str]], frozen=True, array_like=True):
-    """Makes a server ping agents, given by name and IP address. Returns the names that answer."""
+class PingAgentsCall(Call[list[tuple[str, bool]]], frozen=True, array_like=True):
+    """Makes a server ping agents, given by name and IP address. See `RpcServer.ping`."""
 
     method = "ping-agents"
     level = RELEASE_LEVEL

@@ -120,7 +120,7 @@ class RpcServer:
         self.connected = Publisher[tuple[str, str]]()
         self._socket: socket.socket | None = None
         self._tasks: asyncio.TaskGroup | None = None
-        self._sessions: set[_Session] = set()
+        self._sessions: dict[_Session, None] = {}
         #: The sessions of each address that were accepted after their Hello, oldest first.
         self._welcomed: defaultdict[str, dict[_Session, Caller]] = defaultdict(dict)
         #: The reserve of each server that was identified, by its id, with its IP address.
@@ -214,15 +214,17 @@ class RpcServer:
         if working := [*answering, *self._foreign.sessions.values()]:
             await asyncio.wait(working, timeout=limit_s)
 
-    async def ping(self, agents: Container[tuple[str, str]], limit_s: float) -> list[str]:
-        """Ping the callers with these node names and IP addresses. Returns the names that answer.
+    async def ping(
+        self, agents: Container[tuple[str, str]], limit_s: float
+    ) -> list[tuple[str, bool]]:
+        """Ping the callers with these node names and IP addresses; any caller can claim a name.
 
-        The name alone would not do: any caller can claim it.
+        Returns the name of each such connection, and whether it has answered.
         """
         pings = {each.ping(): each.agent[0] for each in self._sessions if each.agent in agents}
         if pings:
             await asyncio.wait(pings, timeout=limit_s)
-        return sorted({name for pong, name in pings.items() if pong.done()})
+        return sorted((name, pong.done()) for pong, name in pings.items())
 
     def close_all(self) -> None:
         """End every connection at once."""
@@ -242,7 +244,7 @@ class RpcServer:
         """Add a connection. Returns False if this server has ended."""
         if self._has_ended:  # accepted before the end, but reported only now
             return False
-        self._sessions.add(session)
+        self._sessions[session] = None
         self.count("rpc.accept_conn")
         return True
 
@@ -300,7 +302,7 @@ class RpcServer:
             logger.warning("%s: peer=%s", reason, host)
 
     def remove_session(self, session: _Session, address: str) -> None:
-        self._sessions.remove(session)
+        del self._sessions[session]
         self._welcomed[address].pop(session, None)
         if not self._welcomed[address]:
             del self._welcomed[address]

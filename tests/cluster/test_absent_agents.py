@@ -103,9 +103,10 @@ def test_an_agent_that_stays_away_is_removed(
 def test_blocked_gossip_hides_no_service_and_keeps_no_dead_one(tmp_path: Path) -> None:
     if reason := unavailable_reason():
         pytest.skip(reason)
+    config = SERVICE | FAST_GOSSIP | ACL | LONG_GRACE
     with (
         NamespaceNetwork(5, seed=1) as network,
-        network.cluster(tmp_path, clients=2, config=SERVICE | FAST_GOSSIP | ACL) as cluster,
+        network.cluster(tmp_path, clients=2, config=config) as cluster,
     ):
         client, victim = cluster.clients
 
@@ -126,6 +127,9 @@ def test_blocked_gossip_hides_no_service_and_keeps_no_dead_one(tmp_path: Path) -
 
         wait_until(is_judged, lambda: f"two failures: {seen[-1]} {absent(client)}", seconds=120)
         assert set(seen) <= {None, 3, 4, 5}
+        client.stop()
+        client.start()
+        wait_until(lambda: over_http(client) == 3, "a restart without gossip", seconds=60)
 
 
 @pytest.mark.parametrize("attempt", range(size(1, 3)))

@@ -314,7 +314,9 @@ def test_agents_and_servers_are_lost_and_replaced(cluster: AgentCluster, tmp_pat
     # An agent that dies is critical, and is removed after an operator's force-leave.
     lost.kill()
     wait_until(lambda: statuses(client)["client2"] == "failed", "its death is noticed")
-    wait_until(lambda: serf_health(client, "client2") == "critical", "so the catalog says")
+    wait_until(
+        lambda: serf_health(client, "client2") == "critical", "so the catalog says", seconds=60
+    )
     command(client, "force-leave", "client2")
     wait_until(lambda: statuses(client)["client2"] == "left", "it is said to have left")
     wait_until(lambda: serf_health(client, "client2") == "", "it is out of the catalog")
@@ -375,6 +377,7 @@ def test_agents_and_servers_are_lost_and_replaced(cluster: AgentCluster, tmp_pat
         both = {leader.name: "left", "client1": "left"}
         wait_until(lambda: both.items() <= statuses(last).items(), "both have left")
         wait_until(lambda: serf_health(last, leader.name) == "", "it is out of the catalog")
+        command(last, "force-leave", "client1")  # ends its grace
         wait_until(lambda: serf_health(last, "client1") == "", "so is the client")
         assert last.client.kv_get("kept") == b"here"
     finally:

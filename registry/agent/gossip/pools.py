@@ -32,7 +32,6 @@ from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEv
 from registry.membership.shell.pool import GossipPool
 from registry.membership.swim.wire import META_BYTES_MAX
 from registry.runtime.tasks import task_group
-from registry.state.level import RELEASE_LEVEL
 from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
@@ -98,24 +97,26 @@ class Pools:
             for task in others:
                 task.cancel()
 
-    async def announce_restart(self, grace_s: int) -> bool:
-        """Ask the servers to keep this node for a time. Returns whether all are new enough.
+    async def announce_restart(self, grace_s: int) -> list[Member]:
+        """Ask the servers to keep this node for a time. Returns those that have heard it.
 
         They get the tag over TCP, because in gossip the news of a leave would replace it.
         """
         self.announce(RESTART_TAG, str(min(grace_s, RESTART_GRACE_S_MAX)))
         own = self.local_member().name
         others = (m for m in self.members() if m.status is MemberStatus.ALIVE and m.name != own)
-        servers = [(each, tags) for each in others if (tags := read_server(each.tags))]
+        servers = [each for each in others if read_server(each.tags)]
+        told: list[Member] = []
         with suppress(TimeoutError):
             async with asyncio.timeout(ANNOUNCE_S_MAX), task_group() as group:
-                for member, _ in servers[:ANNOUNCE_SERVERS_MAX]:
-                    group.create_task(self._exchange_states(member))
-        return all(tags.feature_level >= RELEASE_LEVEL for _, tags in servers)
+                for member in servers[:ANNOUNCE_SERVERS_MAX]:
+                    group.create_task(self._exchange_states(member, told))
+        return told
 
-    async def _exchange_states(self, member: Member) -> None:
+    async def _exchange_states(self, member: Member, told: list[Member]) -> None:
         with suppress(RegistryError):
             await self.lan.join([format_address((member.address, member.port))])
+            told.append(member)
 
     async def leave(self) -> None:
         """Leave gracefully, the WAN pool first, so that other datacenters use other servers."""

@@ -20,10 +20,7 @@ def demand_passes(local: LocalState, service_id: str, since: float) -> bool:
     checks = list(_with_aliased(local, service_id))
     missing = [each for each in checks if not each.has_passed_since(since)]
     for check in missing:
-        if check.wanted_since is None or check.wanted_since < since:
-            check.wanted_since = since
-            if check.wakeup is not None:
-                check.wakeup.set()
+        check.run_early(since)
     return bool(checks) and not missing
 
 

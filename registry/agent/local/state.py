@@ -286,6 +286,8 @@ class LocalState:
     def expect_restart(self, grace_s: float) -> None:
         """Keep the stored states of the checks valid while the agent restarts."""
         self._states.expect_restart(grace_s)
+        for check in self.checks.values():  # a program may stop together with the agent
+            check.run_early(self.clock.monotonic())
 
     def token_of(self, record: LocalService | LocalCheck) -> str:
         """Return the token that writes a record to the catalog; "" if it has none of its own."""

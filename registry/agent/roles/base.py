@@ -67,6 +67,9 @@ class AgentRole:
         other servers expect this agent to return.
         """
 
+    async def remember_servers(self, grace_s: float) -> None:
+        """Let a start within this time find the servers without gossip."""
+
     async def take_over_log(self, force: bool) -> None:
         """See `RaftDriver.take_over`."""
         raise Rejected("a client agent has no log; send this request to the server itself")

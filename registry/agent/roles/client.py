@@ -12,6 +12,7 @@ from registry.agent.client_backend import ClientBackend
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.cluster_file import ClusterFile
+from registry.agent.gossip.last_servers import load_servers, store_servers
 from registry.agent.gossip.pool_settings import lan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.roles.base import AgentRole
@@ -76,6 +77,9 @@ class ClientRole(AgentRole):
             is_served=self.backend.is_connected,
         )
         self.pools.member_changes.subscribe(self._member_changed)
+        self._data_dir = data_dir
+        if data_dir and self._cluster.id:
+            self.backend.set_servers((), load_servers(data_dir))
 
     async def run(self) -> None:
         async with task_group() as group:
@@ -87,6 +91,11 @@ class ClientRole(AgentRole):
         super().pools_started()
         self.pools.enter_cluster(self._cluster.id)
         self._update()
+
+    async def remember_servers(self, grace_s: float) -> None:
+        if self._data_dir and self.backend.is_connected():
+            servers = self.backend.servers.servers
+            await asyncio.to_thread(store_servers, self._data_dir, servers, grace_s)
 
     def _check_server(self, address: str) -> None:
         """A server has refused this agent. Gossip alone may need minutes to notice the change."""

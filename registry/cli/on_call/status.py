@@ -44,7 +44,7 @@ class Absence(Fact, frozen=True):
 _ABSENCES = {
     "restarting": "its agent has stopped, and has {} s left to return",
     "no-gossip": "answers the servers, but not by gossip: open the gossip port for UDP and TCP",
-    "doubted": "seems to have failed, but the servers doubt their own view for {} s more",
+    "doubted": "seems to have failed, but the servers doubt their own view for at least {} s more",
     "unknown": "has not found the leader yet, and is removed in {} s",
 }
 

@@ -29,8 +29,8 @@ class AgentPings:
     rpc: RpcServer
     token: str
 
-    async def ping(self, members: Sequence[Member]) -> set[str]:
-        """The names of the members that answer. Lost servers and those of 1.0 add none."""
+    async def ping(self, members: Sequence[Member]) -> dict[str, bool]:
+        """Whether each connected member answers. Lost servers and those of 1.0 add none."""
         agents = [(member.name, member.address) for member in members]
         followers = self.consensus.followers().items()
         others = [peer for peer, view in followers if view.silence_ms < SERVER_TIMEOUT_S * 1000]
@@ -40,12 +40,12 @@ class AgentPings:
                 call = PingAgentsCall(agents[start : start + AGENTS_PER_CALL])
                 tasks.append(group.create_task(self.answer(call)))
                 tasks += [group.create_task(self._ask(peer, call)) for peer in others]
-        return {name for task in tasks for name in task.result()}
+        return dict(sorted(each for task in tasks for each in task.result()))  # True comes last
 
-    async def answer(self, call: PingAgentsCall) -> list[str]:
+    async def answer(self, call: PingAgentsCall) -> list[tuple[str, bool]]:
         return await self.rpc.ping(set(call.agents), PING_TIMEOUT_S)
 
-    async def _ask(self, server_id: str, call: PingAgentsCall) -> list[str]:
+    async def _ask(self, server_id: str, call: PingAgentsCall) -> list[tuple[str, bool]]:
         with suppress(RegistryError, TimeoutError):
             async with asyncio.timeout(SERVER_TIMEOUT_S):
                 return await self.peers.probe(self.peers.address_of(server_id), call, self.token)

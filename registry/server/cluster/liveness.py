@@ -7,6 +7,7 @@ One that does not answer fails at once, unless there is a reason to wait:
     the agent has announced a restart                       its `restart_grace`
     it has answered before, or the leader is new or woke    `RECONNECT_S`
     many nodes fail together, or a server was just lost     `DOUBT_S`
+    the connections of all client agents are silent         `CUT_OFF_S`
     a server has just returned from a partition             `REFUTATION_S`
     the pool does not know the node (an orphan)             `ORPHAN_GRACE_S`
     the leader is cut off, but has its log engine           until `may_judge`
@@ -21,14 +22,15 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from registry.calls.cluster import AbsenceReason, AbsentNode
-from registry.membership.agent_tags import is_server, restart_grace_s
+from registry.membership.agent_tags import has_level, is_client, is_server, restart_grace_s
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import MemberPool
+from registry.state.level import RELEASE_LEVEL
 from registry.values.members import Member, MemberStatus
 from registry.values.publisher import Publisher
 
@@ -42,6 +44,13 @@ DOUBT_S = 20.0
 
 #: "Many" nodes are at least this number, and this share of the pool.
 MANY_MIN, MANY_SHARE = 2, 0.2
+
+#: Gossip needs minutes to find all failures in a large pool, so this many clients are pinged too.
+SAMPLE_MAX = 32
+
+#: The longest doubt of servers that hear no client. The clients would learn of their verdicts
+#: only when the partition heals, and then miss each other.
+CUT_OFF_S = 120.0
 
 #: A server that was cut off spreads its suspicions for `RUMOURS_S`. A living member refutes one
 #: within `REFUTATION_S`. This protects the agents that cannot be pinged, such as Consul's.
@@ -74,6 +83,7 @@ class _Absence:
     #: The first and the last answer of an unbroken series.
     first_answer_s: float = -math.inf
     last_answer_s: float = -math.inf
+    reconnected_s: float = -math.inf
     verdict: MemberStatus | None = None
 
     @property
@@ -97,10 +107,11 @@ class _Absence:
 
     def verdict_at(self, now: float) -> MemberStatus | None:
         if now < self.until_s:
+            # A failed node recovers only after its agent had the time to write its checks.
             is_steady = self.last_answer_s >= self.first_answer_s + RECONNECT_S > -math.inf
             return MemberStatus.ALIVE if is_steady else None
         if self.is_silent and now < self.last_answer_s + ORPHAN_GRACE_S:
-            return MemberStatus.FAILED
+            return MemberStatus.FAILED  # an orphan that has answered fails before it is removed
         return self.member.status
 
 
@@ -110,8 +121,8 @@ class Liveness:
 
     consensus: ClusterConsensus
     pool: MemberPool
-    #: Returns the names of those members that answer any server.
-    ping: Callable[[Sequence[Member]], Awaitable[Collection[str]]]
+    #: Returns, for each member that has a connection to any server, whether it answers.
+    ping: Callable[[Sequence[Member]], Awaitable[Mapping[str, bool]]]
     monotonic: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
@@ -119,6 +130,7 @@ class Liveness:
         self.verdicts = Publisher[Member]()
         self._absent: dict[str, _Absence] = {}
         self._leads_since_s = self._rumours_until_s = -math.inf
+        self._cut_off_since_s: float | None = None
         self._wake = asyncio.Event()
 
     # What gossip and operators say
@@ -131,6 +143,7 @@ class Liveness:
             if known.member.status is MemberStatus.FAILED and is_server(member.tags):
                 self._rumours_until_s = now + RUMOURS_S
             known = None
+        # A reaped member goes at once, unless it has answered lately: then it becomes an orphan.
         has_answered = known is not None and now < known.last_answer_s + ORPHAN_GRACE_S
         if not (has_answered if member.status is MemberStatus.REAPED else _needs_verdict(member)):
             self._absent.pop(member.name, None)
@@ -166,8 +179,12 @@ class Liveness:
 
     def agent_connected(self, agent: tuple[str, str]) -> None:
         """Help gossip to find a failed member that has called, given by its name and address."""
-        known = self._absent.get(agent[0])
-        if known and (known.member.status, known.member.address) == (MemberStatus.FAILED, agent[1]):
+        (name, address), now = agent, self.monotonic()
+        known = self._absent.get(name)
+        if known is None or now < known.reconnected_s + RECONNECT_S:
+            return
+        if known.member.status is MemberStatus.FAILED and known.member.address == address:
+            known.reconnected_s = now
             self.pool.reconnect(known.member)
 
     # What the leader believes
@@ -193,7 +210,7 @@ class Liveness:
 
     async def run(self) -> None:
         """Review the absent nodes until cancelled. Sleeps while there are none."""
-        self._leads_since_s = self.monotonic()
+        self._leads_since_s, self._cut_off_since_s = self.monotonic(), None
         self._allow_reconnects()
         try:
             while True:
@@ -220,9 +237,7 @@ class Liveness:
     async def review(self, due_s: float) -> None:
         """Ping the silent nodes, and publish the verdicts that change."""
         absent = [each for each in self._absent.values() if each.is_silent or each.is_spared]
-        self._doubt_if_many()
-        answers = await self.ping([each.member for each in absent if each.is_silent])
-        self._doubt_if_many()
+        answers = await self._gather_evidence([each for each in absent if each.is_silent])
         self._doubt_if_server_lost()
         now = self.monotonic()
         if now > due_s + STALL_S or not self.consensus.may_judge.is_set():
@@ -230,7 +245,7 @@ class Liveness:
         for each in absent:
             if self._absent.get(each.member.name) is not each:
                 continue  # it has returned meanwhile
-            if each.member.name in answers:
+            if answers.get(each.member.name):
                 if each.reason != "no-gossip" and each.member.status is MemberStatus.FAILED:
                     logger.warning("member answers, but not by gossip: member=%s", each.member.name)
                 each.answered(now)
@@ -238,38 +253,66 @@ class Liveness:
                 each.verdict = verdict
                 self.verdicts.publish(each.member)
 
+    async def _gather_evidence(self, silent: Sequence[_Absence]) -> Mapping[str, bool]:
+        """Ping the silent nodes. If one is about to fail, also find out how the others are."""
+        asked, lately_s = [each.member for each in silent], self.monotonic() - STALL_S
+        if not any(each.is_spared and each.last_answer_s < lately_s for each in silent):
+            self._cut_off_since_s = None
+            return await self.ping(asked)
+        running = [each for each in self.pool.members() if each.status is MemberStatus.ALIVE]
+        clients = [m for m in running if is_client(m.tags) and m.name not in self._absent]
+        connected = [each for each in clients if has_level(each.tags, RELEASE_LEVEL)]
+        sample = connected[:: len(connected) // SAMPLE_MAX + 1]
+        answers = await self.ping(asked + sample)
+        share = sum(not answers.get(each.name) for each in sample) / max(1, len(sample))
+        self._doubt_if_many(len(running), share * len(connected), silent)
+        if 2 * len(connected) >= len(clients):  # otherwise the pings say too little
+            self._doubt_if_cut_off(
+                [answers.get(m.name) for m in asked + sample if is_client(m.tags)]
+            )
+        return answers
+
     def _allow_reconnects(self) -> None:
         """This server could not have heard the agents until now."""
         for each in self._absent.values():
             if each.is_spared:
                 each.spare(self.monotonic() + RECONNECT_S, each.reason)
 
-    def _doubt_if_many(self) -> None:
-        """Failures trickle in, so the suspects count too."""
+    def _doubt_if_many(self, running: int, unanswered: float, silent: Sequence[_Absence]) -> None:
+        """Failures trickle in, so suspects count too, or the running members that miss a ping."""
         start_s = self.monotonic() - DOUBT_S
-        recent = [each for each in self._unannounced() if each.since_s > start_s]
+        recent = [each for each in silent if each.since_s > start_s and each.reason != "restarting"]
         failed = [each for each in recent if each.member.status is MemberStatus.FAILED]
-        spared = [each for each in failed if each.is_spared and each.reason == "doubted"]
-        if all(each.until_s >= each.since_s + DOUBT_S for each in spared):
-            return
         suspects = sum(name not in self._absent for name in self.pool.suspects())
-        running = sum(member.status in _RUNNING for member in self.pool.members())
-        if len(failed) + suspects >= max(MANY_MIN, MANY_SHARE * (running + len(failed))):
-            for each in spared:
-                each.spare(each.since_s + DOUBT_S, "doubted")
+        missing = len(failed) + max(suspects, unanswered)
+        if missing >= max(MANY_MIN, MANY_SHARE * (running + len(failed))):
+            for each in failed:
+                if each.is_spared and each.reason == "doubted":
+                    each.spare(each.since_s + DOUBT_S, "doubted")
+
+    def _doubt_if_cut_off(self, answers: Sequence[bool | None]) -> None:
+        """A killed client has no connection (None). Behind a partition, it has a silent one."""
+        now = self.monotonic()
+        if any(answers):
+            self._cut_off_since_s = None
+        elif self._cut_off_since_s is None and answers.count(False) >= MANY_MIN:
+            self._cut_off_since_s = now
+        if self._cut_off_since_s is not None:
+            for each in self._spared_clients():
+                each.spare(min(now + DOUBT_S, self._cut_off_since_s + CUT_OFF_S), "doubted")
 
     def _doubt_if_server_lost(self) -> None:
         """The clients of a lost server cannot be pinged before they have changed to another."""
         now = self.monotonic()
         silences_s = (view.silence_ms / 1000 for view in self.consensus.followers().values())
         lost_at_s = [now - silence_s for silence_s in silences_s if silence_s >= _LOST_S]
-        for each in self._unannounced() if lost_at_s else ():
-            if each.is_spared and not is_server(each.member.tags):
-                heard_s = max(each.since_s, each.last_answer_s, self._leads_since_s)
-                each.spare(min(max(lost_at_s), heard_s) + DOUBT_S, each.reason)
+        for each in self._spared_clients() if lost_at_s else ():
+            heard_s = max(each.since_s, each.last_answer_s, self._leads_since_s)
+            each.spare(min(max(lost_at_s), heard_s) + DOUBT_S, each.reason)
 
-    def _unannounced(self) -> list[_Absence]:
-        return [each for each in self._absent.values() if each.reason != "restarting"]
+    def _spared_clients(self) -> list[_Absence]:
+        unannounced = (each for each in self._absent.values() if each.reason != "restarting")
+        return [each for each in unannounced if each.is_spared and is_client(each.member.tags)]
 
 
 def _needs_verdict(member: Member) -> bool:

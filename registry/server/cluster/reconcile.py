@@ -499,6 +499,7 @@ class Reconciler:
     async def _handle(self, member: Member) -> bool:
         try:
             verdict = self.liveness.verdict(member)
+            # A server that has left loses its vote at once, even if its services have a grace.
             is_raft_due = verdict is member.status or member.status is MemberStatus.LEFT
             if is_raft_due and not await self._change_raft(member):
                 return False

@@ -24,6 +24,7 @@ class Fleet:
         self.now = 0
         self.lost_at: int | None = None
         self.answering: set[str] = set()
+        self.silent: set[str] = set()  # they have a connection
         self.may_judge = asyncio.Event()
         self.may_judge.set()
         self.pool = FakePool(*map(client_member, "abcdefghijklmnopqrst"))
@@ -33,8 +34,9 @@ class Fleet:
         silence_s = 0 if self.lost_at is None else self.now - self.lost_at
         return {"follower": FollowerView(1, 1, silence_s * 1000, True)}
 
-    async def ping(self, members: Sequence[Member]) -> set[str]:
-        return self.answering & {member.name for member in members}
+    async def ping(self, members: Sequence[Member]) -> dict[str, bool]:
+        connected = (self.answering | self.silent) & {member.name for member in members}
+        return {name: name in self.answering for name in connected}
 
     def report(self, name: str, status: MemberStatus, **tags: str) -> Member:
         member = self.pool.put(client_member(name, status, tags=tags))
@@ -65,6 +67,18 @@ async def test_only_many_failures_are_doubted(
     fleet.pool.suspected = list(suspected)
     member, *_ = [fleet.report(name, FAILED) for name in f"a{failed}"]
     assert await fleet.seconds_until(member, FAILED) == seconds
+
+
+@pytest.mark.parametrize(
+    ("answering", "is_cut", "seconds"),
+    [(19, True, 0), (9, True, 20), (0, False, 20), (0, True, 120)],
+)
+async def test_the_first_failure_is_judged_by_the_pings_of_the_others(
+    fleet: Fleet, answering: int, is_cut: bool, seconds: int
+) -> None:
+    names = [fleet.report(name, ALIVE, ft_level="4").name for name in fleet.pool.by_name]
+    fleet.answering, fleet.silent = set(names[:answering]), set(names if is_cut else ())
+    assert await fleet.seconds_until(fleet.report("t", FAILED), FAILED) == seconds
 
 
 async def test_old_failures_and_restarts_cause_no_doubt(fleet: Fleet) -> None:

@@ -121,8 +121,8 @@ class Cluster:
     def followers(self) -> dict[str, Any]:
         return {}
 
-    async def ping(self, members: object) -> list[str]:
-        return self.answering
+    async def ping(self, members: object) -> dict[str, bool]:
+        return dict.fromkeys(self.answering, True)
 
     def reconciler(self, pool: FakePool, **options: Any) -> Reconciler:
         options = {"on_server_added": lambda: None, "change_error": lambda change: None} | options
