@@ -25,7 +25,7 @@ Parameters = Mapping[str, str | int | tuple[str, ...] | None]
 #: The time for one answer. An agent without a leader holds a request for 7 s.
 ANSWER_S = 10.0
 #: The wait of a blocking read. It also limits how long an outage goes unnoticed.
-WAIT_S = 10.0
+WAIT_S = 30.0
 #: The time for the cleanup at the end of a block. After it, the TTL does the work.
 CLEANUP_S = 5.0
 #: Further calls of `request` wait. Each needs a connection, and an agent allows 200 per address.
@@ -177,8 +177,8 @@ def _raise_if_cancelled(task: asyncio.Task[Any], cancellations_before: int) -> N
 class Freshness:
     """Whether the last answer of a watch is current. Any thread may read `error`."""
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+    def __init__(self, connection: Connection, wait_s: float | None = None) -> None:
+        self._connection, self.wait_s = connection, wait_s or WAIT_S
         self._error, self._answered_at, self._index = "", now(), 0
 
     @property
@@ -188,7 +188,7 @@ class Freshness:
         if self._connection.is_closed:
             return "the client is closed"
         silence_s = now() - self._answered_at
-        if not self._error and silence_s > WAIT_S + ANSWER_S:
+        if not self._error and silence_s > self.wait_s + ANSWER_S:
             return f"no answer from the agent for {silence_s:.0f} s"
         return self._error
 
@@ -199,6 +199,8 @@ class Freshness:
             raise Unavailable(_NO_LEADER)
         self._answered_at, self._index = now(), index_of(response)
         self._error = "" if has_leader else _NO_LEADER
+        if "x-registry-partial" in response.headers:
+            self._error = f"{_NO_LEADER}, and may know only some instances"
 
     def failed(self, error: RegistryError) -> None:
         self._error = str(error)
@@ -249,7 +251,7 @@ class Watch:
                 self._path,
                 self._parameters,
                 index,
-                WAIT_S,
+                self.freshness.wait_s,
                 self._accept,
                 self._etag,
             )
@@ -262,7 +264,7 @@ class Watch:
         found = index_of(response)
         self._index = found if found >= index else 0
         # An early answer without news counts as a failure, or the loop would spin.
-        self._has_failed = found == index and now() - started < WAIT_S / 2
+        self._has_failed = found == index and now() - started < self.freshness.wait_s / 2
         if index and not self._has_failed:
             self._failures = 0
         return self._with_body(response)

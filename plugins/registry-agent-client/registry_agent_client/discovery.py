@@ -19,6 +19,8 @@ from .timing import Duration, seconds
 
 #: Each followed service needs a connection, and an agent allows 200 for each address.
 FOLLOWED_MAX = 64
+#: A short wait shows an outage early. These reads end at the agent.
+WAIT_S = 10.0
 
 
 class Instance(msgspec.Struct, frozen=True):
@@ -139,7 +141,8 @@ class Catalog:
         # Without a filter and in lower case, it shares the agent's view with DNS. So the first
         # read also succeeds without servers.
         wanted = {"cached": "", "stale": "", "dc": query.datacenter or None}
-        watch = Watch(self._connection, path_of("/v1/health/service", query.name.lower()), wanted)
+        path = path_of("/v1/health/service", query.name.lower())
+        watch = Watch(self._connection, path, wanted, (), Freshness(self._connection, WAIT_S))
         known = self._inherited.get(query)
         try:
             instances = Latest(_instances_of(await watch.first(retries=known is None), query.tag))

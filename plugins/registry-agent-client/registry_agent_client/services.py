@@ -17,7 +17,7 @@ from typing import TypedDict
 import msgspec
 
 from . import ports
-from .connection import CLEANUP_S, Connection, Outage, decode, path_of
+from .connection import ANSWER_S, CLEANUP_S, Connection, Outage, decode, path_of
 from .errors import RegistryError, Unavailable
 from .signals import Leaver, leaving_first
 from .tasks import Tasks, logger
@@ -31,6 +31,10 @@ HEARTBEATS_PER_TTL = 3
 
 #: A rollout waits for a heartbeat, however long the TTL is.
 HEARTBEAT_S_MAX = 30.0
+
+#: Without servers, an agent applies a write at once, but may answer only after the TTL has passed.
+#: So the client waits for one interval of heartbeats, but at least this long.
+WRITE_S_MIN = 1.0
 
 
 class ServiceOptions(TypedDict, total=False):
@@ -102,6 +106,7 @@ class Registration:
         self._tasks, self._worker = tasks, Worker(cache_dir, connection.address, service.id)
         self._heartbeats: asyncio.Task[None] | None = None
         self._has_left = False
+        self._write_s = min(max(WRITE_S_MIN, seconds(service.ttl) / HEARTBEATS_PER_TTL), ANSWER_S)
         self._connection, self.service, self._on_registered = connection, service, on_registered
         self._check_id = f"service:{service.id}"
         self._update_path = path_of("/v1/agent/check/update", self._check_id)
@@ -181,18 +186,29 @@ class Registration:
 
     async def _beat(self) -> None:
         update = await self._health()
-        if self._is_registered:
-            try:
-                await self._connection.send("PUT", self._update_path, body=update)
-                return
-            except RegistryError:
-                # The agent may have lost the check. Its status for that differs between versions.
-                self._is_registered = False
+        if self._is_registered and await self._update(update):
+            return
+        self._is_registered = False
         await self._register(update["Status"])
         if self.service.wait_for_port:  # a check that exists keeps its status
-            await self._connection.send("PUT", self._update_path, body=update)
+            await self._update(update)
         self._is_registered = True
         self._on_registered(self.service)
+
+    async def _update(self, update: dict[str, str]) -> bool:
+        """False if the agent may have lost the check. Its status for that differs by version."""
+        try:
+            await self._connection.send(
+                "PUT", self._update_path, body=update, timeout_s=self._write_s
+            )
+        except RegistryError as error:
+            return await self._is_only_late(error)
+        return True
+
+    async def _is_only_late(self, error: RegistryError) -> bool:
+        """Whether a write has timed out at an agent that works, and has this registration."""
+        is_late = isinstance(error.__cause__, TimeoutError)
+        return is_late and await self._registered_notes() == self._notes
 
     async def _health(self) -> dict[str, str]:
         output, failure = "", None
@@ -225,7 +241,13 @@ class Registration:
                 "DeregisterCriticalServiceAfter": api_duration(seconds(service.deregister_after)),
             },
         }
-        await self._connection.send("PUT", "/v1/agent/service/register", body=definition)
+        try:
+            await self._connection.send(
+                "PUT", "/v1/agent/service/register", body=definition, timeout_s=self._write_s
+            )
+        except Unavailable as error:
+            if not await self._is_only_late(error):
+                raise
 
     @property
     def _notes(self) -> str:

@@ -26,6 +26,7 @@ def _own_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         monkeypatch.delenv(name)
     monkeypatch.setenv("REGISTRY_CACHE_DIR", str(tmp_path / "cache"))
     monkeypatch.setattr("registry_agent_client.timing.PAUSE_FIRST_S", 0.005)
+    monkeypatch.setattr("registry_agent_client.services.WRITE_S_MIN", 10)
     for module in ("locks", "services"):  # a stall of the machine must not end a cleanup
         monkeypatch.setattr(f"registry_agent_client.{module}.CLEANUP_S", 30)
 

@@ -17,7 +17,7 @@ import dns.message
 import dns.query
 import httpx
 import pytest
-from registry_agent_client import SyncRegistry, connection
+from registry_agent_client import SyncRegistry, connection, discovery, services
 
 from registry.client import Client
 from registry.testing.agent_cluster import AgentCluster
@@ -185,8 +185,16 @@ def test_a_client_starts_while_the_servers_are_away(
         question = dns.message.make_query("db.service.consul", "A")
         return bool(dns.query.tcp(question, own.address, 60, own.ports["dns"]).answer)
 
+    def check() -> bool:
+        beats.append(True)
+        return True
+
+    beats: list[bool] = []
     monkeypatch.setattr(connection, "WAIT_S", 0.5)
-    with AgentCluster(tmp_path, servers=1, clients=1) as cluster:
+    monkeypatch.setattr(discovery, "WAIT_S", 0.5)
+    monkeypatch.setattr(services, "WRITE_S_MIN", 1)
+    patient = {"performance": {"rpc_hold_timeout": "10m"}}  # no step may wait for a server
+    with AgentCluster(tmp_path, servers=1, clients=1, config=patient) as cluster:
         server, own = cluster.agents
         db = {"Name": "db", "Port": 5432, "Tags": ["primary"]}
         server.client.put("/v1/agent/service/register", json_body=db)
@@ -195,10 +203,15 @@ def test_a_client_starts_while_the_servers_are_away(
         with SyncRegistry(own.http_address) as former:
             former.config("web", instance="web-1", on_disk=False)
         server.kill()
-        with SyncRegistry(own.http_address) as registry, registry.service("web", id="web-1"):
+        with (
+            SyncRegistry(own.http_address) as registry,
+            registry.service("web", id="web-1", ttl="3s", check=check),
+        ):
             found, settings = registry.discover("db", tag="primary"), registry.config("web")
             assert (found.pick().port, settings.value) == (5432, {"a": 1})
-            assert "web-1" in own.client.get("/v1/agent/services").json()
+            wait_until(lambda: len(beats) > 3, "more heartbeats than fit in a TTL", seconds=90)
+            assert registry.discover("web").pick(wait="90s").id == "web-1"
+            assert registry.discover("web").error
             wait_until(lambda: found.error and settings.error, "news of the outage", seconds=90)
             server.start()
             wait_until(lambda: not (found.error or settings.error), "its end", seconds=90)
