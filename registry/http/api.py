@@ -217,7 +217,7 @@ def index_headers(meta: ReadResult | Result[Any]) -> list[tuple[str, str]]:
         (LAST_CONTACT, str(meta.last_contact_ms)),
         *FILTER_HEADERS[meta.filtered],
     ]
-    if type(meta) is ReadResult and meta.is_partial:
+    if meta.is_partial:
         headers.append((PARTIAL_HEADER, "true"))
     return headers
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from registry.errors import NoLeader
 from registry.http.api import ApiRequest, HttpError
 from registry.http.endpoints.health import PASSING
 from registry.http.operations import INDEX_HEADERS
@@ -60,10 +61,13 @@ class InstanceChoice:
         return cls(TAG.of(request), node_meta(request), bool(PASSING.of(request)), fits)
 
     async def instances(self, api: Api, service: str) -> Sequence[InstanceHealth]:
+        """Raise `NoLeader` rather than return a part: a client keeps its list after an error."""
         found = await api.health.service(
             service, passing=self.passing, tags=self.tags, node_meta=self.node_meta
-        )
-        return self._fitting(found)
+        ).fetch()
+        if found.is_partial:
+            raise NoLeader
+        return self._fitting(found.value)
 
     def among(self, instances: Iterable[InstanceHealth]) -> Sequence[InstanceHealth]:
         """Select from instances that were read without conditions: `api.health.instances()`."""

@@ -101,6 +101,33 @@ async def test_routes_of_discovery_answer_with_the_permissions_of_the_caller(
         await until(has_aged)
 
 
+async def test_spring_gets_its_configuration(tmp_path: Path) -> None:
+    async def read() -> Any:
+        path, headers = "/spring-config/instance=web-1/web/default", {"X-Config-Token": ROOT}
+        found = (await client.http.get(path, headers=headers)).raise_for_status().json()
+        return found["propertySources"][0]["source"]
+
+    async with pair(tmp_path, hold="10m") as (server, client, api, stop_server):
+        await server.ok(
+            "PUT release/apply", body={"Files": {"web/default.yaml": "a: 1"}, "Now": True}
+        )
+        assert await read() == {"a": 1}
+        await stop_server()
+        await until(lambda: api._actor.agent.views.age_in_outage_s(ROOT))
+        assert await read() == {"a": 1}
+
+
+async def test_prometheus_gets_the_view_of_dns_but_no_partial_list(tmp_path: Path) -> None:
+    async with pair(tmp_path, hold="200ms") as (_, client, api, stop_server):
+        await client.ok("PUT agent/service/register", body={"Name": "payroll"})
+        assert await addresses_in_dns(client) == ["10.0.0.1"]
+        await stop_server()
+        await until(lambda: api._actor.agent.views.age_in_outage_s(ROOT))
+        assert len(await client.ok("GET prometheus/sd?service=web")) == 1
+        assert len(await client.ok("GET health/service/payroll?cached")) == 1  # of two
+        assert await client.status("GET prometheus/sd?service=payroll") >= 500
+
+
 async def test_lists_have_a_service_that_came_after_the_last_request(tmp_path: Path) -> None:
     many = "&".join(f"service=s{number}" for number in range(20))
     paths = ["/eureka/apps", "/eureka/apps/delta", "/eureka/vips/s7", "/v1/prometheus/sd"]

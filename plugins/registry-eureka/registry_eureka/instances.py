@@ -171,6 +171,8 @@ def instance_of(service: Service, address: str = "") -> Instance:
 def document(found: InstanceHealth) -> dict[str, Any] | None:
     """Return an instance as Eureka shows it, or None if its lease has expired."""
     failing = {check.check_id for check in found.checks if check.status == "critical"}
+    if found.fails_open:
+        failing.clear()
     if lease_check_id(found.service.id) in failing:
         return None
     service = msgspec.structs.replace(found.service, node=found.node.node)

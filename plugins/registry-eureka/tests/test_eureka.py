@@ -110,6 +110,14 @@ async def test_an_expired_lease_hides_the_instance_until_a_heartbeat(agent: InPr
     assert (await get(agent, "/eureka/apps/"))["apps__hashcode"] == "UP_1_"
 
 
+async def test_an_instance_that_fails_open_is_up(agent: InProcessAgent) -> None:
+    check = {"TTL": "1h", "Status": "passing"}
+    service = {"Name": "db", "Meta": {"registry-fail-open": "50%"}, "Check": check}
+    await agent.http.put("/v1/agent/service/register", json=service)
+    (await agent.http.put("/v1/agent/check/fail/service:db")).raise_for_status()
+    assert (await get(agent, "/eureka/apps/"))["apps__hashcode"] == "UP_1_"
+
+
 async def test_an_override_outlasts_a_registration(agent: InProcessAgent) -> None:
     async def status() -> tuple[str, int]:
         return (await get(agent, ONE))["status"], len(await passing(agent))

@@ -44,6 +44,7 @@ def registry_http_routes() -> list[HttpRoute]:
             needs=("key", "{each}", "read"),  # every read has the token of the request
             operations=(operation,),
             body_bytes_max=0,
+            cached=True,
             basic_auth=True,
             token_header="X-Config-Token",
         )

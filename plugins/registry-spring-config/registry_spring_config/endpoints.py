@@ -125,6 +125,9 @@ class LateReports:
 
 def _read(request: Request, app: str, **options: Any) -> Read[Configuration]:
     api: Api = request.state.api
+    if request.state.api_request.is_cached:
+        # A refresh must see the newest release. This mode also answers from the view in an outage.
+        api = api.using(consistency="default")
     return api.configurations.get(app, **_selection(request), **options)
 
 
