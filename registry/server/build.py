@@ -37,6 +37,7 @@ from registry.server.acl.server_tokens import ServerTokens
 from registry.server.acl.settings import AclSettings
 from registry.server.acl.stored_grants import StoredGrants
 from registry.server.acl.unchecked import UncheckedCalls
+from registry.server.catalog_trust import CatalogTrust
 from registry.server.change_feed import ChangeFeed
 from registry.server.cluster.agent_pings import AgentPings
 from registry.server.cluster.agent_syncs import AgentSyncs
@@ -64,7 +65,7 @@ from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.reading.query_cache import QueryCache
-from registry.server.reading.reads import CatalogTrust, Reads
+from registry.server.reading.reads import Reads
 from registry.server.reading.secondary import SecondaryReads
 from registry.server.restores import drop_abandoned, prepare_restore
 from registry.server.routing import (

@@ -349,15 +349,15 @@ class AntiEntropy:
             logger.warning("sync blocked by %s: %s=%s %s", cause, kind, name, details)
 
     def _retry_later(self, kind: str, name: str, cause: Cause, error: str = "") -> None:
-        service = ""
+        service, shown = "", name
         if kind == "check" and (check := self._local.checks.get(name)):
             service = check.service_name
         elif kind == "service" and (found := self._local.services.get(name)):
             service = found.definition.name
-        else:  # a removal, which the agent token could do
-            kind, name = "node", self._node.node
+        elif kind != "node":
+            shown = "(removed)"  # without its service, it is unknown which tokens may see the id
         self._denied[kind, name] = BlockedRecord(
-            "", kind, name[:TEXT_MAX], service[:TEXT_MAX], cause, error[:TEXT_MAX]
+            "", kind, shown[:TEXT_MAX], service[:TEXT_MAX], cause, error[:TEXT_MAX]
         )
         self._sync_fully_by(self._clock.monotonic() + AFTER_DENIAL.pause_s(self._denied_syncs))
 

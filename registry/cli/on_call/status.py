@@ -75,7 +75,7 @@ class Report(Triage, frozen=True):
             return DEGRADED
         if any(each.reason in ("no-gossip", "doubted") for each in self.absent_nodes):
             return DEGRADED
-        if any(each.kind != "node" for each in self.not_synced):
+        if any(each.kind != "node" or each.cause == "rejected" for each in self.not_synced):
             return DEGRADED
         return 1 if self.services is None else 0
 

@@ -34,7 +34,7 @@ from registry.errors import NotLeader, Rejected, TooLarge
 from registry.membership.agent_tags import PROOF_TAG, proof_tag
 from registry.runtime.tasks import is_set_within
 from registry.server.cluster.warm_up import WarmUp
-from registry.server.consensus import Consensus
+from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
 from registry.state.base import Command, ReadOptions, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
@@ -62,7 +62,7 @@ LISTED_MAX = 2000
 
 @dataclass(eq=False)
 class AgentSyncs:
-    consensus: Consensus
+    consensus: ClusterConsensus
     state: ReplicatedState
     warm_up: WarmUp
     #: Makes the leader register a member.
@@ -147,7 +147,7 @@ def withdrawal(reader: Reader, node: str, call: WithdrawCall) -> Command | None:
         is_known = get_service(reader, node, service_id) is not None
         return Deregister(node=node, service_id=service_id) if is_known else None
     check = _failed_check(reader, node, call.check)
-    return check and Register(node=node, skip_node_update=True, checks=(check,))
+    return Register(node=node, skip_node_update=True, checks=(check,)) if check else None
 
 
 def _failed_check(reader: Reader, node: str, sent: Check) -> Check | None:

@@ -13,6 +13,7 @@ ended. So a new cluster, and a server that joins a running one, wait for no agen
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import math
 import time
@@ -24,13 +25,14 @@ from registry.calls.syncs import WarmUpCall, spread_s
 from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
 from registry.membership.agent_tags import PROOF_TAG
 from registry.rpc.stream import Hello
+from registry.runtime.backoff import OUTAGE
 from registry.runtime.tasks import is_set_within, task_group
+from registry.server.catalog_trust import CatalogTrust
 from registry.server.cluster.reconcile import orphans
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import Gossip, ReplicatedState
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.forwarding import Forwarding
-from registry.server.reading.reads import CatalogTrust
 from registry.state.base import ReadOptions
 from registry.state.catalog.records import WARM_TOPIC, get_check
 from registry.state.cluster import cluster_identity
@@ -54,10 +56,10 @@ HINTED_S = 4.0
 #: Any caller can name a former cluster. So that counts once, and only for this time.
 REBUILD_S = 600.0
 
-#: For this time after indexes may have fallen, a watch with a former index is answered at once.
+#: For this time after indexes may have fallen, a watch with a former index is answered early.
 RESET_S = 60.0
 
-#: The pause before a follower looks again for an answer of the leader, or for its entries.
+#: The pause before a follower looks again whether it has the leader's entries.
 _RETRY_S = 0.1
 
 
@@ -178,7 +180,7 @@ class WarmUp:
 
     async def _warm_up(self) -> None:
         call = WarmUpCall(former_cluster=self._former_cluster)
-        while True:
+        for retries in itertools.count():
             try:
                 index = await self.forwarding.to_leader(call, self._lead, token=self.token)
                 break
@@ -187,7 +189,7 @@ class WarmUp:
             except StorageError:
                 raise
             except RegistryError:
-                await asyncio.sleep(_RETRY_S)
+                await asyncio.sleep(OUTAGE.pause_s(retries))
         while self._machine.index < index:
             self._changed.clear()
             await is_set_within(self._changed, _RETRY_S)  # not every entry has a topic

@@ -7,10 +7,8 @@ of the query's topics changes. There is no polling: a sleeping read is one waite
 from __future__ import annotations
 
 import asyncio
-import math
 import time
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from typing import Any
 
 from msgspec.structs import replace
@@ -25,6 +23,7 @@ from registry.runtime.tasks import is_set_within
 from registry.server.acl.authorizer import Authorizer, ResolvedToken
 from registry.server.acl.filtering import filtered
 from registry.server.acl.mixed import AclModeCheck
+from registry.server.catalog_trust import CatalogTrust
 from registry.server.consensus import Consensus
 from registry.server.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
@@ -34,7 +33,7 @@ from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
-from registry.state.catalog.records import shows_checks, shows_many_nodes
+from registry.state.catalog.records import get_node, shows_checks, shows_many_nodes
 from registry.state.machine import StateMachine, encode_query
 from registry.state.memory_query import MemoryQuery
 from registry.state.pages import Pages
@@ -47,6 +46,9 @@ from registry.values.publisher import Publisher
 #: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
 OWN_CHECKS_WAIT_S = 2.0
 
+#: How long a read waits whose index is of a lost state. A client that keeps it must not spin.
+RESET_WAIT_S = 1.0
+
 #: The longest delay by `Query.rest_factor`.
 REST_MAX_S = 3.0
 
@@ -54,25 +56,10 @@ _SHARED = ReadOptions(mode="stale", takes_pages=True)
 _OF_ONE_NODE = NodeServices, NodeChecks
 
 
-@dataclass(slots=True)
-class CatalogTrust:
-    """What `registry.server.cluster.warm_up` tells the reads of the catalog."""
-
-    #: Not set while the catalog may lack the records of agents.
-    is_warm: asyncio.Event = field(default_factory=asyncio.Event)
-    #: Until this monotonic time, an index that is too high is taken for one of a lost state.
-    resets_until_s: float = -math.inf
-
-
 def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
     """Whether a server whose last contact to a leader is this old may answer a stale read."""
     # Without any contact to a leader, the age of the state is unknown (section 7).
     return contact_ms <= (NEVER_MS - 1 if options.max_stale_ms is None else options.max_stale_ms)
-
-
-def _waits_for_warm_up(query: Query, options: ReadOptions) -> bool:
-    """A sync reads its own node, and subscriptions hold their updates themselves."""
-    return options is not _SHARED and not isinstance(query, _OF_ONE_NODE)
 
 
 async def _from_cache(
@@ -155,9 +142,10 @@ class Reads:
                 answer = self._share_answer if has_slept and options.takes_pages else self._answer
                 began = loop.time()
                 result = await answer(query, options, token)
+                if result.index < options.min_index and self._resets_index(query):
+                    deadline = min(deadline, began + RESET_WAIT_S)
                 left = deadline - loop.time()
                 restored = self._machine.generation != generation
-                restored |= result.index < options.min_index and self._resets_index(query)
                 is_newer = result.index > options.min_index
                 if is_newer and access is not None and not (has_slept or result.value):
                     # Such a listing has the index of all keys, which is nearly always newer.
@@ -240,7 +228,7 @@ class Reads:
             mode = await self.admit(options)
             if access is not None and access.needs_preparation(token):
                 await access.prepare_read(query, token)
-            if self.may_lack_records(query) and _waits_for_warm_up(query, options):
+            if self.may_lack_records(query) and self._waits_for_warm_up(query, options):
                 assert self._trust is not None
                 if not await is_set_within(self._trust.is_warm, self._hold_timeout_s):
                     raise NoLeader("the servers wait until the agents have synced their services")
@@ -336,6 +324,13 @@ class Reads:
         """Whether the query reads the catalog, and that is warming up."""
         trust = self._trust
         return trust is not None and not trust.is_warm.is_set() and self._reads_catalog(query)
+
+    def _waits_for_warm_up(self, query: Query, options: ReadOptions) -> bool:
+        if options is _SHARED:
+            return False  # subscriptions hold their updates themselves
+        if isinstance(query, _OF_ONE_NODE):  # a sync reads its own node, and must not wait
+            return options.mode == "stale" and get_node(self._machine.reader, query.node) is None
+        return True
 
     def _resets_index(self, query: Query) -> bool:
         is_recent = self._trust is not None and time.monotonic() < self._trust.resets_until_s

@@ -409,10 +409,10 @@ class Subscriptions:
         """Whether the view keeps its result for a warm-up. A change of permissions ends that."""
         if not self._reads.may_lack_records(view.query):
             return False
-        if self.access is None or view.resolved is None:
+        if self.access is None or view.own is None:
             return True
         now = self.access.resolved(view.token, ignores_token=True)
-        return now.fingerprint() == view.resolved.fingerprint()
+        return now.fingerprint() == view.own.fingerprint()
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:
         if WARM_TOPIC in topics:

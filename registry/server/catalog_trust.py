@@ -1,0 +1,17 @@
+"""How far a server can rely on its catalog."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from dataclasses import dataclass, field
+
+
+@dataclass(slots=True)
+class CatalogTrust:
+    """What `registry.server.cluster.warm_up` tells the reads of the catalog."""
+
+    #: Not set while the catalog may lack the records of agents.
+    is_warm: asyncio.Event = field(default_factory=asyncio.Event)
+    #: Until this monotonic time, an index that is too high is taken for one of a lost state.
+    resets_until_s: float = -math.inf
