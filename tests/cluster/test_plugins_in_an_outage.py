@@ -209,7 +209,7 @@ async def test_cached_reads_outlast_the_servers_and_tell_their_age(tmp_path: Pat
             api.using(consistency="consistent").health.service("web"),
             api.using(max_age_s=0.5).health.service("web"),
             api.using(token="another").health.service("web"),
-            api.health.service("web", tags=["never asked for"]),
+            api.catalog.nodes(),  # never asked for
         ):
             with pytest.raises(Unavailable):
                 await needs_a_server

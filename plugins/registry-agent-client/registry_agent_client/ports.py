@@ -11,6 +11,7 @@ import socket
 import sys
 from contextlib import suppress
 
+from .tasks import logger
 from .timing import now
 
 #: Behind a proxy or a port mapping, a process listens on another port than the one it registers.
@@ -39,8 +40,11 @@ def listening() -> set[int] | None:
 
 async def wait_until_open(port: int) -> None:
     """Wait until this process listens on `port`; after `OTHER_PORT_S`, on any."""
-    deadline = now() + OTHER_PORT_S
+    deadline, has_warned = now() + OTHER_PORT_S, False
     while (ports := await asyncio.to_thread(listening)) is not None:
         if port in ports or (ports and now() > deadline):
             return
+        if now() > deadline and not has_warned:
+            has_warned = True
+            logger.warning("the instance is critical until this process listens: port=%d", port)
         await asyncio.sleep(POLL_S)

@@ -36,6 +36,8 @@ HEARTBEAT_S_MAX = 30.0
 #: So the client waits for one interval of heartbeats, but at least this long.
 WRITE_S_MIN = 1.0
 
+_NOTES_PREFIX = "Registration "
+
 
 class ServiceOptions(TypedDict, total=False):
     """The keyword arguments of `Registry.service`; `Service` describes them."""
@@ -105,7 +107,7 @@ class Registration:
     ) -> None:
         self._tasks, self._worker = tasks, Worker(cache_dir, connection.address, service.id)
         self._heartbeats: asyncio.Task[None] | None = None
-        self._has_left = False
+        self._has_registered = self._has_left = False
         self._write_s = min(max(WRITE_S_MIN, seconds(service.ttl) / HEARTBEATS_PER_TTL), ANSWER_S)
         self._connection, self.service, self._on_registered = connection, service, on_registered
         self._check_id = f"service:{service.id}"
@@ -192,7 +194,7 @@ class Registration:
         await self._register(update["Status"])
         if self.service.wait_for_port:  # a check that exists keeps its status
             await self._update(update)
-        self._is_registered = True
+        self._is_registered = self._has_registered = True
         self._on_registered(self.service)
 
     async def _update(self, update: dict[str, str]) -> bool:
@@ -252,7 +254,7 @@ class Registration:
     @property
     def _notes(self) -> str:
         """Tells this registration from that of a successor with the same id."""
-        return f"Registration {self._worker.group}"
+        return _NOTES_PREFIX + self._worker.group
 
     async def _registered_notes(self) -> str | None:
         """Return the notes of the check at the agent, or None if it has no such check."""
@@ -279,10 +281,15 @@ class Registration:
             reason = str(error) or "the agent does not answer"
             logger.warning("cannot deregister the service %s: %s", self.service.id, reason)
 
+    async def _is_own(self) -> bool:
+        """False if another process has registered the id. A missing check is no sign of that."""
+        notes = await self._registered_notes() or ""
+        return notes == self._notes if notes.startswith(_NOTES_PREFIX) else self._has_registered
+
     async def _deregister(self, retries: bool) -> None:
         for attempt in itertools.count(1):
             try:
-                if await self._registered_notes() == self._notes:
+                if await self._is_own():
                     await self._connection.send("PUT", self._deregister_path, accept=[404])
                 return
             except Unavailable:

@@ -66,7 +66,7 @@ class _Handler:
 
     def uninstall(self) -> None:
         for number in self._numbers:
-            if signal.getsignal(number) is self:
+            if isinstance(signal.getsignal(number), _Handler):
                 signal.signal(number, self.former)
         if self.pid == os.getpid():
             self._release()

@@ -110,6 +110,22 @@ def test_the_test_of_the_readme_passes(examples: Path, monkeypatch: pytest.Monke
     assert "1 passed" in done.stdout, done.stdout + done.stderr
 
 
+def test_a_weak_token_deregisters_and_a_revoked_one_shows(tmp_path: Path) -> None:
+    with guarded_thread(tmp_path, "test-node", "-dev") as agent:
+        master = Client(Settings(address=agent.address, token=ROOT))
+        token = agent.issue('service "web" { policy = "write" }')
+        with SyncRegistry(agent.address, token=token.secret) as registry:
+            for loses_its_check in (False, True):
+                with registry.service("web", id="web", ttl="1h"):
+                    if loses_its_check:
+                        master.put("/v1/agent/check/deregister/service:web")
+                assert master.get("/v1/agent/services").json() == {}
+            found = registry.discover("web")
+            found.instances()
+            master.delete(f"/v1/acl/token/{token.accessor}")
+            wait_until(lambda: "403" in found.error, "the refusal", seconds=90)
+
+
 def test_the_settings_of_the_readme(agent: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     release(agent, "{greeting: hello, workers: 4, other: ''}")
     monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.settings.address)

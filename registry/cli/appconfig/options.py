@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from registry.cli.appconfig.reporting import Instance
+from registry.cli.appconfig.reporting import NOTES_PREFIX, Instance
 from registry.cli.appconfig.source import Part
 from registry.cli.appconfig.target import NEW_FILES, Output, Target
 from registry.cli.appconfig.variables import VariableRules, namespace, patterns
@@ -145,7 +145,7 @@ def _service(call: Invocation) -> dict[str, object]:
     check = {"HTTP": call["health"]} if call["health"] else {"TCP": address}
     # The agent removes the instance of a sidecar that was killed.
     check |= {"Interval": f"{call['health-interval']}ns", "DeregisterCriticalServiceAfter": "10m"}
-    check["Notes"] = f"Registration {uuid.uuid4().hex}"  # tells it from that of a successor
+    check["Notes"] = NOTES_PREFIX + uuid.uuid4().hex
     return {"Address": call["address"], "Port": call["port"], "Check": check}
 
 

@@ -16,6 +16,8 @@ from registry.runtime.backoff import retry_pause_s
 
 #: A restore, or the removal of the node, drops a report without notice. So it is repeated.
 REPEAT_S = 60.0
+#: Starts the notes of the check, which tell a registration from that of a successor.
+NOTES_PREFIX = "Registration "
 
 
 class Report(NamedTuple):
@@ -95,7 +97,8 @@ class Instance:
         """False if a successor has registered the same id."""
         assert self.service is not None
         checks = self.client.get("/v1/agent/checks", timeout=RESPONSE_S).json()
-        return any(each["Notes"] == self.service["Check"]["Notes"] for each in checks.values())
+        notes: str = checks.get(f"service:{self.id}", {}).get("Notes", "")
+        return not notes.startswith(NOTES_PREFIX) or notes == self.service["Check"]["Notes"]
 
     def _is_known(self) -> bool:
         path = key_path("/v1/agent/service", self.id)
