@@ -56,6 +56,7 @@ from registry.agent.roles.server import ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.reporting import report
 from registry.agent.telemetry.well_known import declare_well_known
+from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.own_node import OwnNode
 from registry.agent.watches.runner import Render, Watches
@@ -285,8 +286,11 @@ class AgentParts:
         )
 
     async def start_views(self) -> None:
-        if isinstance(views := self._role.views, OutageViews):
-            await views.start(OwnNode(self.local, self.facade.node_id), self._resolver)
+        views, own = self._role.views, OwnNode(self.local, self.facade.node_id)
+        if isinstance(views, OutageViews):
+            await views.start(own, self._resolver)
+        elif isinstance(views, LocalViews):
+            await views.start(own)
 
     def core_tasks(self) -> Iterator[Coroutine[None, None, None]]:
         """Yield the work that must run before the front ends start."""

@@ -217,6 +217,30 @@ def test_stored_views_keep_to_their_tokens(tmp_path: Path) -> None:
             cached(agent, "web", weak)
 
 
+def test_a_server_restarts_without_a_quorum(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, servers=2, config=ACL | SHORT_HOLD) as cluster:
+        server = cluster.servers[0]
+        both = {"10.0.0.1", server.address}
+        register(server, "web", 1)
+        run_locally(server, "web")
+        eventually(lambda: dig(server, "web.service") == both and stored(server), "the state")
+        cluster.kill()
+        killed_s = time.monotonic()
+        start_alone(server)
+        assert dig(server, "web.service") == both
+        assert dig(server, "nothing.service") == "NXDOMAIN"
+        passed_s, answer = time.monotonic() - killed_s, cached(server, "web")
+        assert int(passed_s) <= int(answer.headers["age"]) < 3600
+        with pytest.raises(ApiError):
+            cached(server, "web", "unknown")
+
+        server.kill()
+        failed = {"name": "web", "check": {"id": "new", "ttl": "1h"}}
+        server.write_config("web.json", {"service": failed})
+        start_alone(server)
+        assert dig(server, "web.service") == {"10.0.0.1"}
+
+
 def blocked_reads(server: AgentProcess) -> float:
     gauges = server.client.get("/v1/agent/metrics").json()["Gauges"]
     return float(sum(it["Value"] for it in gauges if it["Name"].endswith("rpc.queries_blocking")))

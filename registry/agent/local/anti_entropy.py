@@ -518,7 +518,8 @@ class AntiEntropy:
                 level = logging.DEBUG if service.is_repeated else logging.INFO
                 logger.log(level, "Synced service: service=%s", service_id)
                 service.is_repeated = False
-            if checks and ("service", service_id) in self._denied:
+            service.is_blocked = ("service", service_id) in self._denied
+            if checks and service.is_blocked:
                 # The catalog may have an earlier definition, whose health must stay current.
                 await self._register_checks(replace(command, service=None), checks)
             service.origin = None

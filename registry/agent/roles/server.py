@@ -24,6 +24,7 @@ from registry.agent.roles.base import AgentRole
 from registry.agent.roles.settings import secret_settings, server_settings
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
+from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError
@@ -152,6 +153,7 @@ class ServerRole(AgentRole):
             self.server.cache_validator,
             config.performance.view_cache_mb << 20,
             metrics,
+            LastContact(data_dir, machine, self.server.driver) if data_dir else None,
         )
         metrics.collectors.append(views.set_gauges)
         self.pools.member_changes.subscribe(self.server.member_changed)

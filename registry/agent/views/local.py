@@ -2,19 +2,30 @@
 
 A write marks views as outdated by their topics, before any client can learn of it. The next `open`
 reads the query again. So a view is never behind the state, and one that is not used costs nothing.
+Without a leader, the local state corrects the views, as on a client agent.
 """
 
 from __future__ import annotations
 
+import asyncio
 import time
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
+from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
 from registry.agent.protocols import Backend
 from registry.agent.views.cache import CachedView, ViewCache
 from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
+from registry.agent.views.last_contact import LastContact
+from registry.agent.views.own_node import OwnNode
 from registry.agent.views.table import ViewKey
-from registry.agent.views.view import View
+from registry.agent.views.view import AGE_S_MIN, View
+from registry.errors import NoLeader
+from registry.raft.shell.reports import NEVER_MS
+from registry.server.acl.authorizer import ResolvedToken
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.views.rows import view_topics
 from registry.state.base import Query, ReadOptions, ReadResult
@@ -22,6 +33,9 @@ from registry.state.topics import Topic, TopicIndex
 from registry.values.recorder import Recorder
 
 _STALE: Final = ReadOptions(mode="stale")
+
+#: After a restart, the first read waits this long for a leader. Then the old state answers.
+LEADER_WAIT_S = 2.0
 
 
 class LocalView(CachedView):
@@ -32,9 +46,12 @@ class LocalView(CachedView):
         self.topics: tuple[Topic, ...] = ()
         #: The permissions with which `result` was read; None if it is outdated.
         self.permissions: object | None = None
+        #: The `correction` with which `result` was made.
+        self.correction: int | None = None
 
     def _unconfirmed_s(self) -> float:
-        return self._views.server.reads.leader_contact("stale")[1] / 1000
+        contact_ms = self._views.server.reads.leader_contact("stale")[1]
+        return (contact_ms >= NEVER_MS and self._views.restart_age_s()) or contact_ms / 1000
 
     def use(self, result: ReadResult, demand: Demand = ANY_AGE) -> bool:
         server = self._views.server
@@ -42,8 +59,11 @@ class LocalView(CachedView):
             return False
         self._views.table.use(self.key, time.monotonic())
         has_permissions = server.permissions_of(self.token) is self.permissions
-        is_serving = server.reads.may_answer(_STALE)
-        return is_serving and may_answer(demand, "stale", self.age_s, has_permissions)
+        age_s = self.age_s
+        if self.correction != (self._views.correction() if age_s else None):
+            return False
+        is_serving = server.reads.may_answer(_STALE) or bool(self._views.restart_age_s())
+        return is_serving and may_answer(demand, "stale", age_s, has_permissions)
 
     def outdate(self) -> None:
         self.permissions = None
@@ -63,12 +83,71 @@ class LocalViews(ViewCache[LocalView]):
     """Implements `Views` on a server. `backend` is the one of its front ends."""
 
     def __init__(
-        self, backend: Backend, server: CacheValidator, bytes_max: int, recorder: Recorder
+        self,
+        backend: Backend,
+        server: CacheValidator,
+        bytes_max: int,
+        recorder: Recorder,
+        last_contact: LastContact | None = None,
     ) -> None:
         super().__init__(backend, bytes_max, recorder)
         self.server = server
         self._by_topic = TopicIndex(LocalView.outdate)
         server.machine.topics.indexes.append(self._by_topic)
+        self._last_contact, self._has_waited_in_vain = last_contact, False
+        self._own: OwnNode | None = None
+
+    async def start(self, own: OwnNode) -> None:
+        self._own = own
+        if self._last_contact is not None:
+            await self._last_contact.load()
+
+    async def run(self) -> None:
+        if self._last_contact is not None:
+            await self._last_contact.run()
+
+    async def stop(self) -> None:
+        if self._last_contact is not None:
+            await self._last_contact.saver.stop()
+
+    def restart_age_s(self) -> float | None:
+        """The age of the state, if it may answer although no leader was heard since the start."""
+        return None if self._last_contact is None else self._last_contact.age_s()
+
+    def correction(self) -> int | None:
+        """The version of the local state, if that corrects the views now."""
+        has_leader, contact_ms = self.server.reads.leader_contact("stale")
+        if self._own is None or has_leader or contact_ms < AGE_S_MIN * 1000:
+            return None
+        return self._own.local.version
+
+    def _max_stale_ms(self) -> int | None:
+        return NEVER_MS if self._has_waited_in_vain and self.restart_age_s() else None
+
+    async def read(self, query: Query, token: str, min_index: int = 0) -> ReadResult:
+        if not self._has_waited_in_vain and self.restart_age_s():
+            with suppress(NoLeader, TimeoutError):
+                async with asyncio.timeout(LEADER_WAIT_S):
+                    return await super().read(query, token, min_index)
+            self._has_waited_in_vain = True
+        result = await super().read(query, token, min_index)
+        if result.last_contact_ms < NEVER_MS:
+            return result
+        if (age_s := self.restart_age_s()) is None:
+            return await super().read(query, token)
+        return replace(result, last_contact_ms=int(age_s * 1000))
+
+    def _correct(self, view: View) -> View:
+        view.is_substitute = self.correction() is not None
+        if self._own is not None and view.is_substitute:
+            value = self._own.corrected(view.query, view.result.value, self._allowed(view.token))
+            view.result = replace(view.result, value=value)
+        return view
+
+    def _allowed(self, token: str) -> Permissions:
+        if (found := self.server.permissions_of(token)) is None:
+            return NO_PERMISSIONS
+        return found.permissions if isinstance(found, ResolvedToken) else ALL_PERMISSIONS
 
     async def _load_once(self, query: Query, key: ViewKey) -> View:
         # A read that has begun may lack a write that the caller knows of.
@@ -89,11 +168,12 @@ class LocalViews(ViewCache[LocalView]):
         if version is None:
             if view is not None:
                 self.table.drop(key)
-            return View(self, query, token, result)
+            return self._correct(View(self, query, token, result))
         view = view or LocalView(self, query, key, result)
         self._by_topic.remove(view, view.topics)
         self._by_topic.add(view, topics)
-        view.result, view.topics = result, topics
+        view.result, view.topics, view.correction = result, topics, self.correction()
+        self._correct(view)
         # The leader answers if this server's state is too old or lacks the token.
         is_current = result.mode == "stale" and not writes.event.is_set()
         is_current &= query.further_topics(result.value) == further

@@ -50,8 +50,6 @@ _OUTAGE_WAIT_S: Final = 0.01
 CORRECTION_DELAY_S = AGE_S_MIN
 #: After an outage, corrections stay until the catalog has the local state, or for this long.
 _SYNC_WAIT_S: Final = 30.0
-#: Time limit of the last write. A disk that hangs must not delay the stop.
-_STOP_WAIT_S: Final = 2.0
 
 
 class OutageViews(RemoteViews):
@@ -101,10 +99,7 @@ class OutageViews(RemoteViews):
             await super().run()
 
     async def stop(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_STOP_WAIT_S):
-                await self._saver.save()
-        self._file = None
+        await self._saver.stop()
 
     # Events of the subscription
 
@@ -148,36 +143,32 @@ class OutageViews(RemoteViews):
     # Substitutes
 
     async def _load(self, query: Query, key: ViewKey) -> View:
-        call_later = asyncio.get_running_loop().call_later
-        timer: asyncio.TimerHandle
-
-        def give_up_if_away(is_last_chance: bool) -> None:
-            nonlocal timer
-            self._needs_subscription.set()  # it tells a busy server from one that is away
-            if (is_last_chance or not self._servers.is_connected()) and self._substitute(
-                query, key
-            ):
-                wait.reschedule(0)
-            else:
-                timer = call_later(READ_WAIT_S, give_up_if_away, True)
-
-        wait_s = _OUTAGE_WAIT_S if self._has_waited_in_vain else READ_WAIT_S
-        timer = call_later(wait_s, give_up_if_away, False)
         try:
-            async with asyncio.timeout(None) as wait:
+            async with asyncio.timeout(None) as limit, task_group() as group:
+                patience = group.create_task(self._end_for_substitute(limit, query, key))
                 view = await super()._load(query, key)
+                patience.cancel()
         except (NoLeader, TimeoutError) as error:
-            timer.cancel()
+            if (loaded := self.find(query, key[1])) is not None:
+                return loaded
             if (known := self._substitute(query, key)) is not None:
                 return self._begin_with(known, key)
             if isinstance(error, NoLeader):
                 raise
             return await super()._load(query, key)  # a server has just returned
-        finally:
-            timer.cancel()
         if isinstance(view, RemoteView) and not view.result.known_leader:
             self._correct(view)
         return view
+
+    async def _end_for_substitute(self, limit: asyncio.Timeout, query: Query, key: ViewKey) -> None:
+        """End a first read that takes too long, as soon as it has a substitute."""
+        await asyncio.sleep(_OUTAGE_WAIT_S if self._has_waited_in_vain else READ_WAIT_S)
+        self._needs_subscription.set()  # it tells a busy server from one that is away
+        if self._servers.is_connected():
+            await asyncio.sleep(READ_WAIT_S)
+        while self._substitute(query, key) is None:  # noqa: ASYNC110 (the read has a time limit)
+            await asyncio.sleep(READ_WAIT_S)
+        limit.reschedule(0)
 
     def _begin_with(self, known: Known, key: ViewKey) -> View:
         self._has_waited_in_vain = bool(self.silence_s())

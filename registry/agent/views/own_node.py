@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -26,10 +27,13 @@ from registry.state.catalog.queries import (
     ServiceNodes,
 )
 from registry.values.catalog import (
+    CRITICAL,
     SERF_CHECK_ID,
+    SERVERS_SERVICE_ID,
     Check,
     InstanceHealth,
     Node,
+    fail_open_percent,
     fold,
     is_maintenance_id,
 )
@@ -85,8 +89,9 @@ class OwnNode:
             return None
         node, services = (value.node, value.services) if value else (self._node(), [])
         listed = [ServiceInstance(node, each) for each in services]
-        rows = sorted(self._updated(listed, self._all(), permissions), key=_key)
-        found = NodeServicesResult(node, [each.service for each in rows])
+        rows = self._updated(listed, self._all(), permissions)
+        services = [each.service for each in self._merged(listed, rows)]
+        found = NodeServicesResult(node, sorted(services, key=lambda each: fold(each.id)))
         return value if found == value else found
 
     def _updated(
@@ -94,24 +99,40 @@ class OwnNode:
     ) -> list[InstanceHealth]:
         """Those of the `own` instances that a reader of `rows` may see."""
         listed = {(it.service.name, it.service.id): it for it in self._own_of(rows)} if own else {}
-        return [
-            _continued(row, each) if row else each
-            for each in own
-            if (row := listed.get((each.service.name, each.service.id)))
-            or may_read_instance(permissions, each)
-        ]
+        updated = []
+        for each in own:
+            is_blocked = self.local.services[each.service.id].is_blocked
+            if row := listed.get((each.service.name, each.service.id)):
+                latest = replace(each, service=row.service) if is_blocked else each
+                updated.append(_continued(row, latest, partial(self._fails_open, each, rows)))
+            elif not is_blocked and may_read_instance(permissions, each):
+                updated.append(each)
+        return updated
+
+    def _fails_open(self, own: InstanceHealth, rows: list[InstanceHealth]) -> bool:
+        """Whether too few of the known instances pass for the share that this one asks for."""
+        if not (percent := fail_open_percent(own.service.meta or {})):
+            return False
+        name = fold(own.service.name)
+        known = [it for it in rows if fold(it.service.name) == name and not self._is_own(it)]
+        known += self._instances()[name]
+        passing = sum(is_passing(each) and not each.fails_open for each in known)
+        return passing * 100 < percent * len(known)
 
     def _merged(self, rows: list[Any], own: list[Any]) -> list[Any]:
         """`rows`, with `own` in place of those of this node. Others keep their order."""
         new, old = ({_key(each): each for each in it} for it in (own, self._own_of(rows)))
         if new == old:
             return rows
-        kept = [new.pop(_key(it), None) if fold(it.node.node) == self._name else it for it in rows]
+        kept = [new.pop(_key(it), None) if self._is_own(it) else it for it in rows]
         merged = [*new.values(), *filter(None, kept)]
         return sorted(merged, key=lambda each: fold(each.service.name)) if new else merged
 
     def _own_of(self, rows: list[Any]) -> list[Any]:
-        return [each for each in rows if fold(each.node.node) == self._name]
+        return list(filter(self._is_own, rows))
+
+    def _is_own(self, row: InstanceHealth | ServiceInstance) -> bool:
+        return fold(row.node.node) == self._name and row.service.id != SERVERS_SERVICE_ID
 
     def _all(self) -> list[InstanceHealth]:
         return [each for rows in self._instances().values() for each in rows]
@@ -146,7 +167,9 @@ def _key(row: InstanceHealth | ServiceInstance) -> str:
     return fold(row.service.id)
 
 
-def _continued(listed: InstanceHealth | ServiceInstance, own: InstanceHealth) -> InstanceHealth:
+def _continued(
+    listed: InstanceHealth | ServiceInstance, own: InstanceHealth, are_too_few: Callable[[], bool]
+) -> InstanceHealth:
     """The present state of an instance, with those records of the catalog that are still true."""
     is_same = plain_service(listed.service) == plain_service(own.service)
     service = listed.service if is_same else own.service
@@ -155,8 +178,11 @@ def _continued(listed: InstanceHealth | ServiceInstance, own: InstanceHealth) ->
     checks = [each for each in listed.checks if each.check_id == SERF_CHECK_ID] + own.checks
     if _statuses(checks) == _statuses(listed.checks):
         return replace(listed, service=service)
-    fails_open = listed.fails_open and not any(is_maintenance_id(it.check_id) for it in checks)
-    return InstanceHealth(listed.node, service, checks, fails_open)
+    row = InstanceHealth(listed.node, service, checks)
+    if is_passing(row) or any(is_maintenance_id(each.check_id) for each in checks):
+        return row
+    has_worked = CRITICAL not in _statuses(listed.checks).values()
+    return replace(row, fails_open=listed.fails_open or (has_worked and are_too_few()))
 
 
 def _statuses(checks: list[Check]) -> dict[str, str]:

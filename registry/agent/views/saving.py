@@ -6,6 +6,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from registry.runtime.tasks import is_set_within
@@ -23,6 +24,9 @@ URGENT: Final = Pace(0.1, 1 << 20)
 CHANGED: Final = Pace(1.0, 32 << 10)
 #: Only the ages have changed.
 CONFIRMED: Final = Pace(60.0, 4 << 10)
+
+#: Time limit of the last write. A disk that hangs must not delay the stop.
+_STOP_WAIT_S: Final = 2.0
 
 
 class Saver:
@@ -46,9 +50,16 @@ class Saver:
                 continue
             due_s = self._written_at_s + max(pace.pause_s_min, self._size / pace.bytes_per_s)
             if not await is_set_within(self._wakeup, max(0, due_s - time.monotonic())):
-                await self.save()
+                await self._save()
 
-    async def save(self) -> None:
+    async def stop(self) -> None:
+        """Write for the last time."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_STOP_WAIT_S):
+                await self._save()
+                await self._writing.acquire()
+
+    async def _save(self) -> None:
         async with self._writing:
             self._pace = None
             self._size = await self._write()

@@ -61,6 +61,8 @@ class StoredViews(msgspec.Struct):
     views: dict[bytes, dict[bytes, Known]] = {}
     #: Each with the time at which it was current.
     grants: dict[bytes, tuple[Grant, float]] = {}
+    #: When a server last heard a leader (`last_contact.py`).
+    contact_at_s: float | None = None
 
 
 class _View(msgspec.Struct, array_like=True):
@@ -86,6 +88,7 @@ class _File(msgspec.Struct):
     position: int
     grants: list[bytes]
     views: list[bytes]
+    contact_age_s: float | None
 
 
 def token_digest(token: str) -> bytes:
@@ -130,7 +133,8 @@ def _encode(stored: StoredViews, owner: str, throttle: Throttle) -> bytes:
     grants = (_Grant(token, it, now_s - at_s) for token, (it, at_s) in stored.grants.items())
     views = (_record(token, known, now_s, throttle) for token, known in _by_priority(stored))
     fitting = _fitting(grants, BYTES_MAX // 8, throttle), _fitting(views, BYTES_MAX, throttle)
-    body = msgpack.encode(_File(owner, wall_s, stored.position, *fitting))
+    age_s = None if stored.contact_at_s is None else now_s - stored.contact_at_s
+    body = msgpack.encode(_File(owner, wall_s, stored.position, *fitting, age_s))
     return _FORMAT + checksum(body) + body
 
 
@@ -180,6 +184,8 @@ def _decode(content: bytes, owner: str, throttle: Throttle) -> StoredViews:
     if (passed_s := time.time() - file.written_at_s) < -_CLOCK_STEP_S:
         raise ValueError("the clock was set back, so their age is unknown")
     stored, written_at_s = StoredViews(file.position), time.monotonic() - max(0, passed_s)
+    if file.contact_age_s is not None and file.contact_age_s + passed_s <= AGE_S_MAX:
+        stored.contact_at_s = written_at_s - file.contact_age_s
     for raw in throttle.through(file.grants):
         grant = msgpack.decode(raw, type=_Grant)
         if grant.age_s + passed_s <= AGE_S_MAX:

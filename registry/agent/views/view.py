@@ -32,7 +32,7 @@ class View:
     are those of the moment when it was read; `age_s` tells the present.
     """
 
-    #: Whether it began without a server (`outage.py`).
+    #: Whether it began without a leader. Even its first answer then has an age.
     is_substitute = False
     #: Rises when `result` gets other rows without a server, and so with the same index.
     corrections = 0
@@ -135,10 +135,14 @@ class Views:
     async def stop(self) -> None:
         """Store what the next run of the agent needs."""
 
+    def _max_stale_ms(self) -> int | None:
+        return None
+
     async def read(self, query: Query, token: str, min_index: int = 0) -> ReadResult:
         """A stale read for a view. It blocks if `min_index` is set."""
         options = ReadOptions(
             mode="stale",
+            max_stale_ms=self._max_stale_ms(),
             min_position=self.position,
             min_index=min_index,
             wait_ms=WAIT_MS,

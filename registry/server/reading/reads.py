@@ -216,7 +216,9 @@ class Reads:
         self, query: Query, options: ReadOptions, token: str, given: ResolvedToken | None = None
     ) -> ReadResult:
         access = self._access if given is None else None
-        own_checks = self._has_own_checks
+        # Both waits below need a leader, and the views of a restarted server do without one.
+        may_wait = options.max_stale_ms != NEVER_MS
+        own_checks = self._has_own_checks if may_wait else None
         if (
             own_checks
             and not own_checks.is_set()
@@ -228,7 +230,11 @@ class Reads:
             mode = await self.admit(options)
             if access is not None and access.needs_preparation(token):
                 await access.prepare_read(query, token)
-            if self.may_lack_records(query) and self._waits_for_warm_up(query, options):
+            if (
+                may_wait
+                and self.may_lack_records(query)
+                and self._waits_for_warm_up(query, options)
+            ):
                 assert self._trust is not None
                 if not await is_set_within(self._trust.is_warm, self._hold_timeout_s):
                     raise NoLeader("the servers wait until the agents have synced their services")

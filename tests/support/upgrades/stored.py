@@ -240,11 +240,12 @@ def record(root: Path, *, is_release: bool) -> StoredVersion:
     }
     with closing(RocksStore.open(agent.data_dir / "store", read_only=True)) as store:
         pairs = _escaped(store.scan(b""))
-    # Left out: the explanations for operators, and most of the reserve in `registrations`.
+    # Left out: the explanations for operators, a cache, and most of the reserve in `registrations`.
     files = _escaped(
         (str(path.relative_to(agent.data_dir)), path.read_bytes().replace(bytes(30), b""))
         for path in sorted(agent.data_dir.rglob("*"))
         if path.is_file() and path.parent.name != "store" and path.suffix != ".info"
+        if path.name != "views"
     )
     command = "python -m support.upgrades.stored" + " --release" * is_release
     return StoredVersion(command, FEATURE_LEVEL, files, pairs, snapshot, answers, store_files)

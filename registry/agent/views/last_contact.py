@@ -1,0 +1,73 @@
+"""The age of a server's state after a restart, until the server hears a leader again.
+
+Consensus does not know that age, and so refuses stale reads. The file `views` of a server has no
+views, but the time of its last contact.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import partial
+from pathlib import Path
+
+from registry.agent.views.saving import CHANGED, CONFIRMED, Saver
+from registry.agent.views.stored import StoredViews, ViewFile
+from registry.agent.views.view import AGE_S_MIN
+from registry.raft.shell.reports import NEVER_MS
+from registry.runtime.background import in_background
+from registry.runtime.tasks import task_group
+from registry.server.consensus import Consensus
+from registry.state import cluster
+from registry.state.acl.grants import PERMISSIONS_TOPIC
+from registry.state.acl.tables import acl_index
+from registry.state.machine import StateMachine
+from registry.state.recent import LEADERSHIP
+from registry.state.topics import ALL, Topic
+
+_SAVED_AFTER = frozenset({LEADERSHIP, PERMISSIONS_TOPIC, cluster.TOPIC, ALL})
+
+
+class LastContact:
+    def __init__(self, data_dir: Path, machine: StateMachine, consensus: Consensus) -> None:
+        self._file, self._machine, self._consensus = ViewFile(data_dir), machine, consensus
+        self._at_s: float | None = None
+        self.saver = Saver(self._save)
+        machine.topics.listen(self._note_changes)
+
+    def age_s(self) -> float | None:
+        """None if consensus decides: a leader was heard, or nothing vouches for the state."""
+        if self._at_s is None:
+            return None
+        if self._consensus.is_refusing or self._consensus.last_contact_ms() < NEVER_MS:
+            self._at_s = None
+            return None
+        return max(AGE_S_MIN, time.monotonic() - self._at_s)
+
+    async def load(self) -> None:
+        if owner := self._owner():
+            stored = await in_background(partial(self._file.read, owner))
+            if acl_index(self._machine.reader) >= stored.position:  # else it has lost a revocation
+                self._at_s = stored.contact_at_s
+
+    async def run(self) -> None:
+        async with task_group() as group:
+            group.create_task(self.saver.run())
+            while True:
+                self.saver.request(CHANGED)
+                await asyncio.sleep(CONFIRMED.pause_s_min)
+
+    def _note_changes(self, topics: frozenset[Topic]) -> None:
+        if not _SAVED_AFTER.isdisjoint(topics):
+            self.saver.request(CHANGED)
+
+    def _owner(self) -> str:
+        return cluster.cluster_identity(self._machine.reader).id
+
+    async def _save(self) -> int:
+        owner, contact_ms = self._owner(), self._consensus.last_contact_ms()
+        if not owner or contact_ms >= NEVER_MS:
+            return 0
+        at_s = time.monotonic() - contact_ms / 1000
+        stored = StoredViews(acl_index(self._machine.reader), contact_at_s=at_s)
+        return await in_background(partial(self._file.write, owner, stored), is_urgent=True)

@@ -1,0 +1,46 @@
+"""Which of its own instances an agent adds to a result, or keeps in it, without a server."""
+
+from __future__ import annotations
+
+import pytest
+
+from registry.acl.permissions import ALL_PERMISSIONS
+from registry.agent.local.state import LocalState
+from registry.agent.records import FROM_FILE, LocalCheck, LocalService
+from registry.agent.views.own_node import OwnNode
+from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.config.values import AgentConfig
+from registry.state.catalog.health import ServiceHealth
+from registry.values.catalog import FAIL_OPEN_KEY, InstanceHealth, Node, Service
+
+
+def own_node(share: str = "0%", *, is_blocked: bool = False) -> OwnNode:
+    """The node "here", with a critical instance of "web"."""
+    local = LocalState(AgentConfig(node_name="here"), lambda kind: pytest.fail(kind))
+    web = ServiceDefinition(name="web", id="web", meta={FAIL_OPEN_KEY: share})
+    local.services["web"] = LocalService(web, web, FROM_FILE, is_blocked=is_blocked)
+    check = LocalCheck(CheckDefinition(id="up", name="up", service_id="web"), "ttl", FROM_FILE)
+    local._checks_by_service["web"] = {"up": check}
+    return OwnNode(local, "")
+
+
+def row(node: str, name: str = "web") -> InstanceHealth:
+    return InstanceHealth(Node(node=node), Service(id=name, name=name), [])
+
+
+@pytest.mark.parametrize("is_blocked", [False, True])
+def test_a_service_that_the_servers_refused_is_not_added(is_blocked: bool) -> None:
+    own = own_node(is_blocked=is_blocked)
+    assert bool(own.corrected(ServiceHealth(name="web"), [], ALL_PERMISSIONS)) != is_blocked
+
+
+@pytest.mark.parametrize(("share", "kept"), [("0%", ["a"]), ("50%", ["a"]), ("51%", ["a", "here"])])
+def test_a_failed_instance_stays_only_to_fail_open(share: str, kept: list[str]) -> None:
+    query = ServiceHealth(name="web", passing_only=True)
+    found = own_node(share).corrected(query, [row("a"), row("here")], ALL_PERMISSIONS)
+    assert [each.node.node for each in found] == kept
+
+
+def test_the_service_of_the_servers_stays() -> None:
+    rows = [row("here", "consul")]
+    assert own_node().corrected(ServiceHealth(name="consul"), rows, ALL_PERMISSIONS) is rows
