@@ -1,5 +1,6 @@
 """Each rule, the edits that remove it, and what notices that. A campaign tries them."""
 
+from mutations.discovery_rules import DISCOVERY_RULES
 from mutations.disk_rules import DISK_RULES
 from mutations.engine_rules import ENGINE_RULES
 from mutations.member_rules import MEMBER_RULES
@@ -17,6 +18,7 @@ RULES = (
     | MEMBER_RULES
     | RESTORE_RULES
     | STATE_RULES
+    | DISCOVERY_RULES
     | VIEW_RULES
     | RELEASE_RULES
     | WRITE_RULES

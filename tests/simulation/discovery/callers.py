@@ -145,7 +145,7 @@ class Caller:
         self._site.scheduler.counts["answers judged"] += 1
         if not isinstance(answer, str) and answer != self._answers.get(question):
             self._keep(question, answer)
-        if self._violation(question, answer):
+        if self._violation(question, answer) and not self._oracle.may_deny(self._agent):
             self._oracle.look()  # the facts may have changed a moment ago
             if violation := self._violation(question, answer):
                 self._site.fail(*violation)

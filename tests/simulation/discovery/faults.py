@@ -23,6 +23,8 @@ _GRACE_S, _DOUBT_S = 30, 20
 #: Long enough that a change at the start of a fault must show before its end.
 _LONG_S = CHANGE_S + 3
 
+_NO_GOSSIP = LinkFault(loss=1, port=8301)
+
 
 def _between(some: Sequence[Agent], others: Sequence[Agent]) -> list[tuple[Agent, Agent]]:
     return [*itertools.product(some, others), *itertools.product(others, some)]
@@ -48,7 +50,7 @@ async def _terminate(site: Site, agent: Agent) -> None:
 async def _restart(site: Site, agent: Agent) -> None:
     await asyncio.sleep(site.rng.uniform(0, 3))
     _spare(site, [agent], _GRACE_S)
-    await asyncio.gather(_terminate(site, agent), asyncio.sleep(site.rng.choice((0, 5, 20))))
+    await asyncio.gather(_terminate(site, agent), asyncio.sleep(site.rng.choice((0, 5, 15, 25))))
     agent.start()
     await asyncio.sleep(2)
     _spare(site, [agent], 0)
@@ -96,6 +98,8 @@ async def emptied_servers(site: Site) -> None:
         wipe(server)
     await site.linger()
     site.has_queries = False
+    if len(site.servers) == 1:
+        site.blank_at_s = site.scheduler.now_s
     for server in site.servers:
         server.start()
     await site.define_queries()
@@ -113,17 +117,26 @@ async def older_snapshot(site: Site) -> None:
 
 
 async def blocked_gossip(site: Site) -> None:
-    """A firewall drops the gossip of one client, or all between clients and servers."""
-    links = site.rng.choice(
-        (_between(site.servers, site.clients), _between(site.some_clients(1, 3), site.agents))
-    )
-    with site.network.disturbed(links, LinkFault(loss=1, port=8301)):
-        await asyncio.sleep(site.rng.uniform(35, 60))
+    """A firewall drops the gossip of a few clients, or all between clients and servers."""
+    few = _between(site.some_clients(1, 3), site.agents)
+    links = site.rng.choice((few, _between(site.servers, site.clients)))
+    with site.network.disturbed(links, _NO_GOSSIP):
+        await asyncio.sleep(site.rng.uniform(35, 50))
+
+
+async def lost_witness(site: Site) -> None:
+    """Only their connections show that some clients live, and then a server loses its power."""
+    server = site.rng.choice(site.servers)
+    with site.network.disturbed(_between(site.some_clients(3), site.agents), _NO_GOSSIP):
+        await asyncio.sleep(site.rng.uniform(15, 35))
+        server.crash(loses_power=True)
+        await asyncio.sleep(_LONG_S)
+    server.start()
 
 
 async def short_split(site: Site) -> None:
-    """Many clients are cut off, but no longer than the servers doubt themselves."""
-    rack = site.some_clients(len(site.clients) // 2, len(site.clients))
+    """Half of the clients are cut off, but no longer than the servers doubt themselves."""
+    rack = site.some_clients(len(site.clients) // 2)
     others = [each for each in site.agents if each not in rack]
     _spare(site, rack, seconds := site.rng.uniform(0.6, 0.8) * _DOUBT_S)
     with site.network.disturbed(_between(rack, others), CUT):
@@ -131,12 +144,10 @@ async def short_split(site: Site) -> None:
 
 
 async def long_split(site: Site) -> None:
-    """The servers are cut off from all clients until they take them for dead."""
-    _spare(site, site.clients, _DOUBT_S)
-    site.split_off = set(site.clients)
+    """The servers are cut off from all clients, until gossip has given up on the other side."""
+    _spare(site, site.clients, seconds := site.rng.uniform(35, 70))
     with site.network.disturbed(_between(site.servers, site.clients), CUT):
-        await asyncio.sleep(site.rng.uniform(35, 60))
-    site.split_off = set()
+        await asyncio.sleep(seconds - 0.01)
 
 
 async def lonely_server(site: Site) -> None:
@@ -185,6 +196,7 @@ DISCOVERY_FAULTS: dict[SiteFault, int] = {
     emptied_servers: 2,
     older_snapshot: 2,
     blocked_gossip: 1,
+    lost_witness: 1,
     short_split: 1,
     long_split: 1,
     lonely_server: 2,

@@ -26,6 +26,8 @@ LOSS_S = 60
 #: An agent is back, which the servers may have taken for dead.
 RETURN_S = 30
 
+_FIRST_CALL_S = 3
+
 
 class State(Enum):
     WORKS = "works"
@@ -80,7 +82,7 @@ class Oracle:
             program.update_port()
             old, state = self.duties.get(program), self._state(program, program.agent in down)
             if old is None or state is not old.state or (has_lost_state and old.is_gone):
-                self.duties[program] = self._new_duty(program, old, state)
+                self.duties[program] = self._new_duty(old, state)
                 site.note("duties", f"{program} {state.value}")
         self._looked_s = now_s
 
@@ -94,6 +96,11 @@ class Oracle:
         """A server that has just started cannot tell how old its state is, and serves none."""
         return agent not in self._site.clients and agent.process not in self._settled
 
+    def may_deny(self, agent: Agent) -> bool:
+        """Until an agent calls, the only server cannot tell an emptied disk from a new cluster."""
+        site = self._site
+        return site.scheduler.now_s < site.blank_at_s + _FIRST_CALL_S and agent in site.servers
+
     def _state(self, program: Program, is_down: bool) -> State:
         site, agent = self._site, program.agent
         if not program.runs or (program.lacks_database and program.service != FAILS_OPEN):
@@ -103,7 +110,7 @@ class Oracle:
             return State.UNSEEN
         return State.FAILS_OPEN if program.lacks_database else State.WORKS
 
-    def _new_duty(self, program: Program, old: Duty | None, state: State) -> Duty:
+    def _new_duty(self, old: Duty | None, state: State) -> Duty:
         site = self._site
         duty = Duty(state, site.scheduler.now_s, _BOUNDS_S.get(state, CHANGE_S))
         if old is None:
@@ -111,12 +118,8 @@ class Oracle:
         if duty.is_gone:
             if old.is_gone and site.state_lost_at_s < self._looked_s:
                 duty.binds = old.binds
-        elif state is State.UNSEEN:
-            if not old.is_gone and program.agent in site.split_off:
-                duty.binds = old.binds & site.split_off
-        elif old.state in (State.UNSEEN, State.LOST):
+        elif state is not State.UNSEEN and old.state in (State.UNSEEN, State.LOST):
             duty.bound_s, duty.is_return = RETURN_S, True
-            duty.binds = set() if old.is_gone else old.binds
         return duty
 
     def _are_linked(self, one: Agent, other: Agent) -> bool:

@@ -84,9 +84,9 @@ class Site(Cluster):
         self._mortal = [each for each in self.programs if each.service != FAILS_OPEN]
         #: Until then the absence of an agent must not change any answer.
         self.spared_until_s: dict[Agent, float] = {}
-        #: These are cut off together, so none of them has a reason to miss another.
-        self.split_off: set[Agent] = set()
-        #: When the servers last got an older or an empty state.
+        #: When the only server last started with an empty disk.
+        self.blank_at_s = -math.inf
+        #: When the servers last got an older state.
         self.state_lost_at_s = -math.inf
         #: Only the servers store the definitions of prepared queries.
         self.has_queries = False

@@ -1,0 +1,118 @@
+"""The guards with which discovery keeps healthy instances and drops dead ones."""
+
+from mutations.rule import Rule, Seed
+from registry.agent.client_backend import ClientBackend
+from registry.agent.local.anti_entropy import AntiEntropy
+from registry.agent.local.sync_reports import SyncReports
+from registry.agent.views.outage import OutageViews
+from registry.features.queries.lookup import find_instances
+from registry.server.cluster.liveness import Liveness
+from registry.server.cluster.warm_up import WarmUp
+from registry.server.reading.reads import Reads
+from registry.server.views.subscriptions import _Subscription
+from registry.state.catalog.fail_open import mark_failing_open
+
+
+def _fault(name: str, servers: int = 3) -> Seed:
+    return Seed(
+        0, f"--fleet discovery --clients 8 --servers {servers} --engine raft --faults {name}"
+    )
+
+
+DISCOVERY_RULES = {
+    "restart-grace": Rule(
+        "the restart of an agent deletes its services",
+        [(Liveness.member_changed, "restart_grace_s(member.tags)", "0")],
+        _fault("graceful_restarts"),
+    ),
+    "restart-grace-end": Rule(
+        "an agent that never returns keeps its services",
+        [(Liveness.member_changed, "now + grace_s", "now + 1000")],
+        _fault("scaled_in"),
+    ),
+    "absent-ping": Rule(
+        "a node fails although its agent answers the servers",
+        [(Liveness.review, "each.answered(now)", "pass")],
+        _fault("blocked_gossip"),
+    ),
+    "doubt-many": Rule(
+        "the servers believe at once that half of the nodes have failed",
+        [(Liveness._doubt_if_many, "each.since_s + DOUBT_S", "0")],
+        _fault("short_split"),
+    ),
+    "doubt-end": Rule(
+        "the servers never believe that half of the nodes have failed",
+        [(Liveness._doubt_if_many, "each.since_s + DOUBT_S", "each.since_s + 1000")],
+        _fault("half_lost"),
+    ),
+    "doubt-cut-off": Rule(
+        "servers that hear no client take all of them for dead",
+        [(Liveness._doubt_if_cut_off, " + CUT_OFF_S", "")],
+        _fault("long_split"),
+    ),
+    "doubt-lost-server": Rule(
+        "the clients of a lost server fail before they have found another",
+        [(Liveness._doubt_if_server_lost, " + DOUBT_S", "")],
+        _fault("lost_witness"),
+    ),
+    "doubt-new-leader": Rule(
+        "a new leader judges agents that had no time to connect",
+        [(Liveness._allow_reconnects, " + RECONNECT_S", "")],
+        _fault("lost_witness"),
+    ),
+    "sync-at-once": Rule(
+        "after a restore, an agent waits for its next periodic sync",
+        [(SyncReports.run, "await self.sync.next_full(at_once=concerns_all)", "pass")],
+        _fault("older_snapshot"),
+    ),
+    "warm-up-restore": Rule(
+        "a restored catalog is served before the agents have synced",
+        [(WarmUp.state_changed, "ALL in topics", "False")],
+        _fault("older_snapshot"),
+    ),
+    "warm-up-blank": Rule(
+        "a blank server answers the agents of its former cluster before they have synced",
+        [(WarmUp.agent_called, "not hello.server_id", "False")],
+        _fault("emptied_servers", servers=1),
+    ),
+    "warm-up-reads": Rule(
+        "reads do not wait for the end of a warm-up",
+        [(Reads._answer, "self.may_lack_records(query)", "False")],
+        _fault("older_snapshot"),
+    ),
+    "warm-up-views": Rule(
+        "views are updated during a warm-up",
+        [(_Subscription._updates_of, "self._hub.is_held(view)", "False")],
+        _fault("older_snapshot"),
+    ),
+    "lost-index": Rule(
+        "a watch sleeps on the index of a state that is lost",
+        [(Reads.read, "self._resets_index(query)", "False")],
+        _fault("emptied_servers"),
+    ),
+    "own-bad-news": Rule(
+        "a dead instance stays once the token of its registration is deleted",
+        [(AntiEntropy._withdraw_failed, "each.status == CRITICAL", "False")],
+        _fault("deleted_token"),
+    ),
+    "stale-watch-moves": Rule(
+        "a stale watch sleeps on a server that is cut off",
+        [(ClientBackend.move_stale_waits, "server != self.servers.current", "False")],
+        _fault("lonely_server"),
+    ),
+    "stored-views": Rule(
+        "an agent that restarts in an outage has lost its views",
+        [(OutageViews._known, "return known if known and", "return known if False and")],
+        _fault("restart_in_outage"),
+    ),
+    "query-views": Rule(
+        "the name of a prepared query does not resolve in an outage",
+        [(find_instances, 'is_cached=options.mode == "stale"', "is_cached=False")],
+        _fault("restart_in_outage"),
+    ),
+    "fail-open": Rule(
+        "a service that asks to fail open has no instance",
+        [(mark_failing_open, "if not asking:", "if True:")],
+        _fault("lost_database"),
+    ),
+}
