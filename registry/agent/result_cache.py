@@ -95,15 +95,13 @@ class ResultCache:
         fetch_or_none = partial(self._none_without_path, digest, fetch)
         get = partial(self.get, key, fetch_or_none, limits, permissions, token)
         refresh = partial(self._fetches.join, (digest, id(permissions)), get)
-        found = self._find(digest, permissions, age_max_s)
-        if found is None:
-            value, age_s = await refresh()
-        else:
-            value, age_s = found
-            if found[1] >= RECENT_S:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout_at(self._start(digest, refresh)):
-                        value, age_s = await refresh()
+        kept = self._find(digest, permissions, age_max_s)
+        fresh = None
+        if kept is not None and kept[1] >= RECENT_S:
+            with suppress(TimeoutError):  # then the old result answers
+                async with asyncio.timeout_at(self._start(digest, refresh)):
+                    fresh = await refresh()
+        value, age_s = fresh or kept or await refresh()
         if value is None:
             raise NoPath
         return value, age_s

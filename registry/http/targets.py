@@ -45,6 +45,7 @@ from registry.http.params import (
     STALE,
     WAIT,
 )
+from registry.runtime.log_limiter import LogLimiter
 from registry.state.acl.tables import AclCommand
 from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin
 from registry.values.absent_features import DEFAULT_SCOPE
@@ -259,8 +260,12 @@ def origin_of(request: ApiRequest, reason: str) -> WriteOrigin:
     return WriteOrigin(request.client[0], reason, via=request.agent.node_name)
 
 
+_name_warnings = LogLimiter(period_s=1.0)
+
+
 def warn_unless_in_dns(*names: str) -> None:
     """Log the first of the names that a request has stored for which DNS cannot ask."""
-    if name := next((each for each in names if each and not fits_dns(each)), None):
+    name = next((each for each in names if each and not fits_dns(each)), None)
+    if name and _name_warnings.admits():
         text = "a name cannot be found in DNS, as a part is empty or too long: name=%.300r"
         logging.getLogger("registry.agent").warning(text, name)

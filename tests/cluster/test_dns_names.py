@@ -95,9 +95,9 @@ def test_a_service_with_a_dot_does_not_take_the_name_of_a_tag(scene: Scene) -> N
 
 def test_a_name_that_no_question_can_have_is_logged(scene: Scene) -> None:
     register(scene.server, "odd", "10.2.0.1", "a..b")
-    prepare(scene.server, "c..d", {"Service": "db"})
-    lines = [f"empty or too long: name='{name}'" for name in ("a..b", "c..d")]
-    wait_until(lambda: all(each in scene.server.log_tail(50_000) for each in lines), "warnings")
+    prepare(scene.client, "c..d", {"Service": "db"})
+    wait_until(lambda: "too long: name='a..b'" in scene.server.log_tail(50_000), "a warning")
+    wait_until(lambda: "too long: name='c..d'" in scene.client.log_tail(50_000), "a warning")
 
 
 def names_at(number: int) -> dict[str, str]:
@@ -144,7 +144,7 @@ CONSTANT = {
     **dict.fromkeys(UNKNOWN.split(), "NXDOMAIN"),
     **dict.fromkeys(("db.virtual", "dc", "dc1.dc", "admin.port"), "NOERROR"),
     "consul./NS": "server1.node.dc1.consul.",
-    "0a000009.addr.dc1.dc": "10.0.0.9",
+    "0a000009.addr.any.peer": "10.0.0.9",
 }
 
 

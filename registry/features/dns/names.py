@@ -99,6 +99,8 @@ def parse(name: Name, zone: Name, rdtype: int) -> Lookup | None:
 
 def _lookup(kind: LookupKind, before: list[str], after: list[str], rdtype: int) -> Lookup | None:
     """`before` and `after` are the labels on both sides of the keyword."""
+    if kind is LookupKind.ADDRESS and before:  # it is the same everywhere
+        return Lookup(kind, before[0]) if len(before) == 1 else None
     if (given := _qualifiers(after)) is None:
         return None
     datacenter = given.get("dc", "")
@@ -110,8 +112,6 @@ def _lookup(kind: LookupKind, before: list[str], after: list[str], rdtype: int) 
         return replace(found, port=given["port"]) if has_port else found
     if kind is LookupKind.QUERY and _is_rfc_2782(before):
         return Lookup(kind, ".".join(before[:-1])[1:], "", datacenter)
-    if kind is LookupKind.ADDRESS and len(before) > 1:
-        return None
     return Lookup(kind, ".".join(before), "", datacenter)
 
 

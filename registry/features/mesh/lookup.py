@@ -14,5 +14,9 @@ async def find_gateways(
 ) -> LookupResult:
     query = IngressHealth(service=request.name, passing_only=request.only_passing)
     read, _ = await read_for_lookup(agent, query, options)
-    found = [each for each in read.value if all(check.status != CRITICAL for check in each.checks)]
+    found = [
+        each
+        for each in read.value
+        if each.fails_open or all(check.status != CRITICAL for check in each.checks)
+    ]
     return LookupResult(read=read, instances=found, service=request.name)

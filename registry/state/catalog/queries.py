@@ -450,7 +450,10 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
 
     def _owners(self, reader: Reader, table: Table[T]) -> Iterator[T]:
         wanted = ip_of(self.address) or self.address
+        text = b"" if ":" in self.address else self.address.encode("utf-8", "replace")
         for _, raw in rows_under(reader, table.prefix):
+            if text not in raw and b"ffff:" not in raw.lower():
+                continue  # IPv4 has no other spellings
             address = _decode_addressed(raw).address
             if address and (ip_of(address) or address) == wanted:
                 yield table.decode(raw)
