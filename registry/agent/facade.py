@@ -48,8 +48,8 @@ class AgentFacade:
     #: Results that the agent keeps current. Those of other datacenters are not kept.
     views: Views
     local: LocalState
-    #: Writes the changes of `local` to the catalog now, if possible.
-    sync_local: Callable[[], Awaitable[None]]
+    #: Writes the changes of `local` to the catalog now, if possible: `AntiEntropy.flush`.
+    sync_local: Callable[..., Awaitable[None]]
     membership: Membership
     datacenters: Datacenters
     plugins: Plugins

@@ -73,8 +73,8 @@ class NoDatacenters:
         return []
 
 
-async def _nothing() -> None:
-    """Leave without effect."""
+async def _nothing(*ignored: object) -> None:
+    """Leave or sync without effect."""
 
 
 async def _nothing_changed() -> ReloadReport:

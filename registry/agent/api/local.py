@@ -81,7 +81,7 @@ class AgentServices:
             )
             for warning in warning_lines(map(of_warning, service_warnings(service))):
                 logger.warning("%s", warning)
-            await agent.sync_local()
+            await agent.sync_local(*checks)
 
         try:
             await actor.run(add)
@@ -112,7 +112,9 @@ class AgentServices:
         async def update() -> None:
             permissions.validate_check_change(check_id)
             agent.local.update_ttl(check_id, status, str(output))
-            await agent.sync_local()
+            await agent.sync_local(
+                agent.local.checks[agent.local.check_ids.of(check_id)].definition
+            )
 
         await actor.run(update)
 

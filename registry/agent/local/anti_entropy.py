@@ -41,7 +41,7 @@ from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.agent.records import LocalCheck, LocalService
 from registry.calls.syncs import BLOCKED_MAX, TEXT_MAX, BlockedRecord, Cause, WithdrawCall
-from registry.config.definitions import ServiceDefinition
+from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import (
     PermissionDenied,
@@ -84,6 +84,8 @@ UNSCALED_NODES = 128
 #: Limit of concurrent writes: enough to share the servers' group commits, few enough not to crowd
 #: out other writers when an agent with thousands of services starts.
 WRITES_AT_ONCE = 16
+#: However short its TTL is, a heartbeat waits this long for the catalog.
+FLUSH_S_MIN = 1.0
 #: How long `stop` waits for the writes in flight before it cancels them.
 STOP_WAIT_S = 2.0
 
@@ -276,10 +278,17 @@ class AntiEntropy:
 
     # Syncing
 
-    async def flush(self) -> None:
-        """Write changes now. A failure is only logged: they are durable here, and `run` retries."""
+    async def flush(self, *checks: CheckDefinition) -> None:
+        """Write changes now. A failure is only logged: they are durable here, and `run` retries.
+
+        The caller reports to these `checks`. In an outage, it must not wait until their TTL ends.
+        """
+        limits_s = (max(FLUSH_S_MIN, each.ttl_ns / SECOND / 4) for each in checks if each.ttl_ns)
         try:
-            await self.sync_changes(self._local.version)
+            async with asyncio.timeout(min(limits_s, default=None)):
+                await self.sync_changes(self._local.version)
+        except TimeoutError:
+            self.trigger_full_soon()  # the outcome of a write may be unknown
         except RegistryError as error:
             self._log_failure(error)
 

@@ -90,7 +90,7 @@ async def register(request: ApiRequest) -> None:
     await local.add_check(
         replace(definition, token=sync_token(request)), authorize, sync_origin(request)
     )
-    await request.agent.sync_local()
+    await request.agent.sync_local(definition)
 
 
 @routes.put(
@@ -162,4 +162,4 @@ async def _report(request: ApiRequest, status: str, output: str) -> None:
     local = request.agent.local
     (await local_permissions(request)).validate_check_change(request.argument)
     local.update_ttl(request.argument, status, output)
-    await request.agent.sync_local()
+    await request.agent.sync_local(local.checks[local.check_ids.of(request.argument)].definition)

@@ -421,7 +421,7 @@ async def register(request: ApiRequest) -> None:
     )
     for warning in warning_lines(map(of_warning, service_warnings(definition))):
         logger.warning("%s", warning)
-    await request.agent.sync_local()
+    await request.agent.sync_local(*definition.checks)
 
 
 @lru_cache(maxsize=64)

@@ -157,6 +157,19 @@ async def test_a_sync_writes_only_changes(
     assert catalog.taken() == []
 
 
+async def test_a_heartbeat_does_not_wait_for_servers_that_are_away(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await local.add_check(check := ttl("c", 1))
+    local.update_ttl("c", "passing", "")
+    with monkeypatch.context() as outage:
+        outage.setattr("registry.agent.local.anti_entropy.FLUSH_S_MIN", 0)
+        outage.setattr(catalog, "write", lambda command: asyncio.Event().wait())
+        await sync.flush(check)
+    await sync.flush()
+    assert (await catalog.checks())["c"].status == "passing"
+
+
 async def test_removals(local: LocalState, sync: AntiEntropy, catalog: Catalog) -> None:
     await local.add_service(service("web", ttl("a"), ttl("b")))
     await local.add_check(ttl("node"))
