@@ -224,7 +224,7 @@ class DnsConfig(Struct, frozen=True):
     #: Do not compress names in answers.
     disable_compression: bool = False
     #: Also set the flag TC if `dns_config.udp_answer_limit` has left records out, so that the
-    #: client asks again over TCP. An answer that is cut for its size always has the flag.
+    #: client asks again over TCP. A UDP answer that is cut for its size always has the flag.
     enable_truncate: bool = False
     #: The greatest age of a stale answer.
     max_stale_ns: int = 87600 * HOUR

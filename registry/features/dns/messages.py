@@ -225,6 +225,8 @@ def encode_reply(request: DnsRequest, reply: Reply, rules: Rules) -> bytes:
     # a sample that fits is complete, unless `enable_truncate` is set.
     is_sample = reply.are_instances and request.bytes_max == UDP_BYTES and not rules.truncate
     is_flagged = len(response.answers) < len(answers if is_sample else reply.answers)
+    # Over TCP there is no retry, and a resolver may discard an answer with the flag.
+    is_flagged &= rules.truncate or not (request.over_tcp and reply.are_instances)
     return response.encode(_AA | _TC if is_flagged else _AA)
 
 

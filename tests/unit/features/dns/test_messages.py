@@ -224,13 +224,20 @@ def test_tc_is_set_for_the_answer_limit_only_if_enabled(truncate: bool, count: i
 
 @pytest.mark.parametrize(
     ("how", "count"),
-    [({}, 8), ({"use_edns": 0, "payload": 4096}, 111), ({"over_tcp": True}, 1025)],
-    ids=["udp", "edns", "tcp"],
+    [({}, 8), ({"use_edns": 0, "payload": 4096}, 111)],
+    ids=["udp", "edns"],
 )
 def test_tc_is_set_if_instances_do_not_fit(how: dict[str, Any], count: int) -> None:
     for size in (2, count):
         packet = encode_reply(request("SRV", **how), services(size), rules(udp_answer_limit=8))
         assert ("TC" in flags(packet)) == (counts(packet)[0] < size) == (size == count)
+
+
+@pytest.mark.parametrize("truncate", [False, True])
+def test_tc_is_set_over_tcp_only_if_enabled(truncate: bool) -> None:
+    asked = request("SRV", over_tcp=True)
+    packet = encode_reply(asked, services(1025), rules(enable_truncate=truncate))
+    assert ("TC" in flags(packet)) == truncate
 
 
 def test_compression_can_be_disabled() -> None:
