@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -99,25 +99,22 @@ class OwnNode:
     ) -> list[InstanceHealth]:
         """Those of the `own` instances that a reader of `rows` may see."""
         listed = {(it.service.name, it.service.id): it for it in self._own_of(rows)} if own else {}
-        updated = []
+        updated, passing_percent = [], cache(partial(self._passing_percent, rows))
         for each in own:
             is_blocked = self.local.services[each.service.id].is_blocked
             if row := listed.get((each.service.name, each.service.id)):
                 latest = replace(each, service=row.service) if is_blocked else each
-                updated.append(_continued(row, latest, partial(self._fails_open, each, rows)))
+                updated.append(_continued(row, latest, passing_percent))
             elif not is_blocked and may_read_instance(permissions, each):
                 updated.append(each)
         return updated
 
-    def _fails_open(self, own: InstanceHealth, rows: list[InstanceHealth]) -> bool:
-        """Whether too few of the known instances pass for the share that this one asks for."""
-        if not (percent := fail_open_percent(own.service.meta or {})):
-            return False
-        name = fold(own.service.name)
+    def _passing_percent(self, rows: list[InstanceHealth], name: str) -> float:
+        """The share of a service's known instances that pass."""
         known = [it for it in rows if fold(it.service.name) == name and not self._is_own(it)]
         known += self._instances()[name]
         passing = sum(is_passing(each) and not each.fails_open for each in known)
-        return passing * 100 < percent * len(known)
+        return passing * 100 / len(known)
 
     def _merged(self, rows: list[Any], own: list[Any]) -> list[Any]:
         """`rows`, with `own` in place of those of this node. Others keep their order."""
@@ -168,7 +165,9 @@ def _key(row: InstanceHealth | ServiceInstance) -> str:
 
 
 def _continued(
-    listed: InstanceHealth | ServiceInstance, own: InstanceHealth, are_too_few: Callable[[], bool]
+    listed: InstanceHealth | ServiceInstance,
+    own: InstanceHealth,
+    passing_percent: Callable[[str], float],
 ) -> InstanceHealth:
     """The present state of an instance, with those records of the catalog that are still true."""
     is_same = plain_service(listed.service) == plain_service(own.service)
@@ -182,7 +181,9 @@ def _continued(
     if is_passing(row) or any(is_maintenance_id(each.check_id) for each in checks):
         return row
     has_worked = CRITICAL not in _statuses(listed.checks).values()
-    return replace(row, fails_open=listed.fails_open or (has_worked and are_too_few()))
+    wanted = fail_open_percent(service.meta or {}) or 0
+    are_too_few = wanted > 0 and passing_percent(fold(service.name)) < wanted
+    return replace(row, fails_open=listed.fails_open or (has_worked and are_too_few))
 
 
 def _statuses(checks: list[Check]) -> dict[str, str]:
