@@ -4,6 +4,7 @@ from mutations.rule import Rule, Seed
 from registry.agent.client_backend import ClientBackend
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.sync_reports import SyncReports
+from registry.agent.views.last_contact import LastContact
 from registry.agent.views.outage import OutageViews
 from registry.features.queries.lookup import find_instances
 from registry.server.cluster.liveness import Liveness
@@ -11,6 +12,8 @@ from registry.server.cluster.warm_up import WarmUp
 from registry.server.reading.reads import Reads
 from registry.server.views.subscriptions import _Subscription
 from registry.state.catalog.fail_open import mark_failing_open
+
+_LIVENESS = "server/cluster/test_liveness.py"
 
 
 def _fault(name: str, servers: int = 3) -> Seed:
@@ -53,12 +56,12 @@ DISCOVERY_RULES = {
     "doubt-lost-server": Rule(
         "the clients of a lost server fail before they have found another",
         [(Liveness._doubt_if_server_lost, " + DOUBT_S", "")],
-        _fault("lost_witness"),
+        f"{_LIVENESS}::test_the_clients_of_a_lost_server_get_time",
     ),
     "doubt-new-leader": Rule(
         "a new leader judges agents that had no time to connect",
         [(Liveness._allow_reconnects, " + RECONNECT_S", "")],
-        _fault("lost_witness"),
+        f"{_LIVENESS}::test_a_leader_that_wakes_lets_agents_connect",
     ),
     "sync-at-once": Rule(
         "after a restore, an agent waits for its next periodic sync",
@@ -103,6 +106,11 @@ DISCOVERY_RULES = {
     "stored-views": Rule(
         "an agent that restarts in an outage has lost its views",
         [(OutageViews._known, "return known if known and", "return known if False and")],
+        _fault("restart_in_outage"),
+    ),
+    "stored-contact": Rule(
+        "a server that restarts in an outage does not serve its state",
+        [(LastContact.load, "stored.contact_at_s", "None")],
         _fault("restart_in_outage"),
     ),
     "query-views": Rule(

@@ -10,6 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from mutations.discovery_rules import DISCOVERY_RULES
+from mutations.rule import Seed
+
 #: Each of these must happen in the short form. Rarer events depend too much on chance.
 EVENTS = [
     *("leader on raft", "leader on postgres", "leader on etcd", "fault at a seal"),
@@ -94,6 +97,37 @@ def test_fleets_keep_good_releases_and_lose_the_others() -> None:
 def test_rollouts_on_whole_agents_end_while_leaders_change() -> None:
     options = "--fleet agents --seeds 1-40 --seconds 30 --servers 3 --faults transfer crash"
     simulate(options, "--until", *ROLLOUTS)
+
+
+def test_discovery_is_right_while_agents_restart() -> None:
+    options = "--fleet discovery --seeds 0 --servers 1 --clients 4 --faults graceful_restarts"
+    simulate(options, "--until", "terminated", "programs killed", "answers changed")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_discovery_is_right_at_20_agents_and_a_forked_seed_replays() -> None:
+    output = simulate("--fleet discovery --seeds 20-23 --digests")
+    (line,) = re.findall(r"seed 23 digest \w+", output)
+    assert line in simulate("--fleet discovery --seeds 23 --digests --logs")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "guard",
+    [
+        *("restart-grace", "restart-grace-end", "absent-ping", "doubt-end", "doubt-cut-off"),
+        *("warm-up-views", "warm-up-blank", "own-bad-news", "stale-watch-moves", "stored-views"),
+        "fail-open",
+    ],
+)
+def test_discovery_is_wrong_only_without_its_guard(guard: str) -> None:
+    catcher = DISCOVERY_RULES[guard].catcher
+    assert isinstance(catcher, Seed)
+    output = simulate(catcher.options, "--seeds", "0-39", "--without", guard, status=1)
+    (seed,) = re.findall(r"seed (\d+) FAILED (?:missing instance|dead instance|no answer)", output)
+    simulate(catcher.options, "--seeds", seed)
 
 
 @pytest.mark.slow

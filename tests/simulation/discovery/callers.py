@@ -14,7 +14,7 @@ from dns.rcode import Rcode
 from registry.runtime.tasks import is_set_within
 from simulation.cluster.agent import Agent
 from simulation.cluster.http import HttpClient, Reply
-from simulation.discovery.oracle import Duty, Oracle, State
+from simulation.discovery.oracle import Duty, Oracle, State, is_up
 from simulation.discovery.site import NETWORK, Program, Site
 from simulation.world.sockets import Socket
 
@@ -171,8 +171,7 @@ class Caller:
 
     def _must_answer(self) -> bool:
         agent = self._agent
-        is_up = agent.process is self._process and agent.is_serving
-        return is_up and not self._oracle.may_fail(agent)
+        return agent.process is self._process and is_up(agent) and not self._oracle.may_fail(agent)
 
     def _describe(self, question: str, program: Program) -> str:
         duty, asked = self._oracle.duties[program], question.format(self._service)

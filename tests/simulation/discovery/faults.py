@@ -86,8 +86,10 @@ async def restart_in_outage(site: Site) -> None:
     crashed.crash(loses_power=False)
     crashed.start()
     await asyncio.gather(*(_restart(site, each) for each in stopped))
-    await site.linger()
-    for server in site.servers:
+    first, *others = site.rng.sample(site.servers, len(site.servers))
+    first.start()
+    await asyncio.sleep(site.rng.uniform(3, 10))
+    for server in others:
         server.start()
 
 

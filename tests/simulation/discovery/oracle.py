@@ -55,6 +55,11 @@ class Duty:
         self.is_gone = self.state in (State.DEAD, State.LOST)
 
 
+def is_up(agent: Agent) -> bool:
+    """A server outside the cluster's history must refuse all reads, so it counts as down."""
+    return agent.is_serving and agent.checks is agent.cluster.checks
+
+
 class Oracle:
     def __init__(self, site: Site) -> None:
         self._site = site
@@ -62,7 +67,7 @@ class Oracle:
         #: Since when each agent has reached the present leader.
         self._connected_s: dict[Agent, float] = {}
         self._processes: dict[Agent, object] = {}
-        self._settled: set[object] = set()  # processes that have had a leader for a while
+        self._settled: set[object] = set()  # disks that have had a leader for a while
         self._leadership: object = None
         self._looked_s = 0.0
 
@@ -73,7 +78,7 @@ class Oracle:
         down = {
             each
             for each in agents
-            if not each.is_serving or self._processes.get(each) is not each.process
+            if not is_up(each) or self._processes.get(each) is not each.process
         }
         self._processes = {each: each.process for each in agents}
         self._follow_connections(down)
@@ -93,8 +98,8 @@ class Oracle:
         return self._looked_s - max(duty.since_s, reported_s, connected_s.get(asked, math.inf))
 
     def may_fail(self, agent: Agent) -> bool:
-        """A server that has just started cannot tell how old its state is, and serves none."""
-        return agent not in self._site.clients and agent.process not in self._settled
+        """A server that has just got an empty or an older disk has nothing to serve."""
+        return agent not in self._site.clients and agent.disk not in self._settled
 
     def may_deny(self, agent: Agent) -> bool:
         """Until an agent calls, the only server cannot tell an emptied disk from a new cluster."""
@@ -115,7 +120,11 @@ class Oracle:
         duty = Duty(state, site.scheduler.now_s, _BOUNDS_S.get(state, CHANGE_S))
         if old is None:
             return duty
-        if duty.is_gone:
+        if state is State.FAILS_OPEN and any(
+            each.service == FAILS_OPEN and not each.agent.is_serving for each in site.programs
+        ):
+            duty.bound_s = LOSS_S  # until then, that instance counts for the healthy share
+        elif duty.is_gone:
             if old.is_gone and site.state_lost_at_s < self._looked_s:
                 duty.binds = old.binds
         elif state is not State.UNSEEN and old.state in (State.UNSEEN, State.LOST):
@@ -143,7 +152,7 @@ class Oracle:
         }
         for server in site.servers:
             if site.scheduler.now_s > self._connected_s.get(server, math.inf) + CHANGE_S:
-                self._settled.add(server.process)
+                self._settled.add(server.disk)
 
     def _leader(self) -> Agent | None:
         """The leader, if no fault keeps it from a majority."""
