@@ -125,7 +125,7 @@ class ClientRole(AgentRole):
         self._is_update_due = False
         members = self.pools.members()
         servers = servers_of(members, self._datacenter)
-        # A server may refute a forced leave, and no event reports that it is alive again.
+        # A server may refute a forced leave, so one that is leaving counts too.
         alive = [
             each for each in servers if each.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
         ]

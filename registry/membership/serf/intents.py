@@ -31,7 +31,9 @@ class IntentHandling:
         """Handle a join intent. Returns whether to gossip it on."""
         if not self.clock.witness(l_time):
             return False
-        return self._context.members.join_intent(name, l_time, self._context.now_ms).gossip_on
+        verdict = self._context.members.join_intent(name, l_time, self._context.now_ms)
+        self._context.publish(verdict.event)
+        return verdict.gossip_on
 
     def receive_leave(
         self, name: str, l_time: int, *, prune: bool = False, is_guess: bool = False

@@ -189,7 +189,9 @@ class MemberTable:
             return IntentResult()
         entry.status_time = l_time
         if entry.member.status is MemberStatus.LEAVING:
-            entry.become(MemberStatus.ALIVE)
+            # Its join may have been reported with the status of an earlier leave intent.
+            event = MemberEvent(MemberEventKind.UPDATE, entry.become(MemberStatus.ALIVE))
+            return IntentResult(gossip_on=True, event=event)
         return IntentResult(gossip_on=True)
 
     def is_stale(self, name: str, l_time: int) -> bool:

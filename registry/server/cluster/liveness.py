@@ -103,7 +103,7 @@ class _Absence:
         if now - self.last_answer_s > RECONNECT_S:
             self.first_answer_s = now
         self.last_answer_s = now
-        self.until_s, self.reason = now + RECONNECT_S, "no-gossip"
+        self.until_s, self.reason = max(self.until_s, now + RECONNECT_S), "no-gossip"
 
     def verdict_at(self, now: float) -> MemberStatus | None:
         if now < self.until_s:

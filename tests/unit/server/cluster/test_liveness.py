@@ -117,6 +117,14 @@ async def test_a_member_has_time_to_refute_a_rumour(
     assert await fleet.seconds_until(fleet.report("a", FAILED), FAILED) == seconds
 
 
+async def test_an_answer_does_not_shorten_a_grace(fleet: Fleet) -> None:
+    fleet.liveness.set_orphans([orphan := client_member("z", REAPED)])
+    fleet.answering = {"z"}
+    await fleet.liveness.review(0)
+    fleet.answering = set()
+    assert await fleet.seconds_until(orphan, FAILED, REAPED) == 120
+
+
 async def test_a_leader_that_wakes_lets_agents_connect(fleet: Fleet) -> None:
     member, fleet.now = fleet.report("a", FAILED), 100
     await fleet.liveness.review(due_s=1)
