@@ -100,6 +100,10 @@ class _Absence:
             self.until_s, self.reason = until_s, reason
 
     def answered(self, now: float) -> None:
+        if self.reason == "restarting" and now < self.until_s:
+            return  # it may still be stopping
+        if self.reason != "no-gossip" and self.member.status is MemberStatus.FAILED:
+            logger.warning("member answers, but not by gossip: member=%s", self.member.name)
         if now - self.last_answer_s > RECONNECT_S:
             self.first_answer_s = now
         self.last_answer_s = now
@@ -246,8 +250,6 @@ class Liveness:
             if self._absent.get(each.member.name) is not each:
                 continue  # it has returned meanwhile
             if answers.get(each.member.name):
-                if each.reason != "no-gossip" and each.member.status is MemberStatus.FAILED:
-                    logger.warning("member answers, but not by gossip: member=%s", each.member.name)
                 each.answered(now)
             if (verdict := each.verdict_at(now)) is not each.verdict:
                 each.verdict = verdict

@@ -125,6 +125,14 @@ async def test_an_answer_does_not_shorten_a_grace(fleet: Fleet) -> None:
     assert await fleet.seconds_until(orphan, FAILED, REAPED) == 120
 
 
+async def test_a_forced_leave_ends_the_grace_of_an_agent_that_answered(fleet: Fleet) -> None:
+    fleet.answering = {fleet.report("a", FAILED, restart="30").name}
+    await fleet.liveness.review(0)
+    member = fleet.report("a", LEFT, restart="30")
+    fleet.liveness.end_grace("a")
+    assert fleet.liveness.verdict(member) is LEFT
+
+
 async def test_a_leader_that_wakes_lets_agents_connect(fleet: Fleet) -> None:
     member, fleet.now = fleet.report("a", FAILED), 100
     await fleet.liveness.review(due_s=1)
