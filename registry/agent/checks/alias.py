@@ -111,9 +111,14 @@ class AliasRunner(BoundRunner):
                 await self._fail(report, error, failures)
 
     async def _fail(self, report: Report, error: RegistryError, failures: int) -> None:
-        """Report the error, and wait until the next attempt."""
-        report(CheckResult(CRITICAL, f"Failure checking aliased node or service: {error}"))
+        """Report the error, and wait until the next attempt.
+
+        An outage of the servers says nothing about the target, so it changes no status.
+        """
         context, is_outage = self.context, isinstance(error, Unavailable)
+        own = context.local.check_views().get(context.check_id)
+        if not is_outage or own is None or own.status == CRITICAL:
+            report(CheckResult(CRITICAL, f"Failure checking aliased node or service: {error}"))
         await pause(context.clock, retry_pause_s(failures, context.rng, is_outage=is_outage))
 
     async def _remote_result(self, index: int) -> tuple[int, CheckResult]:

@@ -534,7 +534,18 @@ async def test_an_alias_of_another_node_follows_the_catalog(
         assert state_of(local, "al") == ("critical", "Service db could not be found on node n2")
 
 
-async def test_an_alias_without_a_leader_is_critical(
+async def test_an_alias_keeps_its_status_in_an_outage(
+    local: LocalState, catalog: Catalog, clock: ManualClock
+) -> None:
+    catalog.down = True
+    await local.add_check(CheckDefinition(id="al", name="al", alias_node="n2", status="passing"))
+    async with running(local):
+        await clock.advance(60)
+        assert catalog.tries > 1
+        assert state_of(local, "al")[0] == "passing"
+
+
+async def test_a_new_alias_without_a_leader_is_critical(
     local: LocalState, catalog: Catalog, clock: ManualClock
 ) -> None:
     catalog.down = True
