@@ -56,6 +56,7 @@ class CheckProgress:
     ran_at: float | None = None  # monotonic; for a TTL check, when its TTL began
     successes: int = 0
     failures: int = 0
+    extensions: int = 0  # restarts that have extended its TTL since the last report
     #: When the last run began or the last heartbeat came, if that has passed. It is not stored.
     passed_at: float | None = None
 

@@ -34,6 +34,8 @@ logger = logging.getLogger("registry.agent")
 OVERDUE_S_MAX = 60.0
 #: After an announced restart, a program has one TTL to report again, but at most this time.
 REPORT_S_MAX = 30.0
+#: So often without a report. An agent that keeps restarting must not keep a dead program.
+EXTENSIONS_MAX = 2
 #: Results that change neither a status nor a counter share one write for this time.
 WRITE_INTERVAL_S = 1.0
 #: The file is rewritten when it has doubled, and is at least this long.
@@ -59,6 +61,7 @@ class CheckState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     critical_since: float | None = None
     successes: int = 0
     failures: int = 0
+    extensions: int = 0
     #: The end of the grace, if the agent has announced a restart.
     returns_by: float = 0.0
 
@@ -119,15 +122,11 @@ class CheckStates:
             check.critical_since = state.critical_since - wall + now
         if is_same_probe:
             ran_at = None if state.ran_at is None else state.ran_at - wall + now
-            ttl_s = check.definition.ttl_ns / SECOND
-            if (
-                ttl_s
-                and ran_at is not None
-                and wall <= state.returns_by
-                and state.status != CRITICAL
-            ):
-                ran_at = max(ran_at, now - max(0.0, ttl_s - REPORT_S_MAX))
-            check.progress = CheckProgress(ran_at, state.successes, state.failures)
+            check.progress = CheckProgress(
+                ran_at, state.successes, state.failures, state.extensions
+            )
+            if check.definition.ttl_ns and wall <= state.returns_by and state.status != CRITICAL:
+                _extend_ttl(check, now)
 
     def expect_restart(self, grace_s: float) -> None:
         """Keep all states valid for this time: no check runs, and no program can report."""
@@ -178,7 +177,22 @@ class CheckStates:
             critical_since=None if since is None else since + offset,
             successes=progress.successes,
             failures=progress.failures,
+            extensions=progress.extensions,
         )
+
+
+def _extend_ttl(check: LocalCheck, now: float) -> None:
+    progress, began = (
+        check.progress,
+        now - max(0.0, check.definition.ttl_ns / SECOND - REPORT_S_MAX),
+    )
+    if (
+        progress.ran_at is not None
+        and progress.ran_at < began
+        and progress.extensions < EXTENSIONS_MAX
+    ):
+        progress.ran_at = began
+        progress.extensions += 1
 
 
 class _StateFile:

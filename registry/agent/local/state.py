@@ -730,7 +730,7 @@ class LocalState:
         check.runner.refresh(output)
         check.awaits_state = False
         self._set_state(check, status, output)
-        check.progress.ran_at = self.clock.monotonic()
+        check.progress.ran_at, check.progress.extensions = self.clock.monotonic(), 0
         check.progress.passed_at = check.progress.ran_at if status == PASSING else None
         self._states.note(check_id)
         self._note_run(check)

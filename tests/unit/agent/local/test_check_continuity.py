@@ -129,6 +129,20 @@ async def test_a_ttl_outlasts_an_announced_restart(host: Host, down_s: int, stat
         assert host.state[0] == "critical"
 
 
+@pytest.mark.parametrize(("is_alive", "status"), [(True, "passing"), (False, "critical")])
+async def test_restarts_in_a_row_keep_no_dead_program(
+    host: Host, is_alive: bool, status: str
+) -> None:
+    async with started(host):
+        await host.define(ttl("c", 10))
+        for restart in range(3):
+            if is_alive or not restart:
+                host.local.update_ttl("c", "passing", "fine")
+            host.local.expect_restart(30)
+            await host.restart(12)
+        assert host.state[0] == status
+
+
 @disturbances
 async def test_the_deadline_of_a_ttl_stays(host: Host, how: str) -> None:
     async with started(host):
