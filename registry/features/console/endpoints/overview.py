@@ -220,6 +220,7 @@ async def absent_nodes(request: ApiRequest) -> list[AbsentNode]:
     The agent is `restarting`, or answers the servers but has `no-gossip`. Or its failure is
     `doubted`, or it is `unknown` to the leader's gossip.
     """
+    request.declare(subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes"))
     return await request.agent.backend.ask(AbsentNodesCall())
 
 
@@ -229,7 +230,11 @@ async def blocked_records(request: ApiRequest) -> list[BlockedRecord]:
 
     At most 32 of each agent, and 2,000 in all.
     """
-    return await request.agent.backend.ask(BlockedRecordsCall(service=_SERVICE.of(request)))
+    service = _SERVICE.of(request)
+    request.declare(
+        subjects.of_service(service) if service else subjects.of_paths("/v1/health/state/any")
+    )
+    return await request.agent.backend.ask(BlockedRecordsCall(service=service))
 
 
 @routes.get("/v1/internal/ui/cluster", DATACENTER)
