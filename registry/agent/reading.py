@@ -171,6 +171,11 @@ def _shares_calls(query: Query, options: ReadOptions) -> bool:
     return query.kept is not None and query.kept.outlasts_servers and not is_alone
 
 
+def has_view(agent: AgentFacade, query: Query) -> bool:
+    """Whether a cached read of this query counts as a hit."""
+    return agent.views.peek(query, agent.token) is not None
+
+
 async def read_kept(agent: AgentFacade, query: Query, options: ReadOptions) -> Found:
     """A cached `read_shared` that also outlasts the servers where no view can follow the query.
 

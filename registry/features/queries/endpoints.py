@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from registry.agent.reading import has_view
 from registry.errors import NoPath, Unavailable
 from registry.features.queries.access import validate_query_write
 from registry.features.queries.definitions import (
@@ -412,7 +413,7 @@ async def _run(
     if not request.is_cached:
         return await execute(agent, query, options, client), []
     limits = parse_cache_control(CACHE_CONTROL.of(request))
-    has_view = agent.views.peek(shared_form(query), agent.token) is not None
+    is_hit = has_view(agent, shared_form(query))
     kept = await execute(agent, query, options, client, is_cached=True)
     age_s = kept.meta.last_contact_ms // 1000
     if age_s >= limits.usual_s:
@@ -421,7 +422,7 @@ async def _run(
         except Unavailable:
             if age_s >= limits.if_error_s:
                 raise
-    return kept, cache_headers(age_s if has_view or age_s else None)
+    return kept, cache_headers(age_s if is_hit or age_s else None)
 
 
 async def _explain(request: ApiRequest, name: str) -> ApiResponse:
