@@ -142,7 +142,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     ),
     "acl translate-rules": ("token-accessor token-secret", SERVER_FLAGS),
     "appconfig exec": (
-        f"{SIDECAR_FLAGS} env env-prefix grace once pristine reload-signal stop-signal",
+        f"{SIDECAR_FLAGS} drain env env-prefix grace once pristine reload-signal stop-signal",
         SERVER_FLAGS,
     ),
     "appconfig render": (

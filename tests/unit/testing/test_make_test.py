@@ -142,7 +142,13 @@ def test_ci_fails_for_a_missing_program(
 def test_the_files_of_a_campaign_exist(name: str) -> None:
     words = [word for line in campaigns.CAMPAIGNS[name].commands(0.01) for word in line.split()]
     paths = [REPOSITORY / word for word in words if word.startswith(("tests/", "plugins/"))]
-    assert paths or name in ("simulation", "engine-simulation", "rollouts", "mutations")
+    assert paths or name in (
+        "simulation",
+        "engine-simulation",
+        "rollouts",
+        "discovery",
+        "mutations",
+    )
     assert [path for path in paths if not path.exists()] == []
 
 

@@ -80,7 +80,8 @@ async def follower_of_1_0(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
     connection = await follower.network.pool.connect(follower.server.peers.address_of(leader.id))
     connection_level = connection.peer.feature_level
     fields = msgspec.msgpack.decode(msgspec.msgpack.encode(connection.peer))
-    hello = msgspec.convert(fields[:-1], type(connection.peer))
+    level_at = 1 + connection.peer.__struct_fields__.index("sent_level")  # after the tag
+    hello = msgspec.convert(fields[:level_at], type(connection.peer))
     monkeypatch.setattr(type(connection), "peer", hello)
     # The state has a higher level than 1.0, but the leader must still replicate it.
     monkeypatch.setattr(type(hello), "feature_level", connection_level)
