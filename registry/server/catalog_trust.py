@@ -13,5 +13,7 @@ class CatalogTrust:
 
     #: Not set while the catalog may lack the records of agents.
     is_warm: asyncio.Event = field(default_factory=asyncio.Event)
+    #: When this warm-up began, if it follows a restore or a blank start and not only a restart.
+    lost_at_s: float | None = None
     #: Until this monotonic time, an index that is too high is taken for one of a lost state.
     resets_until_s: float = -math.inf

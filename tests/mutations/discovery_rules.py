@@ -5,6 +5,7 @@ from registry.agent.client_backend import ClientBackend
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.sync_reports import SyncReports
 from registry.agent.views.last_contact import LastContact
+from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
 from registry.features.queries.lookup import find_instances
 from registry.server.cluster.liveness import Liveness
@@ -13,6 +14,7 @@ from registry.server.reading.reads import Reads
 from registry.server.views.subscriptions import _Subscription
 from registry.state.catalog.fail_open import mark_failing_open
 
+_LOCAL = "agent/views/test_local_views.py"
 _LIVENESS = "server/cluster/test_liveness.py"
 
 
@@ -87,6 +89,11 @@ DISCOVERY_RULES = {
         "views are updated during a warm-up",
         [(_Subscription._updates_of, "self._hub.is_held(view)", "False")],
         _fault("older_snapshot"),
+    ),
+    "warm-up-server-views": Rule(
+        "the DNS of a server stands still during a warm-up",
+        [(LocalViews._load, "self._is_held(last, permissions)", "False")],
+        f"{_LOCAL}::test_a_view_keeps_its_instances_while_the_catalog_warms_up",
     ),
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",

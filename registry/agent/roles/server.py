@@ -153,7 +153,9 @@ class ServerRole(AgentRole):
             self.server.cache_validator,
             config.performance.view_cache_mb << 20,
             metrics,
-            LastContact(data_dir, machine, self.server.driver) if data_dir else None,
+            LastContact(data_dir, store, self.server.cache_validator, self.server.driver)
+            if data_dir
+            else None,
         )
         metrics.collectors.append(views.set_gauges)
         self.pools.member_changes.subscribe(self.server.member_changed)

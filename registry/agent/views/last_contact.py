@@ -14,26 +14,33 @@ from pathlib import Path
 from registry.agent.views.saving import CHANGED, CONFIRMED, Saver
 from registry.agent.views.stored import StoredViews, ViewFile
 from registry.agent.views.view import AGE_S_MIN
+from registry.errors import StorageError
 from registry.raft.shell.reports import NEVER_MS
 from registry.runtime.background import in_background
 from registry.runtime.tasks import task_group
 from registry.server.consensus import Consensus
+from registry.server.reading.cache_validator import CacheValidator
 from registry.state import cluster
 from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.acl.tables import acl_index
-from registry.state.machine import StateMachine
+from registry.state.catalog.records import WARM_TOPIC
 from registry.state.recent import LEADERSHIP
-from registry.state.topics import ALL, Topic
+from registry.state.topics import ALL, Topic, table_topic
+from registry.storage.store import Store
 
-_SAVED_AFTER = frozenset({LEADERSHIP, PERMISSIONS_TOPIC, cluster.TOPIC, ALL})
+_CATALOG = WARM_TOPIC, *map(table_topic, ("nodes", "services", "checks"))
+_SAVED_AFTER = frozenset({LEADERSHIP, PERMISSIONS_TOPIC, cluster.TOPIC, ALL, *_CATALOG})
 
 
 class LastContact:
-    def __init__(self, data_dir: Path, machine: StateMachine, consensus: Consensus) -> None:
-        self._file, self._machine, self._consensus = ViewFile(data_dir), machine, consensus
+    def __init__(
+        self, data_dir: Path, store: Store, server: CacheValidator, consensus: Consensus
+    ) -> None:
+        self._file, self._machine, self._consensus = ViewFile(data_dir), server.machine, consensus
+        self._store, self._reads = store, server.reads
         self._at_s: float | None = None
         self.saver = Saver(self._save)
-        machine.topics.listen(self._note_changes)
+        server.machine.topics.listen(self._note_changes)
 
     def age_s(self) -> float | None:
         """None if consensus decides: a leader was heard, or nothing vouches for the state."""
@@ -68,6 +75,13 @@ class LastContact:
         owner, contact_ms = self._owner(), self._consensus.last_contact_ms()
         if not owner or contact_ms >= NEVER_MS:
             return 0
-        at_s = time.monotonic() - contact_ms / 1000
+        is_whole = self._reads.records_lost_at_s is None
+        at_s = time.monotonic() - contact_ms / 1000 if is_whole else None
         stored = StoredViews(acl_index(self._machine.reader), contact_at_s=at_s)
+        try:
+            # Consensus syncs its log. The state after the last entry would wait for the next one.
+            await asyncio.to_thread(self._store.sync)
+        except StorageError as cause:
+            self._reads.failures.publish(cause)
+            return 0
         return await in_background(partial(self._file.write, owner, stored), is_urgent=True)

@@ -2,7 +2,8 @@
 
 A write marks views as outdated by their topics, before any client can learn of it. The next `open`
 reads the query again. So a view is never behind the state, and one that is not used costs nothing.
-Without a leader, the local state corrects the views, as on a client agent.
+Without a leader, the local state corrects the views, as on a client agent. While the catalog warms
+up, they keep their last result.
 """
 
 from __future__ import annotations
@@ -46,6 +47,9 @@ class LocalView(CachedView):
         self.topics: tuple[Topic, ...] = ()
         #: The permissions with which `result` was read; None if it is outdated.
         self.permissions: object | None = None
+        #: The same, also once it is outdated.
+        self.read_with: object | None = None
+        self.outdated_at_s = time.monotonic()
         #: The `correction` with which `result` was made.
         self.correction: int | None = None
 
@@ -66,7 +70,8 @@ class LocalView(CachedView):
         return is_serving and may_answer(demand, "stale", age_s, has_permissions)
 
     def outdate(self) -> None:
-        self.permissions = None
+        if self.permissions is not None:
+            self.permissions, self.outdated_at_s = None, time.monotonic()
 
     async def changed(self, min_index: int) -> None:
         latest = await self._views.read(self.query, self.token, min_index)
@@ -161,6 +166,12 @@ class LocalViews(ViewCache[LocalView]):
         further = () if last is None else query.further_topics(last.result.value)
         topics = view_topics(query, machine.reader, further)
         permissions = self.server.permissions_of(token)
+        if last is not None and self._is_held(last, permissions):
+            age_ms = int(max(AGE_S_MIN, time.monotonic() - last.outdated_at_s) * 1000)
+            age_ms += last.result.last_contact_ms
+            held = View(self, query, token, replace(last.result, last_contact_ms=age_ms))
+            held.is_substitute = True
+            return held
         with machine.topics.waiting(topics) as writes:
             result = await self.read(query, token)
             version = None if permissions is None else await self._version_of(key, result)
@@ -177,12 +188,24 @@ class LocalViews(ViewCache[LocalView]):
         # The leader answers if this server's state is too old or lacks the token.
         is_current = result.mode == "stale" and not writes.event.is_set()
         is_current &= query.further_topics(result.value) == further
+        view.read_with = permissions
         view.permissions = permissions if is_current else None
         self._put(view, version.size)
         if not view.is_dropped:
             self.table.use(key, time.monotonic())
         self._drop_idle()
         return view
+
+    def _is_held(self, view: LocalView, permissions: object | None) -> bool:
+        """Whether a read would wait for the warm-up, and the token may see the last result."""
+        reads, before = self.server.reads, view.read_with
+        if not (reads.may_lack_records(view.query) and reads.may_answer(_STALE)):
+            return False
+        if view.outdated_at_s + AGE_S_MIN < (reads.records_lost_at_s or 0):
+            return False  # it had already missed a change
+        if isinstance(permissions, ResolvedToken) and isinstance(before, ResolvedToken):
+            return permissions.fingerprint() == before.fingerprint()
+        return permissions is before
 
     def _dropped(self, view: LocalView) -> None:
         super()._dropped(view)

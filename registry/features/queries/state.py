@@ -47,7 +47,7 @@ from registry.state.catalog import coordinates
 from registry.state.catalog.health import InstanceSelection, health_where
 from registry.state.catalog.lookup import find_instances, has_meta, instance_topics
 from registry.state.catalog.permissions import may_read_instance
-from registry.state.catalog.records import fold
+from registry.state.catalog.records import WARM_TOPIC, fold
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
@@ -341,7 +341,7 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         query = resolve(reader, self.name, self.segment)
         if not isinstance(query, PreparedQuery):
-            return (table_topic("queries"),)
+            return table_topic("queries"), WARM_TOPIC  # a server that catches up must not deny it
         connect = self.connect or query.service.connect
         found = instance_topics(reader, query.service.service, connect=connect)
         if query.token:

@@ -115,6 +115,7 @@ class WarmUp:
 
     def _begin(self) -> None:
         self.trust.is_warm.clear()
+        self.trust.lost_at_s = time.monotonic()
         self._is_due.set()
 
     # What ends it
@@ -161,7 +162,7 @@ class WarmUp:
 
     async def _wait_for_limit(self) -> None:
         """Return at the bound, or when a new warm-up begins."""
-        if self._has_restored or self._former_cluster:
+        if self.trust.lost_at_s is not None:
             await is_set_within(self._is_due, AFTER_LOSS_S)
             await is_set_within(self._is_due, spread_s(len(self._reporting)))
         else:
@@ -175,6 +176,7 @@ class WarmUp:
         if (self._is_rebuilt() or may_be_old_copy) and not self._has_restored:
             self.trust.resets_until_s = time.monotonic() + RESET_S
         self._former_cluster, self._has_restored = "", False
+        self.trust.lost_at_s = None
         self.trust.is_warm.set()
         self._machine.topics.publish(frozenset({WARM_TOPIC}))
 

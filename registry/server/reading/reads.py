@@ -326,6 +326,11 @@ class Reads:
         """
         return self._is_current(options) and self._acl_mode_error() is None
 
+    @property
+    def records_lost_at_s(self) -> float | None:
+        """Since when the catalog is known to be incomplete, until the agents have synced."""
+        return None if self._trust is None else self._trust.lost_at_s
+
     def may_lack_records(self, query: Query) -> bool:
         """Whether the query reads the catalog, and that is warming up."""
         trust = self._trust

@@ -204,5 +204,5 @@ WARM_TOPIC: Topic = ("catalog-warm",)
 def shows_many_nodes(topics: tuple[Topic, ...]) -> bool:
     """Whether the answer of a query with these topics can depend on the sync of any agent."""
     kinds = ("service", "instances", "connect", "checks-service", "checks-state", "names")
-    tables = [table_topic(name) for name in ("nodes", "services", "checks")]
-    return any(topic[0] in kinds or topic in tables for topic in topics)
+    others = [WARM_TOPIC, *map(table_topic, ("nodes", "services", "checks"))]
+    return any(topic[0] in kinds or topic in others for topic in topics)

@@ -97,6 +97,8 @@ class Caller:
     def _reconnect(self) -> None:
         for task in self._tasks:
             task.cancel()
+        for _, duty in self._duties():  # the last second may not have reached the disk
+            duty.binds_early -= {(self._agent, each) for each in (*_QUESTIONS, *_WATCHES)}
         self._http, self._tasks = HttpClient(), []
         if self._process:
             loops = self._keep_asking(), *map(self._watch, _WATCHES)

@@ -67,7 +67,7 @@ class Oracle:
         #: Since when each agent has reached the present leader.
         self._connected_s: dict[Agent, float] = {}
         self._processes: dict[Agent, object] = {}
-        self._settled: set[object] = set()  # disks that have had a leader for a while
+        self._settled: set[object] = set()  # processes and disks that had a leader for a while
         self._leadership: object = None
         self._looked_s = 0.0
 
@@ -98,8 +98,13 @@ class Oracle:
         return self._looked_s - max(duty.since_s, reported_s, connected_s.get(asked, math.inf))
 
     def may_fail(self, agent: Agent) -> bool:
-        """A server that has just got an empty or an older disk has nothing to serve."""
-        return agent not in self._site.clients and agent.disk not in self._settled
+        """A server that has just started has no views while it waits for the agents' syncs.
+
+        Without a leader it must answer from its disk, unless that was replaced.
+        """
+        if agent not in self._site.servers or agent.process in self._settled:
+            return False
+        return self._site.leader() is not None or agent.disk not in self._settled
 
     def may_deny(self, agent: Agent) -> bool:
         """Until an agent calls, the only server cannot tell an emptied disk from a new cluster."""
@@ -152,7 +157,7 @@ class Oracle:
         }
         for server in site.servers:
             if site.scheduler.now_s > self._connected_s.get(server, math.inf) + CHANGE_S:
-                self._settled.add(server.disk)
+                self._settled |= {server.process, server.disk}
 
     def _leader(self) -> Agent | None:
         """The leader, if no fault keeps it from a majority."""

@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 
+from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
+from registry.agent.views.stored import ViewFile
+from registry.features.queries.state import ExecuteQuery
+from registry.runtime.background import Throttle
+from registry.server.catalog_trust import CatalogTrust
 from registry.server.server import Server
+from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.health import ServiceHealth
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
+from registry.storage.memory import MemoryStore
+from registry.values.catalog import Service
 from registry.values.recorder import NullRecorder
 from support.agents.servers import cluster_of
 
@@ -56,3 +67,47 @@ async def test_a_result_that_is_too_large_is_served_but_not_cached(server: Serve
     view = await views.open(KEY, "")
     assert len(view.result.value.value) == 200_000
     assert (view.use(view.result), len(views.table)) == (False, 0)
+
+
+def begin_warm_up(server: Server) -> CatalogTrust:
+    trust = server.cache_validator.reads._trust = CatalogTrust()
+    return trust
+
+
+async def test_a_view_keeps_its_instances_while_the_catalog_warms_up(server: Server) -> None:
+    views, query = views_of(server), ServiceHealth(name="web")
+    await server.write(
+        Register(node="n", address="10.0.0.1", service=Service(id="web", name="web"))
+    )
+    (instance,) = (await views.open(query, "")).result.value
+    trust = begin_warm_up(server)
+    await server.write(Deregister(node="n"))
+    held = await views.open(query, "")
+    assert (held.result.value, held.age_s > 0) == ([instance], True)
+    trust.lost_at_s = math.inf  # so the view was outdated long before the loss
+    asyncio.get_running_loop().call_later(0.01, trust.is_warm.set)
+    assert (await views.open(query, "")).result.value == []
+
+
+async def test_an_unknown_prepared_query_waits_for_the_warm_up(server: Server) -> None:
+    begin_warm_up(server)
+    assert server.cache_validator.reads.may_lack_records(ExecuteQuery(name="web"))
+
+
+class CountingStore(MemoryStore):
+    syncs = 0
+
+    def sync(self) -> None:
+        self.syncs += 1
+
+
+@pytest.mark.parametrize("has_lost_records", [False, True])
+async def test_only_a_durable_and_whole_state_may_answer_after_a_restart(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_lost_records: bool
+) -> None:
+    monkeypatch.setattr(LastContact, "_owner", lambda self: "cluster")
+    begin_warm_up(server).lost_at_s = 1.0 if has_lost_records else None
+    store = CountingStore()
+    await LastContact(tmp_path, store, server.cache_validator, server.driver)._save()
+    stored = ViewFile(tmp_path).read("cluster", Throttle())
+    assert (store.syncs, stored.contact_at_s is None) == (1, has_lost_records)
