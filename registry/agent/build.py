@@ -60,7 +60,7 @@ from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.own_node import OwnNode
 from registry.agent.watches.runner import Render, Watches
-from registry.calls.syncs import AgentProof
+from registry.calls.syncs import AgentProof, OwnRecordsCall
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.hooks import FrontEndServer
@@ -220,6 +220,7 @@ class AgentParts:
             steps=steps,
             announce=pools.announce_outdated,
             has_caught_up=resources.has_caught_up,
+            own_records=lambda: role.backend.ask(OwnRecordsCall(proof=self.proof)),
             withdraw=lambda call: role.backend.ask(replace(call, proof=self.proof)),
         )
         self._reports = SyncReports(

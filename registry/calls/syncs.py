@@ -21,7 +21,7 @@ BLOCKED_MAX, TEXT_MAX = 32, 256
 #: The agents that sync per second when all have to. A smaller fleet syncs at once.
 SYNCS_PER_S: Final = 200
 
-Cause = Literal["unknown-token", "denied", "old-server", "rejected"]
+Cause = Literal["unknown-token", "denied", "old-server", "rejected", "no-contact"]
 
 
 def spread_s(nodes: int) -> float:
@@ -39,7 +39,10 @@ class Epoch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
-    """A "node", "service" or "check" that its agent cannot sync. `Service` is a name, or ""."""
+    """A "node", "service" or "check" that its agent cannot sync. `Service` is a name, or "".
+
+    The kind "agent" stands for all records of an agent that does not reach the leader.
+    """
 
     node: str
     kind: str
@@ -84,6 +87,25 @@ class WithdrawCall(LeaderCall[None], frozen=True, array_like=True):
     proof: AgentProof = AgentProof()
     check: Check | None = None
     service_id: str = ""
+
+
+class OwnRecords(msgspec.Struct, frozen=True, array_like=True):
+    """The ids that the catalog has for a node."""
+
+    services: tuple[str, ...] = ()
+    #: Only the checks that an agent has written, each with the id of its service.
+    checks: dict[str, str] = msgspec.field(default_factory=dict)
+
+
+class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):
+    """Asks for the ids on the caller's own node, which may be hidden from its agent token."""
+
+    method = "own-records"
+    level = RELEASE_LEVEL
+    authorize = any_token  # the handler checks the proof
+    ignores_token = True
+
+    proof: AgentProof = AgentProof()
 
 
 class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_like=True):

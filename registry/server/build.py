@@ -23,7 +23,13 @@ from registry.calls.base import CallHandlers
 from registry.calls.cluster import AbsentNodesCall, LeavingCall, PeersCall, PingAgentsCall
 from registry.calls.credentials import ServerTokenCall
 from registry.calls.log_engines import MigrateCall, MovedCall, SealCall
-from registry.calls.syncs import BlockedRecordsCall, SyncReportCall, WarmUpCall, WithdrawCall
+from registry.calls.syncs import (
+    BlockedRecordsCall,
+    OwnRecordsCall,
+    SyncReportCall,
+    WarmUpCall,
+    WithdrawCall,
+)
 from registry.membership.addresses import format_address
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
@@ -627,6 +633,7 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         PingAgentsCall: cluster.pings.answer,
         AbsentNodesCall: cluster.reconciler.absent_nodes,
         SyncReportCall: cluster.syncs.report,
+        OwnRecordsCall: cluster.syncs.own_records,
         WithdrawCall: cluster.syncs.withdraw,
         BlockedRecordsCall: cluster.syncs.blocked_records,
         WarmUpCall: cluster.warm_up.answer,

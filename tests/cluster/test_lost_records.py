@@ -108,6 +108,7 @@ def test_a_dead_service_leaves_without_any_token(tmp_path: Path) -> None:
         file = agent.write_config("web.json", {"service": in_file})
         agent.client.put("/v1/agent/reload")
         wait_for_passing(server, "fails", "goes", "rests", "stays")
+        command(server, "snapshot", "save", str(tmp_path / "snapshot"))
         server.client.delete(f"/v1/acl/token/{token['AccessorID']}")
 
         agent.client.put("/v1/agent/check/fail/service:fails")
@@ -128,3 +129,14 @@ def test_a_dead_service_leaves_without_any_token(tmp_path: Path) -> None:
             register(agent.client, name)
         wait_for_passing(server, "fails", "stays")
         wait_until(lambda: blocked() == set(), "only the missing agent token", seconds=60)
+
+        # The restore brings back two services that the agent cannot read. Another writer's stays.
+        command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
+        wait_for_passing(server, "fails", "stays")
+        on_node = {"Node": agent.name, "SkipNodeUpdate": True, "Address": agent.address}
+        for name, kind in (("foreign", ""), ("forgotten", "ttl")):
+            check = {"Name": name, "ServiceID": name, "Status": "passing", "Type": kind}
+            entry = on_node | {"Service": {"ID": name, "Service": "web"}, "Check": check}
+            server.client.put("/v1/catalog/register", body=json.dumps(entry).encode())
+        agent.client.put("/v1/agent/reload")
+        wait_for_passing(server, "fails", "foreign", "stays")

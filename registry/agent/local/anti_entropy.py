@@ -30,6 +30,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -40,7 +41,14 @@ from msgspec.structs import asdict, replace
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.agent.records import LocalCheck, LocalService
-from registry.calls.syncs import BLOCKED_MAX, TEXT_MAX, BlockedRecord, Cause, WithdrawCall
+from registry.calls.syncs import (
+    BLOCKED_MAX,
+    TEXT_MAX,
+    BlockedRecord,
+    Cause,
+    OwnRecords,
+    WithdrawCall,
+)
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import (
@@ -88,6 +96,8 @@ WRITES_AT_ONCE = 16
 FLUSH_S_MIN = 1.0
 #: How long `stop` waits for the writes in flight before it cancels them.
 STOP_WAIT_S = 2.0
+#: How many removed services are remembered, because a restore may bring them back.
+REMOVED_MAX = 1024
 
 STOPPED = "the agent is leaving the cluster"
 
@@ -121,6 +131,7 @@ class AntiEntropy:
         cluster_size: returns the current number of nodes in the pool.
         announce: tells the leader whether the catalog may show failed checks as healthy.
         steps: what features add to each full sync.
+        own_records: asks the leader for the ids on this node, without a token.
         withdraw: sends the call with this agent's proof.
 
     Use: `await run()` in a task. `sync_changes` may be awaited from anywhere.
@@ -136,6 +147,7 @@ class AntiEntropy:
         steps: Sequence[SyncStep],
         announce: Callable[[bool], None],
         has_caught_up: asyncio.Event,
+        own_records: Callable[[], Awaitable[OwnRecords]],
         withdraw: Callable[[WithdrawCall], Awaitable[None]],
     ) -> None:
         self._local = local
@@ -157,7 +169,8 @@ class AntiEntropy:
         #: The first of them at the end of the last sync.
         self.blocked: tuple[BlockedRecord, ...] = ()
         self.blocked_changed = asyncio.Event()
-        self._send_withdrawal = withdraw
+        self._own_records, self._send_withdrawal = own_records, withdraw
+        self._removed: deque[str] = deque(maxlen=REMOVED_MAX)
         #: Set at the end of the next full sync that begins.
         self._next_full: list[asyncio.Event] = []
         self._denied_syncs = 0  # full syncs in a row that followed a denial
@@ -239,14 +252,16 @@ class AntiEntropy:
             except RegistryError as error:
                 self._failures += 1
                 self._log_failure(error)
-                is_outage, unsynced = isinstance(error, Unavailable), self._local.unsynced_checks
-                is_outdated = self._is_outdated or any(
-                    check.status == CRITICAL for check in unsynced.values()
-                )
+                is_outage = isinstance(error, Unavailable)
+                is_outdated = self._is_outdated or self._has_bad_news()
                 self._set_outdated(is_outage and is_outdated)  # other errors may never end
                 await self._back_off(is_outage=is_outage)
                 continue
             await self._wakeup.wait(max(0.0, self._full_due - self._clock.monotonic()))
+
+    def _has_bad_news(self) -> bool:
+        checks = self._local.unsynced_checks.values()
+        return bool(self._local.removed_services) or any(it.status == CRITICAL for it in checks)
 
     async def _sync_due(self) -> None:
         now = self._clock.monotonic()
@@ -328,6 +343,9 @@ class AntiEntropy:
             for step in self._steps:
                 with self._unless_denied("node", self._node.node):
                     await step.before_sync()
+            if self._local.config.acl.enabled:
+                with suppress(Rejected, ServerTooOld):
+                    self._mark_leftovers(await self._own_records())
             await self._compare()
             await self._write_marked()
             for step in self._steps:
@@ -382,6 +400,18 @@ class AntiEntropy:
             await self._send_withdrawal(call)
             return True
         return False
+
+    def _mark_leftovers(self, remote: OwnRecords) -> None:
+        """Mark former records of this agent for removal, also if its token cannot read them.
+
+        Hidden records of other writers stay, as with Consul.
+        """
+        ours = {*self._removed, *remote.checks.values()}.intersection(remote.services)
+        gone = ours - self._local.services.keys() - {SERVERS_SERVICE_ID}
+        self._local.removed_services.update(gone)
+        for check_id, service_id in remote.checks.items():
+            if check_id not in self._local.checks and service_id != SERVERS_SERVICE_ID:
+                self._local.removed_checks[check_id] = service_id
 
     async def _compare(self) -> None:
         options = ReadOptions(datacenter=self._node.datacenter)
@@ -463,6 +493,7 @@ class AntiEntropy:
             for check in self._local.checks_of(service_id):
                 self._local.mark_unsynced(check)
         self._local.removed_services.discard(service_id)
+        self._removed.append(service_id)
         for check_id, owner in list(self._local.removed_checks.items()):
             if owner == service_id:
                 del self._local.removed_checks[check_id]

@@ -14,11 +14,12 @@ _CAUSES = {
     "denied": "its token lacks a permission, usually {needed}: grant it, or {renew}",
     "old-server": "finish the upgrade of the servers: {error}",
     "rejected": "the servers reject it, so correct its definition: {error}",
+    "no-contact": "it does not reach the leader, so dead instances stay: check the RPC port",
 }
 
 
 class Blocked(Fact, frozen=True):
-    """`kind` is "node", "service" or "check". `service` is a name, or ""."""
+    """`kind` is "agent", "node", "service" or "check". `service` is a name, or ""."""
 
     node: str
     kind: str

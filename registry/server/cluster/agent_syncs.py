@@ -15,7 +15,7 @@ import time
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 
 from msgspec.structs import astuple, replace
 
@@ -27,11 +27,13 @@ from registry.calls.syncs import (
     BlockedRecord,
     BlockedRecordsCall,
     Epoch,
+    OwnRecords,
+    OwnRecordsCall,
     SyncReportCall,
     WithdrawCall,
 )
 from registry.errors import NotLeader, Rejected, TooLarge
-from registry.membership.agent_tags import PROOF_TAG, proof_tag
+from registry.membership.agent_tags import OUTDATED_TAG, PROOF_TAG, proof_tag
 from registry.runtime.tasks import is_set_within
 from registry.server.cluster.warm_up import WarmUp
 from registry.server.consensus import ClusterConsensus
@@ -40,12 +42,15 @@ from registry.state.base import Command, ReadOptions, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.records import (
     checks_of_instance,
+    checks_of_node,
     fold,
     get_check,
     get_node,
     get_service,
+    instances_of,
     node_level_checks,
     node_topic,
+    services_of_node,
 )
 from registry.state.limits import validate_command
 from registry.state.recent import LEADERSHIP
@@ -58,6 +63,14 @@ NODE_WAIT_S = 1.0
 
 #: The blocked records in one answer.
 LISTED_MAX = 2000
+
+#: A live agent is listed after this time without a report; sooner if it gossips of bad news.
+SILENT_S, OUTDATED_SILENT_S = 1.5 * REPORT_WAIT_S, 10.0
+
+#: An agent writes a check with one of these types and no definition. Others' types come from one.
+_AGENT_CHECK_TYPES = frozenset(
+    ("alias", "docker", "grpc", "h2ping", "http", "maintenance", "script", "tcp", "ttl", "udp")
+)
 
 
 @dataclass(eq=False)
@@ -73,16 +86,23 @@ class AgentSyncs:
         self._members: dict[str, Member] = {}
         #: By node, with the time of the report.
         self._blocked: dict[str, tuple[float, tuple[BlockedRecord, ...]]] = {}
+        #: By node, the time of its last report or change in gossip.
+        self._heard_at_s: dict[str, float] = {}
+        self._term, self._term_began_s = -1, 0.0
 
     def member_changed(self, member: Member) -> None:
+        if self._members.get(member.name) != member:
+            self._heard_at_s[member.name] = time.monotonic()
         self._members[member.name] = member
         if member.status.is_gone:
             self._blocked.pop(member.name, None)
         if member.status is MemberStatus.REAPED:
-            del self._members[member.name]
+            del self._members[member.name], self._heard_at_s[member.name]
 
     async def report(self, call: SyncReportCall) -> Epoch:
         name = (await self._proven(call.proof)).name
+        self._note_term()
+        self._heard_at_s[name] = time.monotonic()
         self._note_blocked(name, call.blocked)
         if self._epoch(name) == call.synced:
             self.warm_up.agent_synced(name)
@@ -95,19 +115,50 @@ class AgentSyncs:
 
     async def withdraw(self, call: WithdrawCall) -> None:
         member, reader = await self._proven(call.proof), self.state.machine.reader
-        node = get_node(reader, member.name)
-        if node is None or (node.node, node.id) != (member.name, member.tags.get("id")):
-            return
-        if command := withdrawal(reader, node.node, call):
+        if _owns_node(reader, member) and (command := withdrawal(reader, member.name, call)):
             validate_command(command)
-            await self.state.propose(replace(command, origin=WriteOrigin(agent=node.node)))
+            await self.state.propose(replace(command, origin=WriteOrigin(agent=member.name)))
+
+    async def own_records(self, call: OwnRecordsCall) -> OwnRecords:
+        member, reader = await self._proven(call.proof), self.state.machine.reader
+        if not _owns_node(reader, member):
+            return OwnRecords()
+        checks = {
+            each.check_id: each.service_id
+            for each in checks_of_node(reader, member.name)
+            if each.type in _AGENT_CHECK_TYPES and each.definition == Check().definition
+        }
+        return OwnRecords(tuple(each.id for each in services_of_node(reader, member.name)), checks)
 
     async def blocked_records(self, call: BlockedRecordsCall) -> list[BlockedRecord]:
         await self.state.admit(ReadOptions())
         oldest_s, service = time.monotonic() - 2 * REPORT_WAIT_S, fold(call.service)
         found = (each for at_s, all_ in self._blocked.values() if at_s > oldest_s for each in all_)
         wanted = (each for each in found if not service or fold(each.service) == service)
-        return list(islice(wanted, LISTED_MAX))
+        return list(islice(chain(self._silent_agents(call.service), wanted), LISTED_MAX))
+
+    def _silent_agents(self, service: str) -> list[BlockedRecord]:
+        self._note_term()
+        names = [name for name, each in self._members.items() if self._is_silent(each)]
+        if not (names and service):
+            return [BlockedRecord(name, "agent", name, "", "no-contact", "") for name in names]
+        hosts = {each.node: each.name for each in instances_of(self.state.machine.reader, service)}
+        return [
+            BlockedRecord(name, "agent", name, hosts[name], "no-contact", "")
+            for name in names
+            if name in hosts
+        ]
+
+    def _is_silent(self, member: Member) -> bool:
+        if member.status is not MemberStatus.ALIVE or PROOF_TAG not in member.tags:
+            return False
+        silent_s = time.monotonic() - max(self._heard_at_s[member.name], self._term_began_s)
+        return silent_s > (OUTDATED_SILENT_S if OUTDATED_TAG in member.tags else SILENT_S)
+
+    def _note_term(self) -> None:
+        """Silence counts only within this term: earlier reports went to another leader."""
+        if self._term != self.consensus.term:
+            self._term, self._term_began_s = self.consensus.term, time.monotonic()
 
     async def _proven(self, proof: AgentProof) -> Member:
         await self.state.admit(ReadOptions())
@@ -136,6 +187,11 @@ class AgentSyncs:
     async def _wait_for_change(self, name: str, limit_s: float) -> None:
         with self.state.machine.topics.waiting((node_topic(name), LEADERSHIP)) as changed:
             await is_set_within(changed.event, limit_s)
+
+
+def _owns_node(reader: Reader, member: Member) -> bool:
+    node = get_node(reader, member.name)
+    return node is not None and (node.node, node.id) == (member.name, member.tags.get("id"))
 
 
 def withdrawal(reader: Reader, node: str, call: WithdrawCall) -> Command | None:

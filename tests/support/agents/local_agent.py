@@ -43,7 +43,7 @@ def make_local(
     return LocalState(config, KINDS.get, backend, data_dir, clock, random.Random(1))
 
 
-async def _refuse_withdrawal(call: object) -> None:
+async def _refuse(*call: object) -> None:
     raise ServerTooOld("s1", 4, "withdraw")
 
 
@@ -51,10 +51,11 @@ def make_sync(local: LocalState, backend: Any, **options: Any) -> AntiEntropy:
     alone: dict[str, Any] = {
         "cluster_size": lambda: 1,
         "steps": (),
+        "own_records": _refuse,
+        "withdraw": _refuse,
         "announce": lambda _: None,
         "has_caught_up": asyncio.Event(),
     }
-    options.setdefault("withdraw", _refuse_withdrawal)
     return AntiEntropy(local, backend, NODE.id, **alone | options)
 
 

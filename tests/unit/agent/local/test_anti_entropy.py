@@ -271,6 +271,13 @@ async def test_a_failure_that_the_catalog_lacks_is_announced(
         catalog.down = False
         await clock.advance(1)
         assert (announced, (await catalog.checks())["c"].status) == ([True, False], "critical")
+        catalog.down = True
+        await local.add_service(service("web"))
+        await clock.advance(5)
+        assert announced == [True, False]
+        await local.remove_service("web")
+        await clock.advance(5)
+        assert announced == [True, False, True]
 
 
 async def test_a_full_sync_reverts_changes_by_other_clients(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -11,11 +12,13 @@ from registry.calls.syncs import (
     AgentProof,
     BlockedRecord,
     BlockedRecordsCall,
+    OwnRecords,
+    OwnRecordsCall,
     SyncReportCall,
     WithdrawCall,
 )
 from registry.errors import Rejected, TooLarge
-from registry.membership.agent_tags import PROOF_TAG, proof_tag
+from registry.membership.agent_tags import OUTDATED_TAG, PROOF_TAG, proof_tag
 from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.host import ReplicatedState
 from registry.state.catalog.commands import Register
@@ -56,6 +59,8 @@ async def test_only_its_agent_speaks_for_a_node(syncs: AgentSyncs, secret: str) 
         await syncs.withdraw(WithdrawCall(proof=AgentProof("n1", secret), service_id="web"))
     with pytest.raises(Rejected):
         await syncs.report(SyncReportCall(proof=AgentProof("n1", secret)))
+    with pytest.raises(Rejected):
+        await syncs.own_records(OwnRecordsCall(proof=AgentProof("n1", secret)))
     assert states(syncs) == HEALTHY
 
 
@@ -89,3 +94,32 @@ async def test_a_report_is_about_the_own_node_and_bounded(syncs: AgentSyncs) -> 
     found = await syncs.blocked_records(call)
     assert [each.node for each in found] == ["n1"]
     assert call.visible(NO_PERMISSIONS, found) == []
+
+
+async def test_an_agent_learns_only_the_ids_of_its_node(syncs: AgentSyncs) -> None:
+    await syncs.withdraw(WithdrawCall(proof=OWN, check=Check(check_id="ours", type="ttl")))
+    found = await syncs.own_records(OwnRecordsCall(proof=OWN))
+    assert found == OwnRecords(("consul", "web"), {"ours": ""})
+    namesake = AgentProof("N1", "secret of N1")
+    assert await syncs.own_records(OwnRecordsCall(proof=namesake)) == OwnRecords()
+
+
+async def test_a_live_agent_without_reports_is_listed(
+    syncs: AgentSyncs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = Mock(return_value=time.monotonic())
+    monkeypatch.setattr("registry.server.cluster.agent_syncs.time", Mock(monotonic=clock))
+
+    async def listed_after(seconds: float, service: str = "") -> list[str]:
+        clock.return_value += seconds
+        return [it.node for it in await syncs.blocked_records(BlockedRecordsCall(service=service))]
+
+    syncs.member_changed(Member("of-1.0", "10.0.0.1", 8301, {}))
+    syncs.member_changed(Member("n2", "10.0.0.1", 8301, {PROOF_TAG: "x", OUTDATED_TAG: "1"}))
+    assert await listed_after(0) == []
+    assert await listed_after(11) == ["n2"]
+    assert await listed_after(80, "web") == ["n1"]
+    await syncs.report(SyncReportCall(proof=OWN))
+    assert await listed_after(0) == ["N1", "n2"]
+    monkeypatch.setattr(syncs.consensus, "term", 2)
+    assert await listed_after(0) == []
