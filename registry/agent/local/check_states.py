@@ -171,7 +171,8 @@ class CheckStates:
             boot_id=self._boot_id,
             probe=check.probe,
             saved_at=wall,
-            trusted_until=max(due + OVERDUE_S_MAX, self._returns_by),
+            # After the grace the instance has left discovery, and only a new result brings it back.
+            trusted_until=self._returns_by or due + OVERDUE_S_MAX,
             returns_by=self._returns_by,
             ran_at=ran_at,
             critical_since=None if since is None else since + offset,

@@ -241,3 +241,14 @@ async def test_many_new_checks_run_soon_but_not_together(
         host.runs.clear()
         await clock.advance(100)
     assert max(Counter(round(at) for at in host.runs).values()) < 80
+
+
+@pytest.mark.parametrize(("down_s", "status"), [(25, "passing"), (45, "critical")])
+async def test_a_result_ends_with_the_grace(host: Host, down_s: int, status: str) -> None:
+    async with started(host):
+        await host.define(probe(10, failures_before_critical=3))
+        await host.clock.advance(2)
+        host.local.expect_restart(30)
+        host.status = "critical"
+        await host.restart(down_s)
+        assert host.state[0] == status
