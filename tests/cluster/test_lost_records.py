@@ -140,3 +140,14 @@ def test_a_dead_service_leaves_without_any_token(tmp_path: Path) -> None:
             server.client.put("/v1/catalog/register", body=json.dumps(entry).encode())
         agent.client.put("/v1/agent/reload")
         wait_for_passing(server, "fails", "foreign", "stays")
+
+        # A service without checks is taken out of the files during a restart.
+        agent.write_config("grace.json", {"leave_on_terminate": True, "restart_grace": "5m"})
+        agent.write_config("web.json", {"service": in_file})
+        agent.stop()
+        agent.start()
+        wait_for_passing(server, "fails", "goes", "stays")
+        agent.stop()
+        file.unlink()
+        agent.start()
+        wait_for_passing(server, "fails", "stays")

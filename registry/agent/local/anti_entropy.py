@@ -171,6 +171,7 @@ class AntiEntropy:
         self.blocked_changed = asyncio.Event()
         self._own_records, self._send_withdrawal = own_records, withdraw
         self._removed: deque[str] = deque(maxlen=REMOVED_MAX)
+        self._owns_all_services = local.config.leave_on_terminate
         #: Set at the end of the next full sync that begins.
         self._next_full: list[asyncio.Event] = []
         self._denied_syncs = 0  # full syncs in a row that followed a denial
@@ -404,9 +405,12 @@ class AntiEntropy:
     def _mark_leftovers(self, remote: OwnRecords) -> None:
         """Mark former records of this agent for removal, also if its token cannot read them.
 
-        Hidden records of other writers stay, as with Consul.
+        Hidden records of other writers stay, as with Consul. But the first sync takes all services
+        for its own: without the grace of a restart, the agent's leave would have removed them.
         """
         ours = {*self._removed, *remote.checks.values()}.intersection(remote.services)
+        if self._owns_all_services:
+            ours, self._owns_all_services = set(remote.services), False
         gone = ours - self._local.services.keys() - {SERVERS_SERVICE_ID}
         self._local.removed_services.update(gone)
         for check_id, service_id in remote.checks.items():
