@@ -5,7 +5,8 @@ answer makes the outage complete. An instance asks for this rule with `FAIL_OPEN
 metadata. The rule depends only on the state, so all servers and front ends agree on it.
 
 Only instances that have worked count: not one that never passed, is in maintenance, or whose node
-has failed.
+has failed. But the catalog forgets what has passed when it loses a record. So if no instance is
+known to have worked, those count whose checks have run.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from registry.values.catalog import (
     FAIL_OPEN_KEY,
     PASSING,
     SERF_CHECK_ID,
+    Check,
     InstanceHealth,
     Service,
     fail_open_percent,
@@ -65,6 +67,8 @@ def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[
             warning.add(at)
         elif (since_ms := _failed_ms(reader, row)) is not None:
             failed_ms[at] = since_ms
+    if not (passing or warning or failed_ms):
+        return {at for at, row in enumerate(rows) if _may_have_worked(row)}
     lacking = math.ceil((passing + len(warning) + len(failed_ms)) * percent / 100) - passing
     if lacking <= 0:
         return set()
@@ -76,13 +80,25 @@ def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[
     }
 
 
+def _is_final(check: Check) -> bool:
+    """Whether the failure of this check always takes an instance out."""
+    return check.check_id == SERF_CHECK_ID or is_maintenance_id(check.check_id)
+
+
+def _may_have_worked(row: InstanceHealth) -> bool:
+    """A check has no output before its first result."""
+    return all(
+        each.output and not _is_final(each) for each in row.checks if each.status == CRITICAL
+    )
+
+
 def _failed_ms(reader: Reader, row: InstanceHealth) -> int | None:
     """When a critical instance stopped working, in ms since 1970. None if it does not count."""
     times = []
     for check in row.checks:
         if check.status != CRITICAL:
             continue
-        if check.check_id == SERF_CHECK_ID or is_maintenance_id(check.check_id):
+        if _is_final(check):
             return None
         history = history_of(reader, check)
         if history is None or not history.changes_ms:

@@ -18,6 +18,7 @@ EVENTS = {
     "+": ("own", "passing"),
     "~": ("own", "warning"),
     "-": ("own", "critical"),
+    "?": ("own", "critical"),  # it has not run yet
     "M": ("_node_maintenance", "critical"),
     "X": ("serfHealth", "critical"),
 }
@@ -27,11 +28,13 @@ def registration(node: str, event: str, share: str) -> Register:
     check_id, status = EVENTS[event]
     owner = "web" if check_id == "own" else ""
     meta = {"registry-fail-open": share} if share else None
+    output = "" if event == "?" else "result"
+    check = Check(check_id=check_id, name=check_id, status=status, service_id=owner, output=output)
     return Register(
         node=node,
         address="10.0.0.1",
         service=Service(id="web", name="web", tags=(node,), meta=meta),
-        checks=(Check(check_id=check_id, name=check_id, status=status, service_id=owner),),
+        checks=(check,),
     )
 
 
@@ -66,6 +69,8 @@ def passing(replica: Replica, *tags: str) -> str:
         pytest.param("+abcd -a , -bcd", "50%", "BCD", id="an earlier failure"),
         pytest.param("+abcd -abcd , +a -a", "50%", "ABCD", id="one flaps in the outage"),
         pytest.param("+a -bcd", "50%", "a", id="a deployment that never starts"),
+        pytest.param("-abcd Ma Xb ?e", "50%", "CD", id="the history was lost"),
+        pytest.param("+a -abcd", "50%", "A", id="one is known to have worked"),
         pytest.param("+abcd Mab -cd", "50%", "CD", id="maintenance"),
         pytest.param("+abcd -abcd Xa", "50%", "BCD", id="a node fails in the outage"),
         pytest.param("+abcd Xabc", "50%", "d", id="lost nodes"),
