@@ -226,6 +226,7 @@ class AgentParts:
         self._reports = SyncReports(
             self.sync, role.backend, self.proof, self._cluster_size, self.local.rng
         )
+        pools.member_changes.subscribe(self._reports.member_changed)
         if config.acl.enabled:
             tokens.listeners.append(self.sync.trigger_full)
         self._events = GossipEvents(

@@ -18,6 +18,9 @@ REPORT_WAIT_S: Final = 60.0
 #: The blocked records in one report, and the length of each of their texts.
 BLOCKED_MAX, TEXT_MAX = 32, 256
 
+#: The absent agents that a report names, and that the leader waits for.
+ABSENT_MAX: Final = 32
+
 #: The agents that sync per second when all have to. A smaller fleet syncs at once.
 SYNCS_PER_S: Final = 200
 
@@ -70,6 +73,8 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     proof: AgentProof = AgentProof()
     synced: Epoch = Epoch()
     blocked: tuple[BlockedRecord, ...] = ()
+    #: Agents that may return soon. Gossip tells a blank server only of those that are alive.
+    absent: tuple[str, ...] = ()
 
     @property
     def takes_s(self) -> float:

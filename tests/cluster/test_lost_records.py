@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import shutil
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -74,6 +76,45 @@ def test_a_server_returns_with_less_than_it_knew(tmp_path: Path) -> None:
         wait_for_passing(server, "a", "b")
         command(server, "force-leave", b.name)
         wait_for_passing(server, "a", "b")
+
+
+def test_a_blank_server_waits_for_blocked_and_restarting_agents(tmp_path: Path) -> None:
+    config = RARE_SYNCS | {"acl": {"enabled": True}, "restart_grace": "10m"}
+    cluster = AgentCluster(tmp_path, servers=1, clients=2, config=config)
+    server, blocked, restarting = cluster.agents
+    tokens = {"initial_management": ROOT, "default": ROOT}
+    server.write_config("tokens.json", {"acl": {"tokens": tokens}})
+    members = partial(read, blocked, "agent/members")
+    with ThreadPoolExecutor(1) as threads, cluster:
+        wait_until(lambda: read(server, "acl/token/self"), "access control")
+        body = json.dumps({"ServiceIdentities": [{"ServiceName": "web"}]}).encode()
+        token = server.client.put("/v1/acl/token", body=body).json()["SecretID"]
+        register(Client(Settings(address=blocked.http_address, token=token)), "a")
+        wait_for_passing(server, "a")
+
+        wait_until(lambda: len(members()) == 3, "all members")
+        restarting.stop()
+        wait_until(lambda: any("restart" in each["Tags"] for each in members()), "the restart")
+        server.kill()
+        shutil.rmtree(server.data_dir)
+        server.start()
+        wait_until(lambda: read(server, "acl/token/self"), "access control")
+        server.client.put("/v1/kv/key", body=b"new")
+        watch = threads.submit(server.client.get, "/v1/kv/key", {"index": 1 << 40, "wait": "10m"})
+
+        warning = "some agents have not synced: agents=2"
+        wait_until(lambda: warning in server.log_path.read_text(), server.log_tail, seconds=60)
+        assert watch.result(60).json()[0]["Key"] == "key"
+
+
+def test_a_restore_waits_for_a_restarting_agent(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, servers=1, clients=1, config={"restart_grace": "10m"}) as cluster:
+        server, restarting = cluster.agents
+        command(server, "snapshot", "save", str(tmp_path / "snapshot"))
+        restarting.stop()
+        command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
+        warning = f"some agents have not synced: agents=1 first={restarting.name}"
+        wait_until(lambda: warning in server.log_path.read_text(), server.log_tail, seconds=60)
 
 
 def test_followers_deny_nothing_after_a_restore(tmp_path: Path) -> None:

@@ -97,7 +97,7 @@ DISCOVERY_RULES = {
     ),
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",
-        [(Reads.read, "self._resets_index(query)", "False")],
+        [(Reads.read, "self._resets_indexes()", "False")],
         _fault("emptied_servers"),
     ),
     "own-bad-news": Rule(

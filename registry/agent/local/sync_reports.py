@@ -8,20 +8,26 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.protocols import Backend
-from registry.calls.syncs import AgentProof, Epoch, SyncReportCall, spread_s
+from registry.calls.syncs import ABSENT_MAX, AgentProof, Epoch, SyncReportCall, spread_s
 from registry.errors import RegistryError, ServerTooOld, Unavailable
+from registry.membership.agent_tags import PROOF_TAG, is_client, restart_grace_s
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
+from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.agent")
 
 #: This many refusals in a row are retried quickly: the leader's gossip may only be late.
 QUICK_RETRIES = 20
+
+#: For this time, a failed client agent is reported as one that may return.
+RETURN_S = 30.0
 
 
 @dataclass(eq=False)
@@ -34,6 +40,23 @@ class SyncReports:
 
     def __post_init__(self) -> None:
         self._refusals = 0
+        #: The client agents that may return, and until when.
+        self._absent: dict[str, float] = {}
+
+    def member_changed(self, member: Member) -> None:
+        if member.status is MemberStatus.REAPED:
+            return  # gossip forgets all members when it follows blank servers
+        self._absent.pop(member.name, None)
+        has_failed = member.status is MemberStatus.FAILED
+        wait_s = restart_grace_s(member.tags) or (RETURN_S if has_failed else 0)
+        reports = is_client(member.tags) and PROOF_TAG in member.tags
+        if wait_s and reports and len(self.absent()) < ABSENT_MAX:
+            self._absent[member.name] = time.monotonic() + wait_s
+
+    def absent(self) -> tuple[str, ...]:
+        now = time.monotonic()
+        self._absent = {name: until_s for name, until_s in self._absent.items() if until_s > now}
+        return tuple(self._absent)
 
     def leader_announced(self) -> None:
         """Follow this hint of gossip only if the servers take no reports, as those of 1.0."""
@@ -64,7 +87,9 @@ class SyncReports:
     async def _report(self, synced: Epoch) -> Epoch:
         """Return the leader's epoch, or `synced` as soon as there is more to report."""
         self.sync.blocked_changed.clear()
-        call = SyncReportCall(proof=self.proof, synced=synced, blocked=self.sync.blocked)
+        call = SyncReportCall(
+            proof=self.proof, synced=synced, blocked=self.sync.blocked, absent=self.absent()
+        )
         async with task_group() as group:
             asking = group.create_task(self.backend.ask(call))
             news = group.create_task(self.sync.blocked_changed.wait())

@@ -105,7 +105,7 @@ class AgentSyncs:
         self._heard_at_s[name] = time.monotonic()
         self._note_blocked(name, call.blocked)
         if self._epoch(name) == call.synced:
-            self.warm_up.agent_synced(name)
+            self.warm_up.agent_synced(call)
             await self._wait_for_change(name, REPORT_WAIT_S)
         member = self._members.get(name)
         if member and member.status is MemberStatus.ALIVE and not self._epoch(name).node_index:

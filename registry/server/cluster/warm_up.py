@@ -7,7 +7,8 @@ A warm-up begins
     when an agent of a former cluster calls a server that has started blank, or has restored
 
 On the leader it ends when all live agents have synced, and on a follower when the leader's has
-ended. So a new cluster, and a server that joins a running one, wait for no agent.
+ended. So a new cluster, and a server that joins a running one, wait for no agent. After a loss,
+it also waits for agents that restart or just failed; on blank servers, for blocked services too.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from registry.calls.syncs import WarmUpCall, spread_s
+from registry.calls.syncs import ABSENT_MAX, TEXT_MAX, SyncReportCall, WarmUpCall, spread_s
 from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
-from registry.membership.agent_tags import PROOF_TAG
+from registry.membership.agent_tags import PROOF_TAG, RESTART_TAG
 from registry.rpc.stream import Hello
 from registry.runtime.backoff import OUTAGE
 from registry.runtime.tasks import is_set_within, task_group
@@ -85,6 +86,8 @@ class WarmUp:
         self._reporting, self._awaited = {self.node_name}, {self.node_name}
         #: The healthy nodes of the catalog that gossip has not found yet.
         self._missing: set[str] = set()
+        #: The agents that may return, and those that have blocked services.
+        self._absent, self._blocked = set[str](), set[str]()
         self._changed, self._is_due = asyncio.Event(), asyncio.Event()
 
     def _cluster(self) -> str:
@@ -100,7 +103,7 @@ class WarmUp:
         if ALL in topics and self._index_floor != self._machine.index_floor:
             self._index_floor, self._has_restored = self._machine.index_floor, True
             self._rebuild_ends_s = time.monotonic() + REBUILD_S
-            self._awaited = set(self._reporting)
+            self._awaited, self._absent = set(self._reporting), set()
             self._begin()
 
     def agent_called(self, hello: Hello) -> None:
@@ -127,14 +130,37 @@ class WarmUp:
                 self._reporting.add(name)
                 self._awaited.add(name)
         elif name != self.node_name:
+            if name in self._awaited and RESTART_TAG in member.tags:
+                self._expect(name)
+            self._blocked.discard(name)
             self._reporting.discard(name)
             self._awaited.discard(name)
+        if member.status is MemberStatus.ALIVE:
+            self._absent.discard(name)
         self._missing.discard(name)
         self._changed.set()
 
-    def agent_synced(self, name: str) -> None:
+    def agent_synced(self, report: SyncReportCall) -> None:
+        name = report.proof.node
         self._awaited.discard(name)
+        self._blocked.discard(name)
+        if any(each.service for each in report.blocked):
+            self._blocked.add(name)
+        for other in report.absent[:ABSENT_MAX]:
+            if other not in self._reporting:
+                self._expect(other)
         self._changed.set()
+
+    def _expect(self, name: str) -> None:
+        if len(self._absent) < ABSENT_MAX:
+            self._absent.add(name[:TEXT_MAX])
+
+    def _unsynced(self) -> tuple[set[str], ...]:
+        if self._has_restored:
+            return self._awaited, self._absent
+        if self._is_rebuilt():
+            return self._awaited, self._absent, self._blocked
+        return (self._awaited,)
 
     async def answer(self, call: WarmUpCall) -> int:
         await self.state.admit(ReadOptions())
@@ -171,7 +197,8 @@ class WarmUp:
     def _end(self, *, is_complete: bool) -> None:
         if not is_complete and self.consensus.is_leader:
             text = "discovery answers although some agents have not synced: agents=%d first=%s"
-            logger.warning(text, len(self._awaited), min(self._awaited, default=""))
+            names = set[str]().union(*self._unsynced())
+            logger.warning(text, len(names), min(names, default=""))
         may_be_old_copy = self.consensus.is_leader and not self._was_blank
         if (self._is_rebuilt() or may_be_old_copy) and not self._has_restored:
             self.trust.resets_until_s = time.monotonic() + RESET_S
@@ -211,7 +238,7 @@ class WarmUp:
         if any(PROOF_TAG not in each.tags for each in others):
             self.gossip.announce_leader()
             await asyncio.sleep(HINTED_S if is_rebuilt or self._has_restored else 0)
-        await self._wait_until(lambda: not self._awaited)
+        await self._wait_until(lambda: not any(self._unsynced()))
         return 0
 
     async def _wait_for_members(self) -> None:

@@ -33,7 +33,7 @@ from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
-from registry.state.catalog.records import get_node, shows_checks, shows_many_nodes
+from registry.state.catalog.records import WARM_TOPIC, get_node, shows_checks, shows_many_nodes
 from registry.state.machine import StateMachine, encode_query
 from registry.state.memory_query import MemoryQuery
 from registry.state.pages import Pages
@@ -138,11 +138,13 @@ class Reads:
         further: tuple[Topic, ...] = ()
         while True:
             topics = (*query.topics(self._machine.reader), *further, *role)
+            if self._trust is not None and not self._trust.is_warm.is_set():
+                topics += (WARM_TOPIC,)  # its index may turn out to be of a lost state
             with self._machine.topics.waiting(topics) as waiter:
                 answer = self._share_answer if has_slept and options.takes_pages else self._answer
                 began = loop.time()
                 result = await answer(query, options, token)
-                if result.index < options.min_index and self._resets_index(query):
+                if result.index < options.min_index and self._resets_indexes():
                     deadline = min(deadline, began + RESET_WAIT_S)
                 left = deadline - loop.time()
                 restored = self._machine.generation != generation
@@ -343,9 +345,8 @@ class Reads:
             return options.mode == "stale" and get_node(self._machine.reader, query.node) is None
         return True
 
-    def _resets_index(self, query: Query) -> bool:
-        is_recent = self._trust is not None and time.monotonic() < self._trust.resets_until_s
-        return is_recent and self._reads_catalog(query)
+    def _resets_indexes(self) -> bool:
+        return self._trust is not None and time.monotonic() < self._trust.resets_until_s
 
     def _reads_catalog(self, query: Query) -> bool:
         topics = query.topics(self._machine.reader)
