@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import hmac
 from functools import partial
 
 from msgspec.structs import replace
@@ -36,6 +38,10 @@ from registry.http.reads import apply_filter, filter_of
 from registry.http.schemas.catalog_objects import CheckObject
 from registry.http.schemas.definition_schemas import check_schema
 from registry.values.catalog import CRITICAL, PASSING, WARNING
+
+#: How long the heartbeat of a check's own token waits for a server to confirm that token.
+_OWNER_WAIT_S = 1.0
+_REPORT = replace(WRITE_EACH, is_deferred=True)
 
 routes = Routes(is_namespaced=True)
 
@@ -108,19 +114,19 @@ async def deregister(request: ApiRequest) -> None:
     await request.agent.sync_local()
 
 
-@routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
+@routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, _REPORT)
 async def report_passing(request: ApiRequest) -> None:
     """Report that a check is passing."""
     await _report(request, PASSING, _NOTE.of(request))
 
 
-@routes.put("/v1/agent/check/warn/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
+@routes.put("/v1/agent/check/warn/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, _REPORT)
 async def report_warning(request: ApiRequest) -> None:
     """Report that a check is warning."""
     await _report(request, WARNING, _NOTE.of(request))
 
 
-@routes.put("/v1/agent/check/fail/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
+@routes.put("/v1/agent/check/fail/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, _REPORT)
 async def report_critical(request: ApiRequest) -> None:
     """Report that a check is critical."""
     await _report(request, CRITICAL, _NOTE.of(request))
@@ -133,7 +139,7 @@ async def report_critical(request: ApiRequest) -> None:
     _NO_TTL,
     _BAD_STATUS,
     _UNKNOWN,
-    WRITE_EACH,
+    _REPORT,
 )
 async def update(request: ApiRequest) -> None:
     """Report the status of a check."""
@@ -160,6 +166,29 @@ def _read_update(body: object) -> tuple[str, str]:
 
 async def _report(request: ApiRequest, status: str, output: str) -> None:
     local = request.agent.local
-    (await local_permissions(request)).validate_check_change(request.argument)
+    await _authorize_report(request)
     local.update_ttl(request.argument, status, output)
     await request.agent.sync_local(local.checks[local.check_ids.of(request.argument)].definition)
+
+
+async def _authorize_report(request: ApiRequest) -> None:
+    """Apply the down policy early: in an outage, the TTL would end during the wait for a server.
+
+    The token that has registered the check counts as cached, even after a restart.
+    """
+    agent, check_id = request.agent, _CHECK.of(request)
+    if agent.resolver is None or agent.config.acl.down_policy == "deny":
+        (await local_permissions(request)).validate_check_change(check_id)
+        return
+    check = agent.local.check(check_id)
+    own = (check.definition.token if check else "").encode(errors="replace")
+    is_owner = bool(own) and hmac.compare_digest(own, agent.token.encode(errors="replace"))
+    extends = not is_owner and agent.config.acl.down_policy == "extend-cache"
+    try:
+        async with asyncio.timeout(_OWNER_WAIT_S if is_owner else None):
+            permissions = await agent.resolver.permissions(agent.token, for_cache_hit=extends)
+    except TimeoutError:
+        if not is_owner:
+            raise
+    else:
+        LocalPermissions(agent.local, permissions).validate_check_change(check_id)

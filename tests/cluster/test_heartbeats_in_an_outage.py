@@ -1,0 +1,51 @@
+"""With access control, a program keeps its TTL check passing while the servers are away."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from registry.testing.agent_cluster import AgentCluster
+from registry.testing.process import wait_until
+
+pytestmark = pytest.mark.slow
+
+ROOT = {"token": "root"}
+CONFIG = {
+    "acl": {
+        "enabled": True,
+        "default_policy": "deny",
+        "token_ttl": "1ms",
+        "tokens": {"initial_management": "root", "agent": "root", "default": "root"},
+    },
+    "performance": {"rpc_hold_timeout": "10m"},  # a request that waits for a server times out
+}
+
+
+def test_a_heartbeat_waits_for_no_server(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, servers=1, clients=1, config=CONFIG) as cluster:
+        server, agent = cluster.agents
+
+        def beat(token: dict[str, str]) -> int:
+            return agent.client.put("/v1/agent/check/pass/c", token, accept=(200, 403)).status
+
+        def token_for(service: str) -> dict[str, str]:
+            body = {"ServiceIdentities": [{"ServiceName": service}]}
+            made = agent.client.put("/v1/acl/token", ROOT, json_body=body)
+            return {"token": made.json()["SecretID"]}
+
+        wait_until(
+            lambda: agent.client.get("/v1/acl/token/self", ROOT, accept=(200, 403)).status == 200,
+            "access control",
+        )
+        own, colleague, stranger = map(token_for, ("web", "web", "other"))
+        web = {"Name": "web", "Check": {"CheckID": "c", "TTL": "4s"}}
+        agent.client.put("/v1/agent/service/register", own, json_body=web)
+        assert [beat(each) for each in (own, colleague, stranger)] == [200, 200, 403]
+        server.kill()
+        assert [beat(each) for each in (own, colleague, stranger)] == [200, 200, 403]
+        agent.kill()
+        agent.start(wait=False)
+        wait_until(lambda: agent.log_path.read_text().count("agent running!") == 2, "the start")
+        assert beat(own) == 200
