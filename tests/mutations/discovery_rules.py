@@ -7,6 +7,7 @@ from registry.agent.local.sync_reports import SyncReports
 from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
+from registry.agent.views.remote import RemoteViews
 from registry.features.queries.lookup import find_instances
 from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.warm_up import WarmUp
@@ -14,6 +15,7 @@ from registry.server.reading.reads import Reads
 from registry.server.views.subscriptions import _Subscription
 from registry.state.catalog.fail_open import mark_failing_open
 
+_REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
 _LIVENESS = "server/cluster/test_liveness.py"
 
@@ -99,6 +101,11 @@ DISCOVERY_RULES = {
         "a watch sleeps on the index of a state that is lost",
         [(Reads.read, "self._resets_indexes()", "False")],
         _fault("emptied_servers"),
+    ),
+    "lost-position": Rule(
+        "a view waits at a follower for the index of a former cluster",
+        [(RemoteViews._subscribe, "self._has_new_cluster()", "False")],
+        f"{_REMOTE}::test_a_new_cluster_need_not_reach_the_index_of_the_former",
     ),
     "own-bad-news": Rule(
         "a dead instance stays once the token of its registration is deleted",

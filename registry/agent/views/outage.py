@@ -71,6 +71,7 @@ class OutageViews(RemoteViews):
         self._file = ViewFile(data_dir) if data_dir and self._is_enabled else None
         #: What the last run has stored, until views have taken it or a server is back.
         self._stored, self._stored_cluster = StoredViews(), cluster_id()
+        self._followed_cluster = cluster_id()
         self._tokens_in_file: set[bytes] = set()
         self._saver = Saver(self._save)
         self._has_waited_in_vain = False
@@ -102,6 +103,10 @@ class OutageViews(RemoteViews):
         await self._saver.stop()
 
     # Events of the subscription
+
+    def _has_new_cluster(self) -> bool:
+        before, self._followed_cluster = self._followed_cluster, self._cluster_id()
+        return before not in ("", self._followed_cluster)
 
     def _take(self, answer: Updates) -> None:
         if answer.has_leader and not self._is_live:

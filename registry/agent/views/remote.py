@@ -282,8 +282,10 @@ class RemoteViews(ViewCache[RemoteView]):
         subscription = Subscription(await self._servers.connect(server), self._random)
         for view in [each for each in self.table if not subscription.can_follow(each.query)]:
             self.table.drop(view.key)  # the next read gets `ServerTooOld`
+        if is_new := self._has_new_cluster():
+            self.position = 0
         for view in self.table:
-            view.position = max(view.position, self.position)
+            view.position = 0 if is_new else max(view.position, self.position)
             subscription.follow(view.as_follow())
         self._subscription = subscription
         self._recorder.count("views.subscribe")
@@ -305,6 +307,10 @@ class RemoteViews(ViewCache[RemoteView]):
             self._subscription = None
             for view in self.table:
                 view.is_confirmed, view.draft = False, None
+
+    def _has_new_cluster(self) -> bool:
+        """Whether the servers were replaced since the last call. Their indexes start again."""
+        return False
 
     def _note_failure(self, server: str, error: Exception) -> None:
         logger.debug("subscription ended: server=%s error=%s", server, error)

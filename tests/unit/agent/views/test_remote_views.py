@@ -319,6 +319,20 @@ async def test_a_leader_that_stays_behind_starts_the_view_again(
         assert current.position <= member.server.machine.index
 
 
+async def test_a_new_cluster_need_not_reach_the_index_of_the_former(
+    member: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(subscriptions, "LOST_S", 3600)  # as at a follower
+    async with views_at([member.address]) as views:
+        view = await followed(views, KEY)
+        connection = await views.backend.connect(member.address)
+        view.position = views.position = 1 << 50
+        monkeypatch.setattr(views, "_has_new_cluster", lambda: True)
+        connection.close()
+        await member.server.write(KvSet(key=b"a", value=b"2"))
+        await until(lambda: view.result.value.value == b"2")
+
+
 async def test_a_server_ends_a_view_of_a_query_that_has_none(member: LocalServer) -> None:
     async with subscribed(member, SessionList()) as connection:
         assert [type(each) for each in await next_updates(connection)] == [Ended]
