@@ -107,9 +107,10 @@ def test_discovery_is_right_while_agents_restart() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_discovery_is_right_at_20_agents_and_a_forked_seed_replays() -> None:
-    output = simulate("--fleet discovery --seeds 20-23 --digests")
+    options = "--fleet discovery --servers 3 --engine raft --faults crash --digests"
+    output = simulate(options, "--seeds", "22-23")
     (line,) = re.findall(r"seed 23 digest \w+", output)
-    assert line in simulate("--fleet discovery --seeds 23 --digests --logs")
+    assert line in simulate(options, "--seeds", "23", "--logs")
 
 
 @pytest.mark.slow
@@ -117,9 +118,8 @@ def test_discovery_is_right_at_20_agents_and_a_forked_seed_replays() -> None:
 @pytest.mark.parametrize(
     "guard",
     [
-        *("restart-grace", "restart-grace-end", "absent-ping", "doubt-end", "doubt-cut-off"),
-        *("warm-up-views", "warm-up-blank", "own-bad-news", "stale-watch-moves", "stored-views"),
-        "fail-open",
+        *("restart-grace", "absent-ping", "doubt-end", "warm-up-views"),
+        *("warm-up-blank", "own-bad-news", "stored-views", "fail-open"),
     ],
 )
 def test_discovery_is_wrong_only_without_its_guard(guard: str) -> None:

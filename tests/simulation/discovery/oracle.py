@@ -23,6 +23,9 @@ CHANGE_S = CHECK_INTERVAL_S + 15
 #: A program has died with its agent.
 LOSS_S = 60
 
+#: The same, if the leader has started since then and so has never known that agent.
+ORPHAN_S = 135
+
 #: An agent is back, which the servers may have taken for dead.
 RETURN_S = 30
 
@@ -68,6 +71,7 @@ class Oracle:
         self._connected_s: dict[Agent, float] = {}
         self._processes: dict[Agent, object] = {}
         self._settled: set[object] = set()  # processes and disks that had a leader for a while
+        self._started_s: dict[Agent | None, float] = {}
         self._leadership: object = None
         self._looked_s = 0.0
 
@@ -81,6 +85,7 @@ class Oracle:
             if not is_up(each) or self._processes.get(each) is not each.process
         }
         self._processes = {each: each.process for each in agents}
+        self._started_s |= dict.fromkeys(down, now_s)
         self._follow_connections(down)
         has_lost_state = site.state_lost_at_s >= self._looked_s
         for program in site.programs:
@@ -89,6 +94,8 @@ class Oracle:
             if old is None or state is not old.state or (has_lost_state and old.is_gone):
                 self.duties[program] = self._new_duty(old, state)
                 site.note("duties", f"{program} {state.value}")
+            elif state is State.LOST and self._started_s.get(site.leader(), 0) >= old.since_s:
+                old.bound_s = ORPHAN_S
         self._looked_s = now_s
 
     def waited_s(self, program: Program, asked: Agent) -> float:

@@ -54,7 +54,7 @@ class DiscoveryRun:
             scheduler, servers or rng.choices((1, 3, 5), (3, 16, 1))[0], keys, clients
         )
         site.checks += [Logs(site), Availability(site)]  # drills use the second
-        for agent in site.agents if rng.random() < 0.8 else ():
+        for agent in site.agents if rng.random() < 0.9 else ():
             agent.keys |= _RARE_PROBES
         self._named = named
         self._is_guarded = rng.random() < 0.25 or bool(
