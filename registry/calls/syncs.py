@@ -131,8 +131,17 @@ class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_lik
         ]
 
 
-class WarmUpCall(LeaderCall[int], frozen=True, array_like=True):
-    """Waits until the leader's catalog has warmed up. Returns the index of its state."""
+class Warm(msgspec.Struct, frozen=True, array_like=True):
+    """What a follower needs to end its own warm-up."""
+
+    #: The index of the leader's state.
+    index: int = 0
+    #: For how long the leader still takes too high an index for one of a lost state.
+    resets_s: float = 0.0
+
+
+class WarmUpCall(LeaderCall[Warm], frozen=True, array_like=True):
+    """Waits until the leader's catalog has warmed up."""
 
     method = "warm-up"
     level = RELEASE_LEVEL

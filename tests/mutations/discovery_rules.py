@@ -1,19 +1,22 @@
 """The guards with which discovery keeps healthy instances and drops dead ones."""
 
 from mutations.rule import Rule, Seed
+from registry.agent.checks.alias import AliasRunner
 from registry.agent.client_backend import ClientBackend
 from registry.agent.local.anti_entropy import AntiEntropy
+from registry.agent.local.check_states import _extend_ttl
 from registry.agent.local.sync_reports import SyncReports
 from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.remote import RemoteViews
+from registry.features.dns.messages import encode_reply
 from registry.features.queries.lookup import find_instances
 from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.warm_up import WarmUp
 from registry.server.reading.reads import Reads
 from registry.server.views.subscriptions import _Subscription
-from registry.state.catalog.fail_open import mark_failing_open
+from registry.state.catalog.fail_open import _last_good, mark_failing_open
 
 _REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
@@ -136,5 +139,30 @@ DISCOVERY_RULES = {
         "a service that asks to fail open has no instance",
         [(mark_failing_open, "if not asking:", "if True:")],
         _fault("lost_database"),
+    ),
+    "fail-open-history": Rule(
+        "a service stops failing open when the servers lose the history of its checks",
+        [(_last_good, "_may_have_worked(row)", "False")],
+        "state/catalog/test_fail_open.py::test_last_good_instances",
+    ),
+    "follower-reset": Rule(
+        "a stale watch sleeps on the index of a lost state at a follower that was down",
+        [(WarmUp._warm_up, "if warm.resets_s:", "if False:")],
+        Seed(438, "--fleet discovery"),
+    ),
+    "alias-in-outage": Rule(
+        "an outage of the servers fails an alias check",
+        [(AliasRunner._fail, "not is_outage or", "True or")],
+        "agent/local/test_anti_entropy.py::test_an_alias_keeps_its_status_in_an_outage",
+    ),
+    "ttl-extensions": Rule(
+        "an agent that keeps restarting keeps a dead program",
+        [(_extend_ttl, "progress.extensions += 1", "pass")],
+        "agent/local/test_check_continuity.py::test_restarts_in_a_row_keep_no_dead_program",
+    ),
+    "truncation": Rule(
+        "a DNS answer that was cut passes for a whole one",
+        [(encode_reply, "_AA | _TC if is_flagged", "_AA if is_flagged")],
+        "features/dns/test_messages.py::test_tc_is_set_if_instances_do_not_fit",
     ),
 }

@@ -22,7 +22,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from registry.calls.syncs import ABSENT_MAX, TEXT_MAX, SyncReportCall, WarmUpCall, spread_s
+from registry.calls.syncs import ABSENT_MAX, TEXT_MAX, SyncReportCall, Warm, WarmUpCall, spread_s
 from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
 from registry.membership.agent_tags import PROOF_TAG, RESTART_TAG
 from registry.rpc.stream import Hello
@@ -162,11 +162,11 @@ class WarmUp:
             return self._awaited, self._absent, self._blocked
         return (self._awaited,)
 
-    async def answer(self, call: WarmUpCall) -> int:
+    async def answer(self, call: WarmUpCall) -> Warm:
         await self.state.admit(ReadOptions())
         self._note_cluster(call.former_cluster)
         await self.trust.is_warm.wait()
-        return self._machine.index
+        return Warm(self._machine.index, max(0.0, self.trust.resets_until_s - time.monotonic()))
 
     async def run(self) -> None:
         self._is_due.set()
@@ -211,7 +211,7 @@ class WarmUp:
         call = WarmUpCall(former_cluster=self._former_cluster)
         for retries in itertools.count():
             try:
-                index = await self.forwarding.to_leader(call, self._lead, token=self.token)
+                warm = await self.forwarding.to_leader(call, self._lead, token=self.token)
                 break
             except ServerTooOld:
                 return
@@ -219,18 +219,20 @@ class WarmUp:
                 raise
             except RegistryError:
                 await asyncio.sleep(OUTAGE.pause_s(retries))
-        while self._machine.index < index:
+        if warm.resets_s:  # this server may have been down when the loss was noticed
+            self.trust.resets_until_s = time.monotonic() + warm.resets_s
+        while self._machine.index < warm.index:
             self._changed.clear()
             await is_set_within(self._changed, _RETRY_S)  # not every entry has a topic
 
-    async def _lead(self) -> int:
+    async def _lead(self) -> Warm:
         """Wait for the agents. Raises `NotLeader`."""
         await self.state.admit(ReadOptions())
         is_rebuilt = self._is_rebuilt()
         if is_rebuilt:
             await asyncio.sleep(ARRIVAL_S)
         elif not self._cluster():
-            return 0  # a new cluster
+            return Warm()  # a new cluster
         elif not self._has_restored:
             await self._wait_for_members()
         members = self.gossip.members()
@@ -239,7 +241,7 @@ class WarmUp:
             self.gossip.announce_leader()
             await asyncio.sleep(HINTED_S if is_rebuilt or self._has_restored else 0)
         await self._wait_until(lambda: not any(self._unsynced()))
-        return 0
+        return Warm()
 
     async def _wait_for_members(self) -> None:
         members = self.gossip.members()
