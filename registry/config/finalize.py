@@ -153,7 +153,7 @@ def _with_derived_defaults(config: AgentConfig, given: Mapping[str, Any], host: 
         has_min_quorum=has_min_quorum,
         leave_on_terminate=given.get("leave_on_terminate", not config.server),
         skip_leave_on_interrupt=given.get("skip_leave_on_interrupt", config.server),
-        restart_grace_ns=given.get("restart_grace_ns", 0 if leaves else config.restart_grace_ns),
+        restart_grace_ns=0 if leaves and "restart_grace" not in given else config.restart_grace_ns,
         enable_local_script_checks=local_scripts,
         tls=replace(config.tls, internal_rpc=replace(rpc, verify_outgoing=verifies_servers)),
         limits=replace(config.limits, txn_max_req_len=largest),
