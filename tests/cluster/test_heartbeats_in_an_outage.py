@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from registry.client import AgentUnreachable
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import wait_until
 
@@ -43,7 +45,16 @@ def test_a_heartbeat_waits_for_no_server(tmp_path: Path) -> None:
         web = {"Name": "web", "Check": {"CheckID": "c", "TTL": "4s"}}
         agent.client.put("/v1/agent/service/register", own, json_body=web)
         assert [beat(each) for each in (own, colleague, stranger)] == [200, 200, 403]
+        revoked = token_for("db")
+        db = {"Name": "db", "Check": {"CheckID": "d", "TTL": "4s"}}
+        agent.client.put("/v1/agent/service/register", revoked, json_body=db)
+        accessor = agent.client.get("/v1/acl/token/self", revoked).json()["AccessorID"]
+        agent.client.delete(f"/v1/acl/token/{accessor}", ROOT)
+        of_db = partial(agent.client.put, "/v1/agent/check/pass/d", revoked, accept=(200, 403))
+        wait_until(lambda: of_db().status == 403, "the revocation")
         server.kill()
+        with pytest.raises(AgentUnreachable):  # it waits for a server
+            of_db(timeout=3)
         assert [beat(each) for each in (own, colleague, stranger)] == [200, 200, 403]
         agent.kill()
         agent.start(wait=False)

@@ -10,8 +10,10 @@ from msgspec.structs import replace
 
 from registry.acl.filtering import FilteringPermissions
 from registry.agent.local.permissions import LocalPermissions
+from registry.agent.records import LocalCheck
 from registry.config.definition_reader import read_check
 from registry.config.definition_rules import STATUSES, validate_check
+from registry.errors import TokenNotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.endpoints.agent_services import (
@@ -166,29 +168,38 @@ def _read_update(body: object) -> tuple[str, str]:
 
 async def _report(request: ApiRequest, status: str, output: str) -> None:
     local = request.agent.local
-    await _authorize_report(request)
+    await _authorize_report(request, status)
     local.update_ttl(request.argument, status, output)
     await request.agent.sync_local(local.checks[local.check_ids.of(request.argument)].definition)
 
 
-async def _authorize_report(request: ApiRequest) -> None:
+async def _authorize_report(request: ApiRequest, status: str) -> None:
     """Apply the down policy early: in an outage, the TTL would end during the wait for a server.
 
-    The token that has registered the check counts as cached, even after a restart.
+    After a restart no token is cached. The one that has registered the check may still make it
+    pass, which the servers accept only if that token is valid.
     """
     agent, check_id = request.agent, _CHECK.of(request)
     if agent.resolver is None or agent.config.acl.down_policy == "deny":
         (await local_permissions(request)).validate_check_change(check_id)
         return
     check = agent.local.check(check_id)
-    own = (check.definition.token if check else "").encode(errors="replace")
-    is_owner = bool(own) and hmac.compare_digest(own, agent.token.encode(errors="replace"))
-    extends = not is_owner and agent.config.acl.down_policy == "extend-cache"
+    own = check if check and _is_own_token(agent.token, check) else None
+    is_trusted = own is not None and status == PASSING and not own.is_token_refused
+    extends = not is_trusted and agent.config.acl.down_policy == "extend-cache"
     try:
-        async with asyncio.timeout(_OWNER_WAIT_S if is_owner else None):
+        async with asyncio.timeout(_OWNER_WAIT_S if is_trusted else None):
             permissions = await agent.resolver.permissions(agent.token, for_cache_hit=extends)
-    except TimeoutError:
-        if not is_owner:
-            raise
-    else:
         LocalPermissions(agent.local, permissions).validate_check_change(check_id)
+    except TimeoutError:
+        if not is_trusted:
+            raise
+    except TokenNotFound:
+        if own is not None:
+            own.is_token_refused = True
+        raise
+
+
+def _is_own_token(token: str, check: LocalCheck) -> bool:
+    own = check.definition.token.encode(errors="replace")
+    return bool(own) and hmac.compare_digest(own, token.encode(errors="replace"))
