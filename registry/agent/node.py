@@ -152,6 +152,7 @@ class AgentNode:
             systemd=self._systemd,
             leave=self._leave,
         )
+        await parts.local.former_services.load()
         await parts.local.start(loaded.services, loaded.checks)
         await parts.start_views()
         await pools.start()
@@ -225,6 +226,8 @@ class AgentNode:
         parts.local.expect_restart(grace_s)
         if not (told := await role.pools.announce_restart(grace_s)):
             await role.remember_servers(grace_s)
+        present = {key: each.definition.name for key, each in parts.local.services.items()}
+        await parts.local.former_services.store(present)
         return all(has_level(server.tags, RELEASE_LEVEL) for server in told)
 
     async def _join_at_start(self, membership: Membership) -> Sequence[JoinPlan]:

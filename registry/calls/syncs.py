@@ -92,12 +92,15 @@ class WithdrawCall(LeaderCall[None], frozen=True, array_like=True):
     proof: AgentProof = AgentProof()
     check: Check | None = None
     service_id: str = ""
+    #: Nothing changes if the catalog has the id under another name than this or that of the check.
+    service_name: str = ""
 
 
 class OwnRecords(msgspec.Struct, frozen=True, array_like=True):
     """The ids that the catalog has for a node."""
 
-    services: tuple[str, ...] = ()
+    #: Each with the name of its service.
+    services: dict[str, str] = msgspec.field(default_factory=dict)
     #: Only the checks that an agent has written, each with the id of its service.
     checks: dict[str, str] = msgspec.field(default_factory=dict)
 

@@ -30,7 +30,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -92,12 +91,10 @@ UNSCALED_NODES = 128
 #: Limit of concurrent writes: enough to share the servers' group commits, few enough not to crowd
 #: out other writers when an agent with thousands of services starts.
 WRITES_AT_ONCE = 16
-#: However short its TTL is, a heartbeat waits this long for the catalog.
+#: A heartbeat waits this long for the catalog while syncs fail, else up to a quarter of its TTL.
 FLUSH_S_MIN = 1.0
 #: How long `stop` waits for the writes in flight before it cancels them.
 STOP_WAIT_S = 2.0
-#: How many removed services are remembered, because a restore may bring them back.
-REMOVED_MAX = 1024
 
 STOPPED = "the agent is leaving the cluster"
 
@@ -170,8 +167,6 @@ class AntiEntropy:
         self.blocked: tuple[BlockedRecord, ...] = ()
         self.blocked_changed = asyncio.Event()
         self._own_records, self._send_withdrawal = own_records, withdraw
-        self._removed: deque[str] = deque(maxlen=REMOVED_MAX)
-        self._owns_all_services = local.config.leave_on_terminate
         #: Set at the end of the next full sync that begins.
         self._next_full: list[asyncio.Event] = []
         self._denied_syncs = 0  # full syncs in a row that followed a denial
@@ -299,7 +294,10 @@ class AntiEntropy:
 
         The caller reports to these `checks`. In an outage, it must not wait until their TTL ends.
         """
-        limits_s = (max(FLUSH_S_MIN, each.ttl_ns / SECOND / 4) for each in checks if each.ttl_ns)
+        share = 0 if self._logged_failure else 0.25
+        limits_s = (
+            max(FLUSH_S_MIN, each.ttl_ns / SECOND * share) for each in checks if each.ttl_ns
+        )
         try:
             async with asyncio.timeout(min(limits_s, default=None)):
                 await self.sync_changes(self._local.version)
@@ -405,14 +403,13 @@ class AntiEntropy:
     def _mark_leftovers(self, remote: OwnRecords) -> None:
         """Mark former records of this agent for removal, also if its token cannot read them.
 
-        Hidden records of other writers stay, as with Consul. But the first sync takes all services
-        for its own: without the grace of a restart, the agent's leave would have removed them.
+        Hidden records of other writers stay, as with Consul.
         """
-        ours = {*self._removed, *remote.checks.values()}.intersection(remote.services)
-        if self._owns_all_services:
-            ours, self._owns_all_services = set(remote.services), False
-        gone = ours - self._local.services.keys() - {SERVERS_SERVICE_ID}
-        self._local.removed_services.update(gone)
+        with_our_checks, former = set(remote.checks.values()), self._local.former_services.names
+        for service_id, name in remote.services.items():
+            is_gone = service_id not in self._local.services and service_id != SERVERS_SERVICE_ID
+            if is_gone and (service_id in with_our_checks or former.get(service_id) == name):
+                self._local.mark_removed(service_id, name)
         for check_id, service_id in remote.checks.items():
             if check_id not in self._local.checks and service_id != SERVERS_SERVICE_ID:
                 self._local.removed_checks[check_id] = service_id
@@ -441,7 +438,7 @@ class AntiEntropy:
                 self._local.unsynced_services[service_id] = service
         for service_id in sorted(remote.keys() - self._local.services.keys()):
             if service_id != SERVERS_SERVICE_ID:
-                self._local.removed_services.add(service_id)
+                self._local.mark_removed(service_id, remote[service_id].name)
 
     def _compare_checks(self, remote: Mapping[str, Check]) -> None:
         for check_id, check in self._local.checks.items():
@@ -497,7 +494,6 @@ class AntiEntropy:
             for check in self._local.checks_of(service_id):
                 self._local.mark_unsynced(check)
         self._local.removed_services.discard(service_id)
-        self._removed.append(service_id)
         for check_id, owner in list(self._local.removed_checks.items()):
             if owner == service_id:
                 del self._local.removed_checks[check_id]
@@ -517,7 +513,9 @@ class AntiEntropy:
             try:
                 await self._write(command, self._local.removal_tokens.get((kind, name)))
             except PermissionDenied:
-                if not (command.service_id and await self._withdraw(WithdrawCall(service_id=name))):
+                known_as = self._local.former_services.names.get(name, "")
+                call = WithdrawCall(service_id=name, service_name=known_as)
+                if not (command.service_id and await self._withdraw(call)):
                     raise
             except Rejected as error:
                 if not self._local.config.acl.enabled:

@@ -21,6 +21,7 @@ from registry.agent.checks.ttl import TtlRunner
 from registry.agent.clock import Clock, LoopClock, Wakeup
 from registry.agent.local.change_queue import ChangeQueue, LocalChange
 from registry.agent.local.check_states import CheckState, CheckStates
+from registry.agent.local.former_services import FormerServices
 from registry.agent.local.maintenance import (
     MAINTENANCE,
     maintenance_check,
@@ -146,6 +147,8 @@ class LocalState:
         self.removal_tokens: dict[tuple[str, str], str] = {}
         #: The requests that asked for them, by the same keys.
         self.removal_origins: dict[tuple[str, str], WriteOrigin | None] = {}
+        #: Without access control, the agent token sees all that is left in the catalog.
+        self.former_services = FormerServices(data_dir if config.acl.enabled else None)
         #: Rises with each change that the catalog needs.
         self.version = 0
         #: Publishes when `version` rises.
@@ -288,6 +291,11 @@ class LocalState:
         self._states.expect_restart(grace_s)
         for check in self.checks.values():  # a program may stop together with the agent
             check.run_early(self.clock.monotonic())
+
+    def mark_removed(self, service_id: str, name: str) -> None:
+        """Make the next sync remove a service that this agent does not have from the catalog."""
+        self.former_services.names[service_id] = name
+        self.removed_services.add(service_id)
 
     def token_of(self, record: LocalService | LocalCheck) -> str:
         """Return the token that writes a record to the catalog; "" if it has none of its own."""
@@ -690,7 +698,7 @@ class LocalState:
         self.removal_origins["service", service_id] = origin
         self._checks_by_service.pop(service_id, None)
         self.unsynced_services.pop(service_id, None)
-        self.removed_services.add(service_id)
+        self.mark_removed(service_id, service.definition.name)
         self._changed("service", service_id)
 
     def _drop_check(

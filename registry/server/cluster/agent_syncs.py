@@ -128,7 +128,9 @@ class AgentSyncs:
             for each in checks_of_node(reader, member.name)
             if each.type in _AGENT_CHECK_TYPES and each.definition == Check().definition
         }
-        return OwnRecords(tuple(each.id for each in services_of_node(reader, member.name)), checks)
+        return OwnRecords(
+            {each.id: each.name for each in services_of_node(reader, member.name)}, checks
+        )
 
     async def blocked_records(self, call: BlockedRecordsCall) -> list[BlockedRecord]:
         await self.state.admit(ReadOptions())
@@ -196,12 +198,12 @@ def _owns_node(reader: Reader, member: Member) -> bool:
 
 def withdrawal(reader: Reader, node: str, call: WithdrawCall) -> Command | None:
     """The command for a call, or None if it would change nothing or is not the agent's matter."""
-    service_id = call.check.service_id if call.check else call.service_id
-    if fold(service_id) == SERVERS_SERVICE_ID:
+    sent = call.check or call
+    service = get_service(reader, node, sent.service_id)
+    if service and (service.id == SERVERS_SERVICE_ID or service.name != sent.service_name):
         return None
     if call.check is None:
-        is_known = get_service(reader, node, service_id) is not None
-        return Deregister(node=node, service_id=service_id) if is_known else None
+        return Deregister(node=node, service_id=service.id) if service else None
     check = _failed_check(reader, node, call.check)
     return Register(node=node, skip_node_update=True, checks=(check,)) if check else None
 

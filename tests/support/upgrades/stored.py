@@ -245,7 +245,7 @@ def record(root: Path, *, is_release: bool) -> StoredVersion:
         (str(path.relative_to(agent.data_dir)), path.read_bytes().replace(bytes(30), b""))
         for path in sorted(agent.data_dir.rglob("*"))
         if path.is_file() and path.parent.name != "store" and path.suffix != ".info"
-        if path.name != "views"
+        if path.name not in ("views", "former-services")
     )
     command = "python -m support.upgrades.stored" + " --release" * is_release
     return StoredVersion(command, FEATURE_LEVEL, files, pairs, snapshot, answers, store_files)

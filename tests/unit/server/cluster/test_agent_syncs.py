@@ -32,7 +32,9 @@ HEALTHY = dict.fromkeys(("consul", "serfHealth", "web"), "passing")
 
 
 def check(check_id: str, service_id: str = "") -> Check:
-    return Check(check_id=check_id, service_id=service_id, status="passing")
+    return Check(
+        check_id=check_id, service_id=service_id, service_name=service_id, status="passing"
+    )
 
 
 def states(syncs: AgentSyncs) -> dict[str, str]:
@@ -68,11 +70,13 @@ async def test_only_its_agent_speaks_for_a_node(syncs: AgentSyncs, secret: str) 
     "call",
     [
         WithdrawCall(proof=OWN),
-        WithdrawCall(proof=OWN, service_id="Consul"),
+        WithdrawCall(proof=OWN, service_id="Consul", service_name="consul"),
+        WithdrawCall(proof=OWN, service_id="web", service_name="of another team"),
+        WithdrawCall(proof=OWN, check=Check(check_id="new", service_id="web", service_name="db")),
         WithdrawCall(proof=OWN, check=check("SerfHealth")),
         WithdrawCall(proof=OWN, check=check("consul", "web")),
         WithdrawCall(proof=OWN, check=check("new", "unknown")),
-        WithdrawCall(proof=AgentProof("N1", "secret of N1"), service_id="web"),
+        WithdrawCall(proof=AgentProof("N1", "secret of N1"), service_id="web", service_name="web"),
     ],
 )
 async def test_what_a_withdrawal_leaves_alone(syncs: AgentSyncs, call: WithdrawCall) -> None:
@@ -99,7 +103,7 @@ async def test_a_report_is_about_the_own_node_and_bounded(syncs: AgentSyncs) -> 
 async def test_an_agent_learns_only_the_ids_of_its_node(syncs: AgentSyncs) -> None:
     await syncs.withdraw(WithdrawCall(proof=OWN, check=Check(check_id="ours", type="ttl")))
     found = await syncs.own_records(OwnRecordsCall(proof=OWN))
-    assert found == OwnRecords(("consul", "web"), {"ours": ""})
+    assert found == OwnRecords({"consul": "consul", "web": "web"}, {"ours": ""})
     namesake = AgentProof("N1", "secret of N1")
     assert await syncs.own_records(OwnRecordsCall(proof=namesake)) == OwnRecords()
 
