@@ -7,6 +7,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from registry.agent.data_directory import LAYOUT_FILE
+from support.agents.data_files import files_in
 from support.runs.campaign import size
 
 #: Positions for each file in `make campaign NAME=damage`; 0 selects the short form.
@@ -46,7 +47,6 @@ DISPENSABLE = (
     "auto_encrypt/agent.pem",
     "auto_encrypt/ca.pem",
     "views",
-    "former-services",
     "*.crc",
     LAYOUT_FILE,  # unless it is deleted: see `tests/upgrades`
     CHECK_STATE,
@@ -63,8 +63,7 @@ def kind_of(name: str) -> str:
 
 
 def image_of(directory: Path) -> Image:
-    paths = sorted(path for path in directory.rglob("*") if path.is_file())
-    return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
+    return {str(path.relative_to(directory)): path.read_bytes() for path in files_in(directory)}
 
 
 def damage(path: Path, how: str, rng: random.Random) -> int:

@@ -35,6 +35,7 @@ from registry.server.secrets.encryption import Encryptor
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.access.guarded import ACL, ROOT, GuardedThread, guarded_thread
+from support.agents.data_files import files_in
 from support.leaks.cluster import guarded_cluster, new_key, write_keys
 
 TEXT = os.urandom(12).hex()  # random, so that compression cannot hide it in a file
@@ -96,7 +97,7 @@ def op(verb: str, key: str, **fields: Any) -> dict[str, Any]:
 
 
 def files(directory: Path) -> bytes:
-    return b"".join(path.read_bytes() for path in directory.rglob("*") if path.is_file())
+    return b"".join(path.read_bytes() for path in files_in(directory))
 
 
 def inflated(content: bytes) -> bytes:

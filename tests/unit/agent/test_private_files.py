@@ -6,6 +6,7 @@ from pathlib import Path
 
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
+from support.agents.data_files import files_in
 
 pytest_plugins = ["registry.testing.pytest_plugin"]
 
@@ -35,7 +36,7 @@ def test_only_the_owner_can_read_the_files_of_an_agent(
     agent.client.put(
         "/v1/agent/service/register", json_body={"Name": "web", "Meta": {"password": SECRET}}
     )
-    files = [path.relative_to(tmp_path) for path in tmp_path.rglob("*") if path.is_file()]
+    files = [path.relative_to(tmp_path) for path in files_in(tmp_path)]
     secret = {path.parts[0] for path in files if SECRET.encode() in (tmp_path / path).read_bytes()}
     assert secret >= {"registrations", "store"}
     readable = {path.parts[0] for path in files if others_reach(tmp_path / path, tmp_path)}
