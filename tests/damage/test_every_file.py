@@ -185,5 +185,6 @@ async def test_every_kind_of_file(tmp_path: Path, caplog: pytest.LogCaptureFixtu
 
     for kind, outcomes in sorted(table.items()):
         print(f"{kind:30}", ", ".join(f"{count} {name}" for name, count in outcomes.items()))
-    assert set(table) == {*NEEDED, *DISPENSABLE}
+    # Only a stop by a signal writes that file. `test_former_services.py` damages it.
+    assert set(table) == {*NEEDED, *DISPENSABLE} - {"former-services"}
     assert all(table[kind]["refused"] for kind in NEEDED)
