@@ -84,7 +84,7 @@ async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
     lookup = _lookup(request, rules)
     request = in_datacenter(request, lookup.datacenter)
     if len(lookup.labels) > 1:
-        lookup = await _reading(request, lookup)
+        lookup = await _reading(request, lookup, rules)
     found = await _read(request, lookup)
     problems, notes = ["This agent serves no DNS: ports.dns is off."], []
     instances: list[DnsInstanceObject] = []
@@ -119,9 +119,9 @@ def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
     return replace(lookup, tag=lookup.tag or tag, datacenter=lookup.datacenter or datacenter)
 
 
-async def _reading(request: ApiRequest, lookup: Lookup) -> Lookup:
+async def _reading(request: ApiRequest, lookup: Lookup, rules: Rules) -> Lookup:
     """Return the service and tag that DNS takes a name for, as far as the caller can see."""
-    steps, value = choose_reading(lookup), None
+    steps, value = choose_reading(lookup, rules), None
     try:
         while True:
             step = steps.send(value)
@@ -141,7 +141,7 @@ async def _ambiguity_error(request: ApiRequest, lookup: Lookup, rules: Rules) ->
     parsed = explanation.lookup_of(explanation.name_of(lookup, rules), rules)
     if "." not in lookup.name or parsed is None:
         return None
-    if (other := await _reading(request, parsed)).name == lookup.name:
+    if (other := await _reading(request, parsed, rules)).name == lookup.name:
         return None
     return (
         f'DNS takes this name for the service "{other.name}" with the tag "{other.tag}". '

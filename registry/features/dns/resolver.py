@@ -345,7 +345,7 @@ class _Search:
         return (yield from search(lookup))
 
     def _service(self, lookup: Lookup) -> Steps[Reply]:
-        lookup, found = yield from choose_reading(lookup)
+        lookup, found = yield from choose_reading(lookup, self.rules)
         strict = self.rules.only_passing
         healthy = [each for each in found if records.is_healthy(each, only_passing=strict)]
         if not (wanted := _selected(lookup, healthy)):
@@ -503,13 +503,15 @@ class _Search:
         return found if self.question.has_edns else found[:ALIAS_RECORDS_MAX]
 
 
-def choose_reading(lookup: Lookup) -> Steps[tuple[Lookup, list[InstanceHealth]]]:
+def choose_reading(lookup: Lookup, rules: Rules) -> Steps[tuple[Lookup, list[InstanceHealth]]]:
     """Return the first reading of a name that has an instance, and all instances of its service.
 
-    Health does not count, so that a failure never sends clients to another service.
+    Health does not count, so that a failure never sends clients to another service. Nor does the
+    gap in which no instance of `db` has the tag `primary`, if `primary.db` may have another owner.
     """
     found = yield Read(health_query(lookup), lookup.datacenter)
-    if len(lookup.labels) > 1 and not _selected(lookup, found):
+    is_owned = rules.has_acls and found and len(lookup.labels) == 2
+    if len(lookup.labels) > 1 and not is_owned and not _selected(lookup, found):
         dotted = yield from _dotted(lookup, is_optional=bool(found))
         for other in other_readings(lookup):
             if other.name == lookup.name or is_listed(dotted, other.name):

@@ -40,6 +40,7 @@ class Rules:
     recursor_timeout_s: float
     age_max_s: float | None
     shuffles_recursors: bool = False
+    has_acls: bool = False
 
     @classmethod
     def from_config(cls, config: AgentConfig) -> Rules:
@@ -66,6 +67,7 @@ class Rules:
             recursor_timeout_s=given.recursor_timeout_ns / SECOND,
             age_max_s=_age_max_s(given),
             shuffles_recursors=given.recursor_strategy == "random",
+            has_acls=config.acl.enabled,
         )
 
     def service_ttl(self, service: str) -> int:

@@ -8,7 +8,7 @@ import pytest
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
-from registry.config.values import Soa
+from registry.config.values import Acl, Soa
 from registry.features.dns.records import address_record, name_record, soa_record
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery, Template
 from registry.features.queries.state import CreateQuery
@@ -494,6 +494,14 @@ def test_another_datacenter(core: DnsCore) -> None:
         name = f"{own}.service.dc2.consul"
         assert core.answer(name, "SRV") == [f"{name}. 0 SRV 1 1 {port} cb007109.addr.dc2.consul."]
     assert core.answer("web.service.dc3.consul") == ["NXDOMAIN"]
+
+
+def test_another_team_does_not_get_the_name_of_a_vacant_tag(core: DnsCore) -> None:
+    register(core.replica, "theirs", "10.6.6.6", web(name="red.web"), web(name="com.acme.web"))
+    core.config = {"acl": Acl(enabled=True)}
+    assert core.answer("red.web.service.consul") == ["NXDOMAIN"]
+    for name in ("_red.web._tcp.service.consul", "com.acme.web.service.consul"):
+        assert core.answer(name) == [f"{name}. 0 A 10.6.6.6"]
 
 
 # Plugins
