@@ -219,9 +219,14 @@ class RpcServer:
     ) -> list[tuple[str, bool]]:
         """Ping the callers with these node names and IP addresses; any caller can claim a name.
 
-        Returns the name of each such connection, and whether it has answered.
+        An empty address fits all. Returns the name of each such connection, and whether it has
+        answered.
         """
-        pings = {each.ping(): each.agent[0] for each in self._sessions if each.agent in agents}
+        pings = {
+            each.ping(): each.agent[0]
+            for each in self._sessions
+            if each.agent in agents or (each.agent[0], "") in agents
+        }
         if pings:
             await asyncio.wait(pings, timeout=limit_s)
         return sorted((name, pong.done()) for pong, name in pings.items())

@@ -559,7 +559,9 @@ class _Cluster:
             network.rpc.security,
         )
         self.pings = AgentPings(driver, core.peers, network.rpc, own_token)
-        self.liveness = Liveness(driver, members.pool, self.pings.ping)
+        self.liveness = Liveness(
+            driver, members.pool, self.pings.ping, lambda: state_level(core.machine.reader)
+        )
         self.reconciler = Reconciler(
             facts,
             core.machine,

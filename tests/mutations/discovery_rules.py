@@ -45,6 +45,11 @@ DISCOVERY_RULES = {
         [(Liveness.review, "each.answered(now)", "pass")],
         _fault("blocked_gossip"),
     ),
+    "false-return": Rule(
+        "an outdated report of gossip revives a dead node",
+        [(Liveness._note_return, "member == before", "False")],
+        f"{_LIVENESS}::test_a_return_needs_more_than_an_old_report",
+    ),
     "doubt-many": Rule(
         "the servers believe at once that half of the nodes have failed",
         [(Liveness._doubt_if_many, "each.since_s + DOUBT_S", "0")],

@@ -13,7 +13,12 @@ One that does not answer fails at once, unless there is a reason to wait:
     the leader is cut off, but has its log engine           until `may_judge`
 
 The waits overlap, and do not add up. All servers follow the members, so a new leader knows when
-each absence began. Source: gossip.md, section 12.5.
+each absence began.
+
+A return needs evidence too: an agent that was cut off reports nodes as alive that have died since.
+So a failed node stays failed until it answers a ping, for `RETURN_S` at most.
+
+Source: gossip.md, section 12.5.
 """
 
 from __future__ import annotations
@@ -24,6 +29,8 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+
+from msgspec.structs import replace
 
 from registry.calls.cluster import AbsenceReason, AbsentNode
 from registry.membership.agent_tags import has_level, is_client, is_server, restart_grace_s
@@ -58,6 +65,9 @@ RUMOURS_S, REFUTATION_S = 60.0, 4.0
 
 #: If all servers restart at new addresses, client agents need a while to find them.
 ORPHAN_GRACE_S = 120.0
+
+#: Gossip withdraws the false report of a return within this time.
+RETURN_S = 60.0
 
 #: The pause between reviews while a node is spared, and while all absent nodes have failed.
 REVIEW_S, FAILED_REVIEW_S = 1.0, 10.0
@@ -127,12 +137,16 @@ class Liveness:
     pool: MemberPool
     #: Returns, for each member that has a connection to any server, whether it answers.
     ping: Callable[[Sequence[Member]], Awaitable[Mapping[str, bool]]]
+    #: Returns the feature level of the state. Servers of 1.0 do not ping.
+    level: Callable[[], int]
     monotonic: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
         #: Each member whose verdict has changed.
         self.verdicts = Publisher[Member]()
         self._absent: dict[str, _Absence] = {}
+        #: Failed members that only gossip has seen again, and the time when it is believed.
+        self._returning: dict[str, tuple[Member, float]] = {}
         self._leads_since_s = self._rumours_until_s = -math.inf
         self._cut_off_since_s: float | None = None
         self._wake = asyncio.Event()
@@ -143,6 +157,7 @@ class Liveness:
         known, now = self._absent.get(member.name), self.monotonic()
         if known and known.member == member:
             return
+        self._note_return(member, known)
         if known and member.status is MemberStatus.ALIVE:
             if known.member.status is MemberStatus.FAILED and is_server(member.tags):
                 self._rumours_until_s = now + RUMOURS_S
@@ -160,6 +175,18 @@ class Liveness:
                 known.spare(now + REFUTATION_S, "doubted")
         known.member = member
         self._wake.set()
+
+    def _note_return(self, member: Member, known: _Absence | None) -> None:
+        """An outdated report repeats what is known. Anything new comes from a running agent."""
+        before, until_s = self._returning.pop(member.name, (None, self.monotonic() + RETURN_S))
+        if known and known.member.status is MemberStatus.FAILED:
+            before = replace(known.member, status=MemberStatus.ALIVE)
+        if member == before and self._can_ping(member):
+            self._returning[member.name] = member, until_s
+            self._wake.set()
+
+    def _can_ping(self, member: Member) -> bool:
+        return has_level(member.tags, RELEASE_LEVEL) and self.level() >= RELEASE_LEVEL
 
     def set_orphans(self, orphans: Sequence[Member]) -> None:
         """Replace the nodes that only the catalog has. Their status is REAPED."""
@@ -196,7 +223,7 @@ class Liveness:
     def verdict(self, member: Member) -> MemberStatus | None:
         """The status that the catalog should show, or None if the node stays as it is."""
         if member.status in _RUNNING:
-            return member.status
+            return None if member.name in self._returning else member.status
         if known := self._absent.get(member.name):
             return known.verdict
         if member.status is MemberStatus.REAPED:
@@ -233,7 +260,7 @@ class Liveness:
                     each.last_answer_s = -math.inf
 
     def _pause_s(self) -> float:
-        if any(each.is_spared for each in self._absent.values()):
+        if self._returning or any(each.is_spared for each in self._absent.values()):
             return REVIEW_S
         has_failed = any(each.is_silent for each in self._absent.values())
         return FAILED_REVIEW_S if has_failed else math.inf
@@ -254,6 +281,17 @@ class Liveness:
             if (verdict := each.verdict_at(now)) is not each.verdict:
                 each.verdict = verdict
                 self.verdicts.publish(each.member)
+        await self._confirm_returns()
+
+    async def _confirm_returns(self) -> None:
+        """Gossip agrees, so an answer counts from any address, as through a NAT."""
+        answers = await self.ping(
+            [replace(each, address="") for each, _ in self._returning.values()]
+        )
+        for name, (member, until_s) in list(self._returning.items()):
+            if answers.get(name) or self.monotonic() >= until_s:
+                del self._returning[name]
+                self.verdicts.publish(member)
 
     async def _gather_evidence(self, silent: Sequence[_Absence]) -> Mapping[str, bool]:
         """Ping the silent nodes. If one is about to fail, also find out how the others are."""

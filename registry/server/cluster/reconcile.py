@@ -500,7 +500,7 @@ class Reconciler:
         try:
             verdict = self.liveness.verdict(member)
             # A server that has left loses its vote at once, even if its services have a grace.
-            is_raft_due = verdict is member.status or member.status is MemberStatus.LEFT
+            is_raft_due = member.status in (verdict, MemberStatus.LEFT, MemberStatus.ALIVE)
             if is_raft_due and not await self._change_raft(member):
                 return False
             if verdict is None:

@@ -28,7 +28,9 @@ class Fleet:
         self.may_judge = asyncio.Event()
         self.may_judge.set()
         self.pool = FakePool(*map(client_member, "abcdefghijklmnopqrst"))
-        self.liveness = Liveness(cast("Any", self), self.pool, self.ping, lambda: self.now)
+        self.liveness = Liveness(
+            cast("Any", self), self.pool, self.ping, lambda: 4, lambda: self.now
+        )
 
     def followers(self) -> dict[str, FollowerView]:
         silence_s = 0 if self.lost_at is None else self.now - self.lost_at
@@ -158,3 +160,17 @@ async def test_a_grace_begins_with_its_announcement(
     fleet.report("a", ALIVE, restart=tag)
     fleet.now += 5
     assert await fleet.seconds_until(fleet.report("a", status, restart=tag), status) == seconds
+
+
+@pytest.mark.parametrize(
+    ("level", "answering", "news", "seconds"),
+    [("4", "a", {}, 0), ("4", "", {}, 60), ("4", "", {"build": "new"}, 0), ("3", "", {}, 0)],
+)
+async def test_a_return_needs_more_than_an_old_report(
+    fleet: Fleet, level: str, answering: str, news: dict[str, str], seconds: int
+) -> None:
+    await fleet.seconds_until(fleet.report("a", FAILED, ft_level=level), FAILED)
+    fleet.answering = set(answering)
+    for _ in range(2):  # each pass repeats it
+        member = fleet.report("a", ALIVE, ft_level=level, **news)
+    assert await fleet.seconds_until(member, ALIVE) == seconds
