@@ -13,12 +13,13 @@ import msgspec
 from registry.agent.facade import AgentFacade
 from registry.agent.reading import Found, read_kept, read_shared
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.values.catalog import InstanceHealth
+from registry.values.catalog import InstanceHealth, Locality
 
 
 class LookupRequest(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     client: str = ""  # its IP address, for lookups that sort by distance
+    locality: Locality = Locality()  # of the client
     only_passing: bool = False  # the front end's setting; a lookup may have its own
 
 

@@ -23,9 +23,9 @@ from registry.values import limits
 from registry.values.catalog import (
     PORT_MAX,
     ServiceAddress,
-    fail_open_error,
     metadata_error,
     ports_error,
+    shares_error,
     weights_error,
 )
 from registry.values.durations import SECOND, format_duration
@@ -62,7 +62,7 @@ def validate_service(service: ServiceDefinition) -> None:
         raise DefinitionRefused(f"Port cannot be greater than {PORT_MAX}")
     if reason := weights_error(service.weights):
         raise DefinitionRefused(f"Invalid Weights: {reason}")
-    if reason := metadata_error(service.meta) or fail_open_error(service.meta):
+    if reason := metadata_error(service.meta) or shares_error(service.meta):
         raise DefinitionRefused(f"Invalid Service Meta: {reason}")
     kind = service.kind
     if kind and (reason := mesh_error(kind, service.port, service.proxy, service.connect)):

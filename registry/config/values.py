@@ -23,6 +23,7 @@ from registry.plugins.settings import PluginSelection
 from registry.values.bounds import Unsigned
 from registry.values.catalog import Locality
 from registry.values.durations import HOUR, MILLISECOND, MINUTE, SECOND
+from registry.values.traffic import stated_locality
 from registry.values.value_room import ValueRoom
 
 # Marks for annotations. Each sets a field of `key_table.Key`, which explains it.
@@ -635,7 +636,7 @@ class AgentConfig(Struct, frozen=True):
     log_level: Annotated[str, RELOADS] = "INFO"
     #: Write log lines as JSON.
     log_json: bool = False
-    #: Where the node runs. It is only stored and returned.
+    #: Where the node runs, and so its instances and the clients that ask this agent.
     locality: Locality = Locality()
     #: Also write the log to this file, or into this directory if it ends with `/`.
     log_file: str = ""
@@ -772,6 +773,10 @@ class AgentConfig(Struct, frozen=True):
     def first_engine(self) -> str:
         """`log_engine` as the log names it: "" is Raft."""
         return "" if self.log_engine == "raft" else self.log_engine
+
+    @property
+    def own_locality(self) -> Locality:
+        return stated_locality(self.locality, self.node_meta)
 
     @property
     def own_node_meta(self) -> dict[str, str]:

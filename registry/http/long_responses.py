@@ -61,7 +61,7 @@ async def set_list(
     elif isinstance(rows, SharedRows) and fits is None:
         response.body = b"[%b]" % b",".join(await _cached_json(rows.cached, show))
     else:
-        parts = [encode_json(list(views(some)))[1:-1] async for some in _in_slices(rows)]
+        parts = [encode_json(list(views(some)))[1:-1] async for some in in_slices(rows)]
         response.body = b"[%b]" % b",".join(filter(None, parts))
 
 
@@ -78,14 +78,14 @@ def _cached_arrays(
 
 
 async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> list[bytes]:
-    async for some in _in_slices([each for each in rows if each.rendered_by is not show]):
+    async for some in in_slices([each for each in rows if each.rendered_by is not show]):
         for each in some:
             each.json, each.rendered_by = encode_json(show(each.row)), show
     # During a pause, another request may have encoded a row with another function.
     return [each.json if each.rendered_by is show else encode_json(show(each.row)) for each in rows]
 
 
-async def _in_slices(rows: list[T]) -> AsyncIterator[list[T]]:
+async def in_slices(rows: list[T]) -> AsyncIterator[list[T]]:
     """Yield a few rows at a time, and pause whenever the caller has worked for `SLICE_S`."""
     began_s = time.perf_counter()
     for at in range(0, len(rows), _ROWS_PER_LOOK):

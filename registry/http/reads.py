@@ -91,7 +91,7 @@ async def respond(
     """
     if isinstance(render, JsonList):
         fits = await valid_filter(request, render.kind)
-        render, takes_pages = partial(_listed, query, render.show, fits), True
+        render, takes_pages = partial(list_response, query, render.show, fits), True
     options = request.options
     if takes_pages:
         options = msgspec.structs.replace(options, takes_pages=True)
@@ -147,7 +147,7 @@ def read_response(query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:
     return ReadResponse(200, encode_json(value), JSON_TYPE, headers, is_json=True)
 
 
-async def _listed(
+async def list_response(
     query: Query,
     show: Callable[[Any], T],
     fits: Predicate | None,

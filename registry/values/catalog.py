@@ -30,7 +30,7 @@ def is_maintenance_id(check_id: str) -> bool:
 
 
 class Locality(msgspec.Struct, frozen=True, gc=False):
-    """Where a node or service runs. It is only stored and returned; an empty one is false."""
+    """Where a node or service runs. An empty one is false."""
 
     #: The region, such as "eu-west-1".
     region: str = ""
@@ -196,6 +196,8 @@ META_RESERVED_PREFIX = "consul-"
 _ALIAS_KEYS = ("eureka-vipAddress", "eureka-secureVipAddress")
 #: Metadata with the share of healthy instances below which a service fails open, such as "50%".
 FAIL_OPEN_KEY = "registry-fail-open"
+#: Metadata with the share of healthy instances below which clients leave their own zone.
+PREFER_ZONE_KEY = "registry-prefer-zone"
 _PERCENTS = {f"{percent}%": percent for percent in range(101)}
 _META_KEY = re.compile(r"[A-Za-z0-9_-]+")
 WEIGHT_MAX = 65535
@@ -235,14 +237,20 @@ def weights_error(weights: Weights | None) -> str | None:
     return None
 
 
+def percent_of(meta: Mapping[str, str], key: str) -> int | None:
+    """A share in metadata: 0 if it is missing, and None if its text is invalid."""
+    return _PERCENTS.get(meta.get(key, "0%"))
+
+
 def fail_open_percent(meta: Mapping[str, str]) -> int | None:
     """The share below which a service fails open: 0 for never, and None if the text is invalid."""
-    return _PERCENTS.get(meta.get(FAIL_OPEN_KEY, "0%"))
+    return percent_of(meta, FAIL_OPEN_KEY)
 
 
-def fail_open_error(meta: Mapping[str, str]) -> str | None:
-    if fail_open_percent(meta) is None:
-        return f'{FAIL_OPEN_KEY} must be a share from "0%" to "100%", such as "50%"'
+def shares_error(meta: Mapping[str, str]) -> str | None:
+    for key in (FAIL_OPEN_KEY, PREFER_ZONE_KEY):
+        if percent_of(meta, key) is None:
+            return f'{key} must be a share from "0%" to "100%", such as "50%"'
     return None
 
 

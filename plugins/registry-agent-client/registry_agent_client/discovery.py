@@ -74,6 +74,10 @@ class _Row(msgspec.Struct, rename="pascal"):
     checks: list[_Check] | None = None
     fail_open: bool = False
 
+    @property
+    def has_weight(self) -> bool:
+        return self.service.weights is None or self.service.weights.passing > 0
+
     def instance(self) -> Instance:
         service, weights = self.service, self.service.weights or _Weights()
         statuses = {check.status for check in self.checks or ()}
@@ -85,19 +89,18 @@ class _Row(msgspec.Struct, rename="pascal"):
             port=service.port,
             tags=service.tags or (),
             meta=service.meta or {},
-            weight=max(1, weights.passing) if status == "passing" else max(0, weights.warning),
+            weight=weights.passing if status == "passing" else max(0, weights.warning),
             status=status,
             fails_open=self.fail_open,
         )
 
 
-def _instances_of(response: httpx.Response, tag: str) -> tuple[Instance, ...]:
-    """Select the instances as DNS does."""
+def _instances_of(response: httpx.Response) -> tuple[Instance, ...]:
+    """An agent of version 1.0 ignores `?prefer`, so it also lists instances that get no traffic."""
     return tuple(
         each
-        for each in map(_Row.instance, decode(response, list[_Row]))
+        for each in (row.instance() for row in decode(response, list[_Row]) if row.has_weight)
         if each.status != "critical" or each.fails_open
-        if not tag or tag.lower() in map(str.lower, each.tags)
     )
 
 
@@ -138,14 +141,15 @@ class Catalog:
         return followed.freshness.error if followed else "the service is not followed yet"
 
     async def _follow(self, query: Query) -> None:
-        # Without a filter and in lower case, it shares the agent's view with DNS. So the first
+        # With `prefer` and in lower case, it shares the agent's view with DNS. So the first
         # read also succeeds without servers.
         wanted = {"cached": "", "stale": "", "dc": query.datacenter or None}
+        wanted |= {"prefer": "_agent", "tag": query.tag or None}
         path = path_of("/v1/health/service", query.name.lower())
         watch = Watch(self._connection, path, wanted, (), Freshness(self._connection, WAIT_S))
         known = self._inherited.get(query)
         try:
-            instances = Latest(_instances_of(await watch.first(retries=known is None), query.tag))
+            instances = Latest(_instances_of(await watch.first(retries=known is None)))
         except Unavailable as error:
             if known is None:
                 raise
@@ -154,7 +158,7 @@ class Catalog:
         self._inherited.pop(query, None)
         if query in self._followed:
             return  # another caller was faster
-        task = self._tasks.start(_update(instances, watch, query.tag))
+        task = self._tasks.start(_update(instances, watch))
         self._followed[query] = _Followed(instances, watch.freshness, task)
         if len(self._followed) > FOLLOWED_MAX:
             _, oldest = self._followed.popitem(last=False)
@@ -162,10 +166,10 @@ class Catalog:
             oldest.instances.set(oldest.instances.value)  # a waiting `pick` follows it anew
 
 
-async def _update(instances: Latest[tuple[Instance, ...]], watch: Watch, tag: str) -> None:
+async def _update(instances: Latest[tuple[Instance, ...]], watch: Watch) -> None:
     while True:
         try:
-            instances.set(_instances_of(await watch.next(), tag))
+            instances.set(_instances_of(await watch.next()))
         except RegistryError as error:  # the last list stays in use
             watch.freshness.failed(error)
 

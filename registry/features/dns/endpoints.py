@@ -172,7 +172,7 @@ async def _judge(
     except TokenNotFound:
         denials = _no_denials
         problems.append("The DNS token of this agent does not exist, so DNS answers SERVFAIL.")
-    judge = explanation.Judge(lookup, rules)
+    judge = explanation.Judge(lookup, rules, found.value)
 
     def verdict(each: InstanceHealth) -> DnsInstanceObject:
         reasons = judge.exclusions(each) + denials(each)

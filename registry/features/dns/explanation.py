@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import cached_property
 
 import dns.exception
 import dns.name
@@ -11,8 +12,10 @@ from dns.rdatatype import RdataType
 
 from registry.features.dns import records
 from registry.features.dns.names import Lookup, LookupKind, domain_name, labels_of, parse, zone_of
+from registry.features.dns.resolver import selected
 from registry.features.dns.rules import Rules
 from registry.state.catalog.lookup import has_tags
+from registry.values import traffic
 from registry.values.catalog import CRITICAL, InstanceHealth, is_maintenance_id
 
 _HOST_LABEL = re.compile(r"[A-Za-z0-9.-]+")
@@ -54,22 +57,38 @@ def name_warning(lookup: Lookup) -> str | None:
     return "Some resolvers reject names with other characters than letters, digits and hyphens."
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Judge:
     """Judges the instances for one name. Reasons are clauses about the instance."""
 
     lookup: Lookup
     rules: Rules
+    instances: list[InstanceHealth]
+
+    @cached_property
+    def _weights(self) -> dict[tuple[str, str], int]:
+        """Of the instances in answers, by node and id."""
+        asked, rules = selected(self.lookup, self.instances), self.rules
+        found = traffic.preferred(asked, rules.locality, only_passing=rules.only_passing)
+        return {(each.node.node, each.service.id): traffic.weight_of(each) for each in found}
+
+    @cached_property
+    def _weight_max(self) -> int:
+        return max(self._weights.values())
 
     def exclusions(self, instance: InstanceHealth) -> list[str]:
         """Return why no answer has the instance; empty if answers may have it."""
         lookup, found = self.lookup, []
-        if not records.is_healthy(instance, only_passing=self.rules.only_passing):
+        if not traffic.is_healthy(instance, only_passing=self.rules.only_passing):
             found.append(_health_reason(instance))
+        if traffic.is_weightless(instance.service):
+            found.append("its weight is 0")
         if lookup.tag and not has_tags(instance.service.tags, (lookup.tag,)):
             found.append(f'it lacks the tag "{lookup.tag}"')
         if lookup.port and not records.port_named(instance, lookup.port):
             found.append(f'it has no port named "{lookup.port}"')
+        if not found and (instance.node.node, instance.service.id) not in self._weights:
+            found.append("the service prefers the instances in the zone or region of this agent")
         address = self._address(instance)
         if records.ip_of(address) is None and records.host_name(address) is None:
             found.append(f'its address "{address}" is neither an IP address nor a host name')
@@ -80,10 +99,15 @@ class Judge:
         found, ip = [], records.ip_of(self._address(instance))
         if instance.fails_open:
             found.append("it does not pass, but too few do, so the service fails open")
-        elif not records.is_healthy(instance, only_passing=True):
+        elif not traffic.is_healthy(instance, only_passing=True):
             found.append("a warning excludes it only with dns_config.only_passing")
-        if records.weight_of(instance) <= 0:
+        if (weight := traffic.weight_of(instance)) <= 0:
             found.append("its weight in SRV answers is 0, so clients rarely choose it")
+        if weight < self._weight_max:
+            found.append(
+                f"its weight is {weight} and the highest is {self._weight_max}, "
+                f"so it is in {'only some' if weight else 'no'} A and AAAA answers"
+            )
         if ip is None:
             found.append(
                 "its address is a host name, so it is in SRV answers; A and AAAA answers have "

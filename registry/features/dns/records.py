@@ -15,7 +15,7 @@ from dns.rdatatype import AAAA, CNAME, SOA, SRV, TXT, A
 
 from registry.config.values import Soa
 from registry.features.dns.names import domain_name, labels_of
-from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Node, ServicePort
+from registry.values.catalog import InstanceHealth, Node, ServicePort
 from registry.values.catalog import ip_of as ip_of
 
 #: A name in wire format, without compression.
@@ -229,29 +229,6 @@ def _txt_data(text: str) -> bytes:
     raw = text.encode("utf-8", "replace")
     cuts = range(0, len(raw) or 1, _TXT_BYTES_MAX)
     return name_bytes(raw[at : at + _TXT_BYTES_MAX] for at in cuts)
-
-
-def is_critical(instance: InstanceHealth) -> bool:
-    return any(check.status == CRITICAL for check in instance.checks)
-
-
-def is_healthy(instance: InstanceHealth, *, only_passing: bool) -> bool:
-    if instance.fails_open:
-        return True
-    if only_passing:
-        return all(check.status == PASSING for check in instance.checks)
-    return not is_critical(instance)
-
-
-def weight_of(instance: InstanceHealth) -> int:
-    """Return the SRV weight by the worst status of the instance's checks, including node checks."""
-    weights = instance.service.weights
-    if is_critical(instance) and not instance.fails_open:
-        return 0
-    if weights is None:
-        return 1
-    is_passing = all(check.status == PASSING for check in instance.checks)
-    return weights.passing if is_passing else weights.warning
 
 
 def distinct(records: Iterable[Record], limit: int | None = None) -> list[Record]:

@@ -22,9 +22,11 @@ from __future__ import annotations
 
 import random
 import string
-from collections.abc import Generator, Sequence
+from bisect import bisect
+from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import accumulate, pairwise
 from typing import Any, TypeVar
 
 import dns.name
@@ -63,6 +65,7 @@ from registry.state.catalog.queries import (
     NodeServices,
     NodeServicesResult,
 )
+from registry.values import traffic
 from registry.values.catalog import SERVERS_SERVICE_ID, InstanceHealth, Node
 
 #: Most name servers in an NS answer.
@@ -144,6 +147,8 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
     are_instances: bool = False
     #: If not 0, the answers are a pool: each response draws up to this many of them.
     draws_max: int = 0
+    #: For a pool of addresses with different weights: see `_cuts`.
+    cuts: Sequence[int] = ()
     #: The reply depends only on the name and type of the question, the values of its reads, and
     #: the time in its SOA record.
     is_reusable: bool = False
@@ -172,10 +177,22 @@ def draw(reply: Reply, records_max: int, rng: random.Random) -> Reply:
     """Return the reply for one response: of a pool, up to `records_max` + 1 random answers."""
     if not reply.draws_max:
         return reply
-    count = min(reply.draws_max, records_max + 1)
-    return Reply(
-        _sample(reply.answers, count, rng), are_instances=True, fails_open=reply.fails_open
-    )
+    pool, count = reply.answers, min(reply.draws_max, records_max + 1)
+    if cuts := reply.cuts:
+        pool = pool[: bisect(cuts, rng.random() * cuts[-1]) + 1]
+        count = min(count, len(pool))
+    return Reply(_sample(pool, count, rng), are_instances=True, fails_open=reply.fails_open)
+
+
+def _cuts(weights: Iterable[int]) -> list[int]:
+    """For descending weights, the cumulative odds that a response draws from the first 1, 2, ….
+
+    An order by weight would not reach clients that use all addresses, nor pass a resolver that
+    rotates them. So a response has the k heaviest, shuffled, with the odds k * (w[k] - w[k+1]).
+    Each of them gets 1/k of its traffic. Summed over all k, that is the weight of each address.
+    """
+    steps = enumerate(pairwise([*weights, 0]), start=1)
+    return list(accumulate(count * (weight - lower) for count, (weight, lower) in steps))
 
 
 def _sample(items: Sequence[T], count: int, rng: random.Random) -> list[T]:
@@ -301,7 +318,7 @@ class _Search:
         if self.rdtype not in (RdataType.SOA, RdataType.NS, RdataType.ANY):
             return Reply(authority=[self.soa])
         found: list[InstanceHealth] = yield Read(ServiceHealth(name=SERVERS_SERVICE_ID))
-        nodes = {each.node.node: each.node for each in found if not records.is_critical(each)}
+        nodes = {each.node.node: each.node for each in found if traffic.is_healthy(each)}
         glue = [
             address
             for node in self._shuffled(list(nodes.values()))
@@ -347,8 +364,11 @@ class _Search:
     def _service(self, lookup: Lookup) -> Steps[Reply]:
         lookup, found = yield from choose_reading(lookup, self.rules)
         strict = self.rules.only_passing
-        healthy = [each for each in found if records.is_healthy(each, only_passing=strict)]
-        if not (wanted := _selected(lookup, healthy)):
+        wanted = traffic.preferred(
+            selected(lookup, found), self.rules.locality, only_passing=strict
+        )
+        if not wanted:
+            healthy = [each for each in found if traffic.is_usable(each, only_passing=strict)]
             dotted = yield from _dotted(lookup, is_optional=True)
             below = has_services_below(dotted, ".".join(lookup.labels))
             return self._no_such_name(has_names_below=below or _has_names_below(lookup, healthy))
@@ -370,7 +390,10 @@ class _Search:
         self.is_reusable = False
         client = self.question.subnet or self.question.client
         request = LookupRequest(
-            name=lookup.name.lower(), client=client, only_passing=self.rules.only_passing
+            name=lookup.name.lower(),
+            client=client,
+            locality=self.rules.locality,
+            only_passing=self.rules.only_passing,
         )
         found: LookupResult = yield Find(lookup.kind.value, request, lookup.datacenter)
         if not found.instances:
@@ -381,7 +404,7 @@ class _Search:
         else:
             self.ttl = ttl_seconds(found.ttl_ns)
         self.datacenter = found.datacenter or self.datacenter
-        return (yield from self._instances(instances))
+        return (yield from self._instances(instances, is_sorted=found.is_sorted))
 
     def _address(self, digits: str) -> Reply:
         rdtype = {8: RdataType.A, 32: RdataType.AAAA}.get(len(digits))
@@ -394,16 +417,22 @@ class _Search:
 
     # Instances
 
-    def _instances(self, found: list[InstanceHealth], port: str = "") -> Steps[Reply]:
+    def _instances(
+        self, found: list[InstanceHealth], port: str = "", *, is_sorted: bool = False
+    ) -> Steps[Reply]:
         """Answer with healthy instances: a pool of all if the reply is reusable, else the first.
 
-        `port` is the name of a port.
+        `port` is the name of a port. With `is_sorted`, their order goes before their weights.
         """
         limit = len(found) if self.is_reusable else self.question.records_max + 1
         answers, most = [], limit
         if self.rdtype == RdataType.SRV:
             answers = yield from self._srv(found, port, limit)
         elif self.rdtype in _NODE_TYPES and self.rdtype != RdataType.TXT:
+            if len(set(map(traffic.weight_of, found))) > 1:
+                found = list(filter(traffic.weight_of, found))
+                if not is_sorted:
+                    return (yield from self._by_weight(found))
             most = min(limit, self.rules.a_record_limit or limit)
             answers = yield from self._addresses(found, limit if self.is_reusable else most)
         if not answers:
@@ -412,17 +441,40 @@ class _Search:
         fails_open = any(each.fails_open for each in found)
         return Reply(answers, are_instances=True, draws_max=draws_max, fails_open=fails_open)
 
+    def _by_weight(self, found: list[InstanceHealth]) -> Steps[Reply]:
+        """Answer with addresses. One that instances share has the highest of their weights."""
+        weights: dict[Record, int] = {}
+        for each in sorted(found, key=traffic.weight_of, reverse=True):
+            if record := self._address_record(self._host_of(each)):
+                weights.setdefault(record, traffic.weight_of(each))
+        if not weights:  # the first host name becomes the alias
+            found = traffic.in_weighted_order(found, self.rng.random)
+            return (yield from self._instances(found, is_sorted=True))
+        pool = Reply(
+            list(map(AnswerRecord, weights)),
+            are_instances=True,
+            draws_max=self.rules.a_record_limit or len(weights),
+            cuts=_cuts(weights.values()),
+            fails_open=any(each.fails_open for each in found),
+        )
+        return pool if self.is_reusable else draw(pool, self.question.records_max, self.rng)
+
+    def _host_of(self, instance: InstanceHealth) -> str:
+        return records.host_of(self._without_loop(instance), self.rdtype, wan=self.is_wan)
+
+    def _address_record(self, host: str) -> Record | None:
+        """None for a host name, or an address of the other family."""
+        record = records.address_record(self.owner, self.ttl, host)
+        return record if record and records.matches_type(record, self.rdtype) else None
+
     def _addresses(self, found: list[InstanceHealth], limit: int) -> Steps[list[AnswerRecord]]:
         """Return a record per distinct address.
 
         If no instance has a suitable address, return the first host name as the only alias: a CNAME
         excludes other records of that name (RFC 1034, 3.6.2).
         """
-        wan = self.is_wan
-        hosts = [records.host_of(self._without_loop(each), self.rdtype, wan=wan) for each in found]
-        addresses = (records.address_record(self.owner, self.ttl, host) for host in hosts)
-        fitting = (each for each in addresses if each and records.matches_type(each, self.rdtype))
-        answers = records.distinct(fitting, limit)
+        hosts = list(map(self._host_of, found))
+        answers = records.distinct(filter(None, map(self._address_record, hosts)), limit)
         names = (host for host in hosts if host and records.ip_of(host) is None)
         if not answers and (name := next(names, None)):
             answers = yield from self._records_at(name)
@@ -436,7 +488,8 @@ class _Search:
             target = self._srv_target(node_name, place)
             if target is None:
                 continue
-            weight = records.weight_of(each)
+            # A prepared query may ignore a critical check.
+            weight = traffic.weight_of(each) if traffic.is_healthy(each) else 0
             record = records.srv_record(self.owner, self.ttl, weight, place.port, target)
             if record in answers:
                 continue
@@ -511,12 +564,12 @@ def choose_reading(lookup: Lookup, rules: Rules) -> Steps[tuple[Lookup, list[Ins
     """
     found = yield Read(health_query(lookup), lookup.datacenter)
     is_owned = rules.has_acls and found and len(lookup.labels) == 2
-    if len(lookup.labels) > 1 and not is_owned and not _selected(lookup, found):
+    if len(lookup.labels) > 1 and not is_owned and not selected(lookup, found):
         dotted = yield from _dotted(lookup, is_optional=bool(found))
         for other in other_readings(lookup):
             if other.name == lookup.name or is_listed(dotted, other.name):
                 instances = yield Read(health_query(other), lookup.datacenter)
-                if _selected(other, instances):
+                if selected(other, instances):
                     return other, instances
     return lookup, found
 
@@ -533,7 +586,7 @@ def _dotted(lookup: Lookup, *, is_optional: bool = False) -> Steps[list[str]]:
         return []
 
 
-def _selected(lookup: Lookup, found: list[InstanceHealth]) -> list[InstanceHealth]:
+def selected(lookup: Lookup, found: list[InstanceHealth]) -> list[InstanceHealth]:
     if lookup.tag:
         found = [each for each in found if has_tags(each.service.tags, (lookup.tag,))]
     if lookup.port:

@@ -9,6 +9,7 @@ from dns.name import Name
 from registry.config.values import AgentConfig, DnsConfig, Soa
 from registry.features.dns.names import domain_name
 from registry.features.dns.records import TTL_MAX
+from registry.values.catalog import Locality
 from registry.values.durations import SECOND
 
 #: Most records in a plain UDP answer, whatever the configuration says.
@@ -24,6 +25,7 @@ class Rules:
     """
 
     datacenter: str
+    locality: Locality
     domains: tuple[Name, ...]
     node_ttl: int
     exact_ttls: dict[str, int]
@@ -51,6 +53,7 @@ class Rules:
         names = [name for name in (config.domain, config.alt_domain) if name]
         return cls(
             datacenter=config.datacenter.lower(),
+            locality=config.own_locality,
             domains=tuple(map(domain_name, names)),
             node_ttl=ttl_seconds(given.node_ttl_ns),
             exact_ttls={name: ttl for name, ttl in ttls.items() if not name.endswith("*")},

@@ -6,7 +6,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.lookups import LookupRequest, LookupResult, read_for_lookup
 from registry.features.mesh.entries import IngressHealth
 from registry.state.base import ReadOptions
-from registry.values.catalog import CRITICAL
+from registry.values.traffic import is_usable
 
 
 async def find_gateways(
@@ -14,9 +14,5 @@ async def find_gateways(
 ) -> LookupResult:
     query = IngressHealth(service=request.name, passing_only=request.only_passing)
     read, _ = await read_for_lookup(agent, query, options)
-    found = [
-        each
-        for each in read.value
-        if each.fails_open or all(check.status != CRITICAL for check in each.checks)
-    ]
+    found = list(filter(is_usable, read.value))
     return LookupResult(read=read, instances=found, service=request.name)

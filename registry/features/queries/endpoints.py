@@ -99,6 +99,7 @@ from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.values.catalog import InstanceHealth
 from registry.values.decoding import ObjectKind
 from registry.values.durations import MILLISECOND
+from registry.values.traffic import in_weighted_order
 
 # The id of a query allows its use, with the token that the query has captured.
 routes = Routes(is_namespaced=True, has_secret_ids=True)
@@ -387,11 +388,12 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     meta = ran.meta
     execution: Execution = _found(request, meta)
     request.declare(subjects.of_service(execution.query.service.service))
-    instances = list(execution.instances)
+    instances = execution.instances
     is_sorted = near or execution.query.service.near
     if ran.failovers or not is_sorted:
         # Clients often take the first instance. Shuffling spreads the load.
-        random.shuffle(instances)
+        nearest = execution.nearest(request.agent.config.own_locality)
+        instances = in_weighted_order(nearest, random.random)
     result = QueryExecutionObject(
         execution.query.service.service,
         [_found_object(each) for each in instances[: limit or None]],

@@ -26,10 +26,11 @@ async def find_instances(
         further = read_for_lookup(agent, HasQueriesBelow(name=request.name), options)
         below = await reading.unless_away(ran.meta, further)
         return LookupResult(read=ran.meta, has_names_below=bool(below and below.result.value))
+    is_sorted = bool(found.query.service.near) and not ran.failovers
     return LookupResult(
         read=ran.meta,
-        instances=found.instances,
-        is_sorted=bool(found.query.service.near) and not ran.failovers,
+        instances=found.instances if is_sorted else found.nearest(request.locality),
+        is_sorted=is_sorted,
         datacenter=ran.datacenter.lower(),
         ttl_ns=_ttl_ns(found.query.dns_ttl),
         service=found.query.service.service,

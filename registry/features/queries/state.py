@@ -15,6 +15,7 @@ from __future__ import annotations
 import re
 import uuid
 from functools import partial
+from typing import Annotated
 
 import msgspec
 
@@ -51,7 +52,9 @@ from registry.state.catalog.records import WARM_TOPIC, fold
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Service
+from registry.values import traffic
+from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Locality, Service
+from registry.values.levels import Since
 from registry.values.uuids import loose_uuid_error
 
 _INDEX = "prepared-queries"
@@ -275,6 +278,8 @@ class Execution(InstanceSelection, frozen=True):
     query: PreparedQuery
     instances: list[InstanceHealth]
     is_filtered: bool = False  # only in the answer to a `FailoverCall`, which has no `ReadResult`
+    #: If the service prefers zones: where its other matching instances run.
+    unusable: Annotated[tuple[Locality, ...], Since(4)] = ()
 
     def __bool__(self) -> bool:
         """A template has endless names without instances. Their views must not displace others."""
@@ -285,8 +290,21 @@ class Execution(InstanceSelection, frozen=True):
 
     def among(self, instances: list[InstanceHealth]) -> Execution:
         wanted = self.query.service
-        found = [it for it in instances if _fits(wanted, it.service) and _is_healthy(it, wanted)]
-        return Execution(_without_secrets(self.query), found)
+        found = [each for each in instances if _fits(wanted, each.service)]
+        return _execution(_without_secrets(self.query), found, self.unusable)
+
+    def nearest(self, client: Locality) -> list[InstanceHealth]:
+        return traffic.nearest(self.instances, self.unusable, client)
+
+
+def _execution(
+    query: PreparedQuery, found: list[InstanceHealth], unusable: tuple[Locality, ...] = ()
+) -> Execution:
+    usable = [each for each in found if _is_usable(each, query.service)]
+    if traffic.zone_percent(usable) is not None:
+        others = (each for each in found if not _is_usable(each, query.service))
+        unusable += tuple(traffic.locality_of(each.node, each.service) for each in others)
+    return Execution(query, usable, unusable=unusable)
 
 
 def _without_secrets(query: PreparedQuery) -> PreparedQuery:
@@ -300,7 +318,7 @@ _KEPT_BY_NAME = Kept(is_stored=True, names_secret=lambda query: _UUID.fullmatch(
 
 def _visible_execution(self: Query, permissions: Permissions, value: Execution) -> Execution:
     found = [each for each in value.instances if may_read_instance(permissions, each)]
-    return Execution(_without_secrets(value.query), found)
+    return Execution(_without_secrets(value.query), found, unusable=value.unusable if found else ())
 
 
 class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=True):
@@ -331,12 +349,10 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
         query = resolve(reader, self.name, self.segment)
         if not isinstance(query, PreparedQuery):
             return 0, query
-        connect = self.connect or query.service.connect
-        near = self._near(query)
-        found = matching_instances(reader, query.service, connect=connect)
-        coordinates.sort_by_distance(reader, near, found, lambda each: each.node.node)
-        _put_first(near, found)
-        return 0, Execution(query, found)
+        near, found = self._near(query), run_query(reader, query, connect=self.connect)
+        coordinates.sort_by_distance(reader, near, found.instances, lambda each: each.node.node)
+        _put_first(near, found.instances)
+        return 0, found
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         query = resolve(reader, self.name, self.segment)
@@ -368,9 +384,7 @@ class RunQuery(Query, tag="query-run", frozen=True, kw_only=True):
     visible = _visible_execution
 
     def run(self, reader: Reader) -> tuple[int, Execution]:
-        wanted = self.query.service
-        found = matching_instances(reader, wanted, connect=self.connect or wanted.connect)
-        return 0, Execution(self.query, found)
+        return 0, run_query(reader, self.query, connect=self.connect)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         wanted = self.query.service
@@ -431,17 +445,12 @@ def _put_first(near: str, found: list[InstanceHealth]) -> None:
             return
 
 
-def matching_instances(
-    reader: Reader, wanted: ServiceQuery, *, connect: bool
-) -> list[InstanceHealth]:
-    """The healthy instances that match the conditions."""
+def run_query(reader: Reader, query: PreparedQuery, *, connect: bool) -> Execution:
+    """Find the healthy instances that match the conditions."""
+    wanted, connect = query.service, connect or query.service.connect
     services = find_instances(reader, wanted.service, connect=connect)
     found = health_where(reader, wanted.service, services, partial(_fits, wanted), connect=connect)
-    return [
-        each
-        for each in found
-        if has_meta(each.node.meta, wanted.node_meta or {}) and _is_healthy(each, wanted)
-    ]
+    return _execution(query, [it for it in found if has_meta(it.node.meta, wanted.node_meta or {})])
 
 
 def _fits(wanted: ServiceQuery, service: Service) -> bool:
@@ -449,7 +458,9 @@ def _fits(wanted: ServiceQuery, service: Service) -> bool:
     return has_tags and has_meta(service.meta, wanted.service_meta or {})
 
 
-def _is_healthy(each: InstanceHealth, wanted: ServiceQuery) -> bool:
+def _is_usable(each: InstanceHealth, wanted: ServiceQuery) -> bool:
+    if traffic.is_weightless(each.service):
+        return False
     # A query with a failover has asked for healthy instances elsewhere.
     if each.fails_open and not (wanted.failover.nearest_n or wanted.failover.named_datacenters()):
         return True

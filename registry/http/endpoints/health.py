@@ -4,18 +4,33 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec import to_builtins
+from msgspec.structs import replace
+
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
-from registry.http.operations import FLAG, ErrorResponse, Parsed, argument, parse_bool
+from registry.http.long_responses import in_slices
+from registry.http.operations import FLAG, ErrorResponse, Parameter, Parsed, argument, parse_bool
 from registry.http.params import CACHED, FILTER, NEAR, NODE_META, NULL_TAGS, READ, TAG
-from registry.http.reads import JsonList, node_choice, respond
+from registry.http.reads import (
+    NEAR_AGENT,
+    JsonList,
+    list_response,
+    node_choice,
+    respond,
+    valid_filter,
+)
 from registry.http.schemas.catalog_objects import (
     CheckObject,
     InstanceObject,
     check_object,
     instance_object,
 )
+from registry.state.base import ReadResult
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
+from registry.state.catalog.lookup import has_tags
+from registry.values.catalog import InstanceHealth, Locality
+from registry.values.traffic import preferred
 
 routes = Routes(is_namespaced=True)
 
@@ -27,6 +42,13 @@ PASSING = Parsed(
     parses_empty=True,
     invalid=ErrorResponse(400, "Invalid value for ?passing"),
 )
+PREFER = Parameter(
+    "prefer",
+    "Return only the instances that DNS would give a client in `ZONE`, in `REGION/ZONE`, or at "
+    "this agent (`_agent`, or no value): none that is critical or has the weight 0, and only the "
+    "nearest if the service has `registry-prefer-zone`.",
+)
+_INSTANCES = (SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, PASSING, PREFER, FILTER)
 STATE = argument(
     "state",
     "`any`, `passing`, `warning` or `critical`; any other finds nothing.",
@@ -58,13 +80,13 @@ async def state(request: ApiRequest) -> ReadResponse[list[CheckObject]]:
     return await respond(request, query, JsonList(check_object, CheckObject))
 
 
-@routes.get("/v1/health/service/", SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, PASSING, FILTER)
+@routes.get("/v1/health/service/", *_INSTANCES)
 async def service(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     """List the instances of a service with their health."""
     return await _instances(request, connect=False)
 
 
-@routes.get("/v1/health/connect/", SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, PASSING, FILTER)
+@routes.get("/v1/health/connect/", *_INSTANCES)
 async def connect(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     """List the instances of a service that speak the mesh's protocol with their health."""
     return await _instances(request, connect=True)
@@ -78,4 +100,32 @@ async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list
         connect=connect,
         **node_choice(request),
     )
+    if PREFER.is_in(request):
+        return await _preferred(request, query)
     return await respond(request, query, JsonList(instance_object, InstanceObject))
+
+
+async def _preferred(
+    request: ApiRequest, asked: ServiceHealth
+) -> ReadResponse[list[InstanceObject]]:
+    """A zone's share needs the unhealthy instances too. So this reads all, from the view of DNS."""
+    query = replace(asked, tags=None, passing_only=False)
+    client, fits = _client_locality(request), await valid_filter(request, InstanceObject)
+
+    def is_asked(row: InstanceHealth) -> bool:
+        is_tagged = has_tags(row.service.tags, asked.tags)
+        return is_tagged and (fits is None or fits(to_builtins(instance_object(row))))
+
+    async def render(result: ReadResult) -> ReadResponse[list[InstanceObject]]:
+        rows = [row async for some in in_slices(result.value) for row in some if is_asked(row)]
+        rows = preferred(rows, client, only_passing=asked.passing_only)
+        return await list_response(query, instance_object, None, replace(result, value=rows))
+
+    return await respond(request, query, render)
+
+
+def _client_locality(request: ApiRequest) -> Locality:
+    if (given := PREFER.of(request)) in ("", NEAR_AGENT):
+        return request.agent.config.own_locality
+    region, _, zone = given.rpartition("/")
+    return Locality(region, zone)

@@ -86,9 +86,9 @@ from registry.values.catalog import (
     Node,
     Service,
     Weights,
-    fail_open_error,
     metadata_error,
     ports_error,
+    shares_error,
     usual_port,
     weights_error,
 )
@@ -377,7 +377,7 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
 
 def _service_meta_error(tx: Transaction, meta: dict[str, str]) -> str | None:
     error = metadata_error(dict(sorted(meta.items())))
-    return error or (fail_open_error(meta) if has_level(tx, RELEASE_LEVEL) else None)
+    return error or (shares_error(meta) if has_level(tx, RELEASE_LEVEL) else None)
 
 
 def set_service(tx: Transaction, service: Service, *, has_node: bool = False) -> Refused | None:

@@ -4,9 +4,9 @@ If most instances fail together, the cause is usually something that they all ch
 answer makes the outage complete. An instance asks for this rule with `FAIL_OPEN_KEY` in its
 metadata. The rule depends only on the state, so all servers and front ends agree on it.
 
-Only instances that have worked count: not one that never passed, is in maintenance, or whose node
-has failed. But the catalog forgets what has passed when it loses a record. So if no instance is
-known to have worked, those count whose checks have run.
+Only instances that have worked count: not one that never passed, is in maintenance, has the weight
+0, or whose node has failed. But the catalog forgets what has passed when it loses a record. So if
+no instance is known to have worked, those count whose checks have run.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from registry.values.catalog import (
     fail_open_percent,
     is_maintenance_id,
 )
+from registry.values.traffic import is_weightless
 
 #: Checks run at different times. So a failure up to this long before the one that broke the share
 #: has the same cause. An earlier one means what it says.
@@ -60,6 +61,8 @@ def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[
     """The positions of the rows that discovery keeps although they do not pass."""
     passing, warning, failed_ms = 0, set[int](), dict[int, int]()
     for at, row in enumerate(rows):
+        if is_weightless(row.service):
+            continue
         statuses = {check.status for check in row.checks}
         if statuses <= {PASSING}:
             passing += 1
@@ -87,7 +90,7 @@ def _is_final(check: Check) -> bool:
 
 def _may_have_worked(row: InstanceHealth) -> bool:
     """A check has no output before its first result."""
-    return all(
+    return not is_weightless(row.service) and all(
         each.output and not _is_final(each) for each in row.checks if each.status == CRITICAL
     )
 

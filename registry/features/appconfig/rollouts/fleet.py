@@ -31,6 +31,7 @@ from registry.values.catalog import (
     is_maintenance_id,
 )
 from registry.values.members import Member
+from registry.values.traffic import locality_of
 
 #: An instance that has been down for less time than this is expected back.
 _RECENT_MS: Final = 10 * 60 * 1000
@@ -144,10 +145,7 @@ def _labels(found: InstanceHealth, report: Report | None) -> Iterator[str]:
     yield from (f"id:{service.id}", f"id:{service.node}/{service.id}")
     yield from (f"tag:{each}" for each in service.tags or ())
     yield from (f"profile:{each}" for each in (report.profiles if report else ()))
-    zones = (
-        it.locality.zone if it.locality else (it.meta or {}).get("zone") for it in (service, node)
-    )
-    if zone := next(filter(None, zones), None):
+    if zone := locality_of(node, service).zone:
         yield f"zone:{zone}"
 
 

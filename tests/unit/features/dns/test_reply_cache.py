@@ -107,7 +107,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     ids=["usual", "configured"],
 )
 async def test_kept_replies_equal_those_of_the_leader(
-    server: Server, given: dict[str, Any]
+    server: Server, given: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Spelling, transport and options differ from question to question."""
     rng = random.Random(1)
@@ -122,6 +122,9 @@ async def test_kept_replies_equal_those_of_the_leader(
             subnet = dns.edns.ECSOption(f"192.0.{rng.randrange(256)}.0", 24)
             options = {"options": [cookie, subnet], "payload": 4096, "over_tcp": False}
             more = rng.choice([options, {}])
+            luck = itertools.repeat(rng.random())  # both draw the same addresses by weight
+            for each in (client, strict):
+                monkeypatch.setattr(each.answerer._rng, "random", luck.__next__)
             expected = await strict.ask(spelled, rdtype, **more)
             found = await client.ask(spelled, rdtype, **more)
             assert described(found) == described(expected)

@@ -232,7 +232,7 @@ def test_srv_uses_the_address_if_the_node_name_is_invalid(replica: Replica) -> N
 
 
 def test_addresses_are_shuffled_and_distinct(replica: Replica) -> None:
-    register(replica, "n1", "10.0.0.1", web(id="other", port=81))
+    register(replica, "n1", "10.0.0.1", web(id="other", port=81, weights=Weights(10)))
     name = "web.service.consul"
     orders = {tuple(DnsCore(replica, seed=seed).answer(name)) for seed in range(20)}
     one, two = f"{name}. 0 A 10.0.0.1", f"{name}. 0 A 10.0.0.2"
@@ -300,6 +300,7 @@ def test_times_to_live(core: DnsCore) -> None:
 
 
 def test_an_alias_in_our_domain_is_followed(core: DnsCore) -> None:
+    register(core.replica, "n2", "10.0.0.2", web())  # equal weights
     answer = core.answer("alias.node.consul")
     assert answer[0] == "alias.node.consul. 0 CNAME web.service.consul."
     assert sorted(answer[1:]) == [f"web.service.consul. 0 A 10.0.0.{each}" for each in (1, 2)]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from registry.features.queries.definitions import Failover, ServiceQuery
-from registry.features.queries.state import matching_instances
+from registry.features.queries.definitions import Failover, PreparedQuery, ServiceQuery
+from registry.features.queries.state import run_query
 from registry.state.base import Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import AllHealth, ServiceHealth
@@ -101,7 +101,8 @@ def test_the_list_of_all_instances_has_the_marks() -> None:
 @pytest.mark.parametrize(("failover", "count"), [(Failover(), 2), (Failover(nearest_n=1), 0)])
 def test_a_prepared_query_prefers_its_failover(failover: Failover, count: int) -> None:
     wanted = ServiceQuery(service="web", failover=failover)
-    assert len(matching_instances(after("+ab -ab").machine.reader, wanted, connect=False)) == count
+    found = run_query(after("+ab -ab").machine.reader, PreparedQuery(service=wanted), connect=False)
+    assert len(found.instances) == count
 
 
 @pytest.mark.parametrize("share", ["true", "0.5", "101%", "50"])

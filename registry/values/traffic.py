@@ -1,0 +1,131 @@
+"""Which instances of a service get a client's traffic: by health, weight and zone (traffic.md).
+
+DNS, prepared queries and the health API share these rules. The agent that is asked applies them,
+so the clients in all zones share one query at the servers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+
+from registry.values.catalog import (
+    CRITICAL,
+    PASSING,
+    PREFER_ZONE_KEY,
+    InstanceHealth,
+    Locality,
+    Node,
+    Service,
+    Weights,
+    fold,
+    percent_of,
+)
+
+_NOWHERE, _DEFAULT_WEIGHTS = Locality(), Weights()
+
+
+def stated_locality(locality: Locality | None, meta: Mapping[str, str] | None) -> Locality:
+    """A locality without a zone takes the metadata `zone`, which Spring Cloud registers."""
+    locality = locality or _NOWHERE
+    if locality.zone or not meta or "zone" not in meta:
+        return locality
+    return Locality(locality.region, meta["zone"])
+
+
+def locality_of(node: Node, service: Service | None = None) -> Locality:
+    """Where a node or an instance runs. The node supplies what an instance does not state."""
+    host = stated_locality(node.locality, node.meta)
+    if service is None or not (own := stated_locality(service.locality, service.meta)):
+        return host
+    if _regions_differ(own, host):
+        return own
+    return Locality(own.region or host.region, own.zone or host.zone)
+
+
+def is_weightless(service: Service) -> bool:
+    """Whether an override has set the weight 0. A registration cannot."""
+    return service.weights is not None and service.weights.passing == 0
+
+
+def is_healthy(instance: InstanceHealth, *, only_passing: bool = False) -> bool:
+    for check in instance.checks:
+        if check.status == CRITICAL or (only_passing and check.status != PASSING):
+            return instance.fails_open
+    return True
+
+
+def is_usable(instance: InstanceHealth, *, only_passing: bool = False) -> bool:
+    """Whether an instance may get traffic."""
+    return is_healthy(instance, only_passing=only_passing) and not is_weightless(instance.service)
+
+
+def weight_of(instance: InstanceHealth) -> int:
+    """The weight of a usable instance, by its checks and those of its node."""
+    weights = instance.service.weights or _DEFAULT_WEIGHTS
+    for check in instance.checks:
+        if check.status != PASSING:
+            return weights.warning
+    return weights.passing
+
+
+def in_weighted_order(
+    instances: Iterable[InstanceHealth], random: Callable[[], float]
+) -> list[InstanceHealth]:
+    """Shuffle, so that the chance to be first follows the weights (Efraimidis, Spirakis 2006)."""
+
+    def rank(instance: InstanceHealth) -> float:
+        weight = weight_of(instance)
+        return random() ** (1 / weight) if weight > 0 else -random()
+
+    return sorted(instances, key=rank, reverse=True)
+
+
+def zone_percent(instances: Iterable[InstanceHealth]) -> int | None:
+    """The share of healthy instances that a zone needs: the highest that one asks for, or None."""
+    asked = (
+        percent_of(meta, PREFER_ZONE_KEY)
+        for each in instances
+        if (meta := each.service.meta) and PREFER_ZONE_KEY in meta
+    )
+    return max((each for each in asked if each is not None), default=None)
+
+
+def preferred(
+    instances: Iterable[InstanceHealth], client: Locality, *, only_passing: bool = False
+) -> list[InstanceHealth]:
+    """The instances that a client should use, of all that it has asked for, healthy or not."""
+    usable, others = list[InstanceHealth](), list[InstanceHealth]()
+    for each in instances:
+        (usable if is_usable(each, only_passing=only_passing) else others).append(each)
+    return nearest(usable, (locality_of(each.node, each.service) for each in others), client)
+
+
+def nearest(
+    usable: list[InstanceHealth], unusable: Iterable[Locality], client: Locality
+) -> list[InstanceHealth]:
+    """Those in the client's zone if enough are healthy there, else in its region, else all.
+
+    `unusable` has the locality of each other instance. A client that states no region is in that of
+    the instances in its zone.
+    """
+    if not client or (percent := zone_percent(usable)) is None:
+        return usable
+    places = [*(locality_of(each.node, each.service) for each in usable), *unusable]
+    zone = {each for each in set(places) if _is_same_zone(each, client)}
+    regions = {fold(each.region) for each in (client, *zone) if each.region}
+    region = zone | {each for each in set(places) if fold(each.region) in regions}
+    for area in (zone, region):
+        inside = [each for each, place in zip(usable, places, strict=False) if place in area]
+        healthy = sum(weight_of(each) > 0 and not each.fails_open for each in inside)
+        if healthy and healthy * 100 >= percent * sum(each in area for each in places):
+            return inside
+    return usable
+
+
+def _is_same_zone(one: Locality, other: Locality) -> bool:
+    """Some clouds have the same names of zones in each region."""
+    return one.zone != "" and fold(one.zone) == fold(other.zone) and not _regions_differ(one, other)
+
+
+def _regions_differ(one: Locality, other: Locality) -> bool:
+    return "" not in (one.region, other.region) and fold(one.region) != fold(other.region)
