@@ -41,6 +41,7 @@ FEATURES: list[str] = [
     "console",
     "dns",
     "exec",
+    "external_checks",
     "from_consul",
     "jwt",
     "kubernetes",

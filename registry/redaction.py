@@ -2,6 +2,9 @@
 
 The user information is hidden as a whole, because many services take a token as the user's name. So
 are the values of parameters whose names sound secret. A secret in a path cannot be recognized.
+
+The catalog stores results of these functions (`registry.state.catalog.credentials`), so there a
+change of the rules needs a feature level.
 """
 
 from __future__ import annotations

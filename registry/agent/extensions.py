@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -20,6 +20,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.plugin_api import Configurations, Timeline
     from registry.server.reading.query_cache import QueryCache
     from registry.state.machine import StateMachine
+    from registry.values.catalog import Check
     from registry.values.metric_specs import MetricSpec
 
 #: Returns the file that defines each service, by service id.
@@ -44,6 +45,8 @@ class AgentExtension:
     configurations: Callable[[Actor], Configurations] | None = None
     #: The same for `api.timeline`.
     timeline: Callable[[Actor], Timeline] | None = None
+    #: Each returns warnings for a client that has written these checks, which have definitions.
+    check_warnings: Sequence[Callable[[AgentFacade, Sequence[Check]], Awaitable[list[str]]]] = ()
     #: All metrics that the feature can record, for the reference in the manual.
     metrics: Sequence[MetricSpec] = ()
 

@@ -30,6 +30,7 @@ def without_disabled_features(
             "recursors": config.recursors,
         },
         "exec": {"disable_remote_exec": not config.disable_remote_exec},
+        "external_checks": {"external_check_cidrs": config.external_check_cidrs},
     }
     for feature, keys in asking.items():
         if feature in config.plugins.disable:

@@ -302,7 +302,7 @@ def _encrypt(config: AgentConfig) -> _Errors:
 
 def _networks(config: AgentConfig) -> _Errors:
     keys = ("http_config.allow_write_http_from", "serf_lan_allowed_cidrs", "serf_wan_allowed_cidrs")
-    for key, networks in _values(config, *keys):
+    for key, networks in _values(config, *keys, "external_check_cidrs"):
         for network in networks:
             if "/" not in network or not _parses(ipaddress.ip_network, network, strict=False):
                 yield key, f"{key}: invalid cidr: {network}"

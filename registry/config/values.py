@@ -620,6 +620,9 @@ class AgentConfig(Struct, frozen=True):
     encrypt_verify_incoming: bool = True
     #: Send only encrypted gossip.
     encrypt_verify_outgoing: bool = True
+    #: Run checks of nodes without an agent, but only against these networks, such as
+    #: "10.8.0.0/16". Empty: run none.
+    external_check_cidrs: tuple[str, ...] = ()
     #: Gossip within the datacenter.
     gossip_lan: Annotated[Gossip, flat("GossipLAN*")] = Gossip()
     #: Gossip between the servers of all datacenters.

@@ -12,13 +12,14 @@ from __future__ import annotations
 import logging
 import math
 import random
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from functools import lru_cache
 from typing import Any, NoReturn
 
 from msgspec.structs import replace
 
+from registry.agent.extensions import agent_hook
 from registry.config.definition_rules import fits_dns
 from registry.errors import NoPath
 from registry.http.api import ApiRequest, HttpError
@@ -49,6 +50,7 @@ from registry.runtime.log_limiter import LogLimiter
 from registry.state.acl.tables import AclCommand
 from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin
 from registry.values.absent_features import DEFAULT_SCOPE
+from registry.values.catalog import NO_DEFINITION, Check
 
 #: A blocking read waits up to 1/16 longer, chosen at random, so that clients that started together
 #: do not all return at the same time.
@@ -220,6 +222,24 @@ async def write(request: ApiRequest, command: Command) -> Any:
     if isinstance(result, Refused):
         raise to_error(result)
     return result
+
+
+#: The warnings in a response, and the characters of each. Proxies limit the size of headers.
+_WARNINGS_MAX, _WARNING_LENGTH_MAX = 8, 300
+
+
+async def warning_headers(request: ApiRequest, checks: Iterable[Check]) -> list[tuple[str, str]]:
+    """Return the warnings of features about checks that the request has written to the catalog."""
+    if not (defined := [each for each in checks if each.definition != NO_DEFINITION]):
+        return []
+    agent, texts = request.agent, []
+    for extension in agent.plugins.from_features(agent_hook, agent.config):
+        for warnings_of in extension.check_warnings:
+            texts += await warnings_of(agent, defined)
+    return [
+        ("X-Registry-Warning", text.encode("unicode_escape").decode()[:_WARNING_LENGTH_MAX].strip())
+        for text in texts[:_WARNINGS_MAX]
+    ]
 
 
 async def write_or_try(request: ApiRequest, command: Command) -> Any:

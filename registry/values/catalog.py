@@ -124,7 +124,7 @@ class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
 
 
 class CheckSpec(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """The definition of a check, which the catalog only stores. Durations are in nanoseconds."""
+    """The definition of a check that no agent holds. Durations are in nanoseconds."""
 
     interval_ns: int = 0
     output_max_size: int = 0
@@ -153,6 +153,9 @@ class CheckSpec(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaul
     disable_redirects: bool = False
 
 
+NO_DEFINITION = CheckSpec()
+
+
 class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """One check of a node (`service_id` is "") or of a service instance on it.
 
@@ -170,7 +173,7 @@ class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     service_name: str = ""
     service_tags: tuple[str, ...] | None = None
     type: str = ""
-    definition: CheckSpec = CheckSpec()
+    definition: CheckSpec = NO_DEFINITION
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 

@@ -111,7 +111,7 @@ class GrpcRunner(BoundRunner):
 
         try:
             channel = await self._connect()
-        except OSError as error:
+        except (OSError, ValueError) as error:
             raise_if_exhausted(error)
             text = f"rpc error: code = Unavailable desc = {error}"
             return CheckResult(CRITICAL, text)
@@ -142,8 +142,13 @@ class GrpcRunner(BoundRunner):
 
         # A proxy in the environment must not change which target is checked.
         options: list[tuple[str, Any]] = [("grpc.enable_http_proxy", 0)]
+        target = self._target
+        if self.context.dialer.networks:
+            target = await self._resolved_target()
+            if not (self._use_tls and (self._skip_verify or self._server_name)):
+                options.append(("grpc.default_authority", self._target))
         if not self._use_tls:
-            return grpc.aio.insecure_channel(self._target, options=options)
+            return grpc.aio.insecure_channel(target, options=options)
         roots = None
         if self._skip_verify:
             roots, name = await self._presented_certificate()
@@ -151,7 +156,14 @@ class GrpcRunner(BoundRunner):
         elif self._server_name:
             options.append(("grpc.ssl_target_name_override", self._server_name))
         credentials = grpc.ssl_channel_credentials(root_certificates=roots)
-        return grpc.aio.secure_channel(self._target, credentials, options=options)
+        return grpc.aio.secure_channel(target, credentials, options=options)
+
+    async def _resolved_target(self) -> str:
+        """Return the allowed addresses. grpcio would resolve again, or open a socket file."""
+        host, port = split_address(self._target)
+        addresses = await self.context.dialer.resolve(host)
+        mapped = (each if ":" in each else f"::ffff:{each}" for each in addresses)
+        return "ipv6:" + ",".join(f"[{each}]:{port}" for each in mapped)
 
     async def _presented_certificate(self) -> tuple[bytes, str]:
         """Return the certificate that the target presents (PEM), and a name in it.

@@ -11,6 +11,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from typing import cast
 
 from registry.agent.checks.base import Follower, Report, timeout_of
@@ -104,11 +105,13 @@ async def run_check(
     rng: random.Random,
     starts: StartQueue,
     probes: Probes,
+    turn: asyncio.Semaphore | None = None,
 ) -> None:
     """Run a check at its interval until cancelled, or let it report by itself (`Follower`).
 
     It goes on where `check.progress` stands. `report` receives the accepted results. `ran` is
-    called after each change of the progress, with True if a counter has changed.
+    called after each change of the progress, with True if a counter has changed. Each run holds
+    `turn`, which bounds a group of checks.
     """
     runner, definition, progress = check.runner, check.definition, check.progress
     assert runner is not None, "maintenance checks do not run"
@@ -127,10 +130,11 @@ async def run_check(
     timeout_ns, was_slow, has_failed = timeout_of(definition), False, False
     while True:
         due = await _until_due(check, pause_s, clock)
-        began = clock.monotonic()
-        result, was_slow = await probes.run(
-            runner, definition.id, timeout_ns, began - due, was_slow, has_failed=has_failed
-        )
+        async with turn or nullcontext():
+            began = clock.monotonic()
+            result, was_slow = await probes.run(
+                runner, definition.id, timeout_ns, began - due, was_slow, has_failed=has_failed
+            )
         if result is None:
             pause_s = OVERLOAD_RETRY_S * rng.uniform(0.5, 1.5)
             continue

@@ -163,7 +163,7 @@ class LocalState:
         self._scheduler = CheckScheduler()
         self._changes = ChangeQueue(self._persistence, self.check, self._install)
         self._starts = StartQueue(self.clock, self.rng)
-        self._probes = Probes(metrics or Metrics(), LoopClock())  # targets answer in real time
+        self.probes = Probes(metrics or Metrics(), LoopClock())  # targets answer in real time
         self._states = CheckStates(data_dir, self.checks, self.clock)
         #: The states from before a restart, until their checks are restored.
         self._stored_states: dict[str, CheckState] = {}
@@ -579,7 +579,7 @@ class LocalState:
             check_id, name = listing_check_id(definition.id), f"Status from {listing.source}"
             check = CheckDefinition(id=check_id, name=name, service_id=definition.id)
             self._put_check(LocalCheck(check, "source", FROM_PLUGIN))
-            output = _capped(listing.service.output, self._output_bytes_max(check))
+            output = _capped(listing.service.output, self.output_bytes_max(check))
             self._set_state(self.checks[check_id], listing.service.status, output)
 
     def _put_service(self, service: LocalService) -> None:
@@ -644,7 +644,7 @@ class LocalState:
                 CheckContext(
                     check_id=check.check_id,
                     node_name=self.node_name,
-                    output_bytes_max=self._output_bytes_max(definition),
+                    output_bytes_max=self.output_bytes_max(definition),
                     local=self,
                     backend=self._backend,
                     clock=self.clock,
@@ -664,7 +664,7 @@ class LocalState:
         def report(result: CheckResult) -> None:
             # The check may have been replaced or removed during the run.
             if self.checks.get(check.check_id) is check:
-                limit = self._output_bytes_max(definition) + _WORDS_BYTES_MAX
+                limit = self.output_bytes_max(definition) + _WORDS_BYTES_MAX
                 self._set_state(check, result.status, _capped(result.output, limit))
 
         def ran(has_counted: bool) -> None:
@@ -682,7 +682,7 @@ class LocalState:
             clock=self.clock,
             rng=self.rng,
             starts=self._starts,
-            probes=self._probes,
+            probes=self.probes,
         )
         self._scheduler.start(check.check_id, job)
 
@@ -734,7 +734,7 @@ class LocalState:
         check = self.checks.get(check_id)
         if check is None or not isinstance(check.runner, TtlRunner):
             raise Rejected(f"CheckID {quote(check_id)} does not have associated TTL")
-        output = _capped(output, self._output_bytes_max(check.definition))
+        output = _capped(output, self.output_bytes_max(check.definition))
         check.runner.refresh(output)
         check.awaits_state = False
         self._set_state(check, status, output)
@@ -765,7 +765,7 @@ class LocalState:
                 if not check.definition.interval_ns:
                     self._start_check(check)  # an alias or a TTL reports only changes
 
-    def _output_bytes_max(self, definition: CheckDefinition) -> int:
+    def output_bytes_max(self, definition: CheckDefinition) -> int:
         limit = self.config.check_output_max_size
         return min(definition.output_max_size or limit, limit)
 

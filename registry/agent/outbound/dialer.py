@@ -15,6 +15,7 @@ from typing import TypeVar
 
 import msgspec
 
+from registry.agent.outbound.networks import AllowedNetworks
 from registry.agent.outbound.overload import own_time, raise_if_exhausted, raise_if_out_of_files
 from registry.config.tls import issued_file, load_authorities
 from registry.config.values import AgentConfig
@@ -55,8 +56,11 @@ class Dialer:
     Waits for the agent's own threads do not count for the caller's `TargetTimeout`.
     """
 
-    def __init__(self, tls: ClientTls | None = None) -> None:
-        self._tls = tls
+    def __init__(
+        self, tls: ClientTls | None = None, networks: AllowedNetworks | None = None
+    ) -> None:
+        """With `networks`, a host without an address in them raises `Rejected`."""
+        self._tls, self.networks = tls, networks
         self._contexts: dict[tuple[bool, str], ssl.SSLContext] = {}
         self._making = asyncio.Lock()
         # Not the event loop's `getaddrinfo`: two lookups that hang take all its threads.
@@ -97,6 +101,10 @@ class Dialer:
 
     async def resolve(self, host: str) -> list[str]:
         """Return the IP addresses of a host. Concurrent calls for one name share a lookup."""
+        addresses = await self._all_addresses(host)
+        return self.networks.among(addresses) if self.networks else addresses
+
+    async def _all_addresses(self, host: str) -> list[str]:
         with suppress(OSError):
             socket.inet_pton(family_of(host), host)
             return [host]

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
+from msgspec.structs import replace
+
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.bodies import json_body
 from registry.http.caching import fetch_or_cached
@@ -47,7 +49,13 @@ from registry.http.schemas.catalog_objects import (
     service_node_object,
     service_object,
 )
-from registry.http.targets import in_datacenter, warn_unless_in_dns, with_origin, write
+from registry.http.targets import (
+    in_datacenter,
+    warn_unless_in_dns,
+    warning_headers,
+    with_origin,
+    write,
+)
 from registry.runtime.background import Throttle, in_background
 from registry.server.reading.filters import Predicate
 from registry.state.base import ReadResult
@@ -90,15 +98,25 @@ _UNREGISTRABLE = rejections(
     REASON,
     DATACENTER,
     json_body(object_schema(REGISTER_FIELDS)),
+    SuccessResponse(bool),
     *_UNREGISTRABLE,
 )
-async def register(request: ApiRequest) -> bool:
-    """Register a node, and a service and checks on it."""
+async def register(request: ApiRequest) -> ApiResponse:
+    """Register a node, and a service and checks on it.
+
+    The header `X-Registry-Warning` names a check whose `Definition` is not run.
+    """
     command = await read_registration(request)
     request = in_datacenter(request, command.datacenter)
     is_done = bool(await write(request, with_origin(request, command)))
     warn_unless_in_dns(command.node, command.service.name if command.service else "")
-    return is_done
+    checks = (
+        replace(each, node=command.node, check_id=each.check_id or each.name)
+        for each in command.checks
+    )
+    response = json_response(is_done)
+    response.headers += await warning_headers(request, checks)
+    return response
 
 
 @routes.put(

@@ -45,7 +45,7 @@ from registry.http.schemas.catalog_objects import (
     service_object,
 )
 from registry.http.schemas.objects import ApiObject, derived_from
-from registry.http.targets import parse_options, write_or_try
+from registry.http.targets import parse_options, warning_headers, write_or_try
 from registry.runtime.background import Throttle, in_background
 from registry.state.base import ReadResult
 from registry.state.kv import SecretValue, plain_value
@@ -193,7 +193,12 @@ def _subjects(operation: TxnOperation) -> list[subjects.Subject]:
 async def _run(request: ApiRequest, operations: tuple[TxnOperation, ...]) -> ApiResponse:
     if any(map(is_write, operations)):
         outcome = await write_or_try(request, Txn(operations=operations))
-        return ApiResponse(204) if outcome is None else await _response(outcome)
+        if outcome is None:
+            return ApiResponse(204)
+        response = await _response(outcome)
+        checks = (each for each in outcome.results if isinstance(each, Check))
+        response.headers += await warning_headers(request, checks)
+        return response
     query = TxnRead(operations=operations, reveals=request.agent.config.acl.enabled)
     meta = await ask(request, query, parse_options(request))
     return await _read_response(meta)

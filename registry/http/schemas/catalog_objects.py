@@ -15,10 +15,12 @@ from msgspec import UNSET, UnsetType
 
 from registry.http.schemas.mesh_settings import ConnectSettings, ProxySettings, proxy_object
 from registry.http.schemas.objects import ApiObject
-from registry.redaction import MASK, redact_url, redact_urls, sounds_secret
+from registry.redaction import redact_urls
+from registry.state.catalog.credentials import without_credentials
 from registry.state.catalog.queries import ServiceInstance
 from registry.values.api_names import api_name
 from registry.values.catalog import (
+    NO_DEFINITION,
     Check,
     CheckSpec,
     InstanceHealth,
@@ -266,23 +268,12 @@ _NAMES = {name: api_name(name) for name in CheckSpec.__struct_fields__} | {"h2pi
 #: Shown as text with a unit. The TTL is shown as a number, as in Consul.
 _TIMES = {name for name in _NAMES if name.endswith("_ns")} - {"ttl_ns"}
 
-_NO_SPEC = CheckSpec()
-
 
 def definition_object(spec: CheckSpec) -> dict[str, Any]:
     """Return the fields of a check's definition that are set, without credentials."""
-    if spec == _NO_SPEC:
+    if spec == NO_DEFINITION:
         return {}
-    spec = msgspec.structs.replace(
-        spec,
-        http=redact_url(spec.http),
-        grpc=redact_url(spec.grpc),
-        script_args=tuple(map(redact_urls, spec.script_args or ())),
-        header={
-            name: [MASK] if sounds_secret(name) else values
-            for name, values in (spec.header or {}).items()
-        },
-    )
+    spec = without_credentials(spec)  # a row of version 1.0 still has them
     values = ((field, name, getattr(spec, field)) for field, name in _NAMES.items())
     return {
         name: format_duration(value) if field in _TIMES else value

@@ -32,6 +32,7 @@ from registry.state.acl.declarations import (
 )
 from registry.state.base import Command, Refused, Transaction
 from registry.state.catalog import coordinates
+from registry.state.catalog.credentials import store_credentials
 from registry.state.catalog.permissions import (
     validate_check_write,
     validate_node_write,
@@ -44,6 +45,7 @@ from registry.state.catalog.records import (
     CHECKS_BY_STATE,
     CONNECT,
     EXTINCTION_INDEX,
+    FULL_DEFINITIONS,
     INSTANCE_CHECKS,
     INSTANCES,
     NODE_CHECKS,
@@ -56,6 +58,7 @@ from registry.state.catalog.records import (
     checks_of_instance,
     checks_of_node,
     connect_topic,
+    defined_check_topic,
     fold,
     get_check,
     get_node,
@@ -79,6 +82,7 @@ from registry.state.topics import table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import (
     CRITICAL,
+    NO_DEFINITION,
     SERF_CHECK_ID,
     Check,
     CheckSpec,
@@ -491,8 +495,16 @@ def set_check(tx: Transaction, check: Check, *, has_node: bool = False) -> Refus
         if service is None:
             return MISSING_SERVICE
         check = msgspec.structs.replace(check, service_name=service.name, service_tags=service.tags)
-    if not _is_same(check, existing):
+    is_defined = check.definition != NO_DEFINITION or (
+        existing and existing.definition != NO_DEFINITION
+    )
+    check, has_new_credentials = (
+        store_credentials(tx, check, existing) if is_defined else (check, False)
+    )
+    if has_new_credentials or not _is_same(check, existing):
         _store_check(tx, tx.with_indexes(check, existing), existing)
+        if is_defined:
+            tx.touch(defined_check_topic(check))
     if check.status == CRITICAL:
         sessions.invalidate_sessions_of_check(tx, check.node, check.check_id)
     return None
@@ -573,6 +585,9 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> None:
         return
     _unlink_check(tx, check)
     CHECKS.delete(tx, fold(node), fold(check_id))
+    if check.definition != NO_DEFINITION:
+        FULL_DEFINITIONS.delete(tx, fold(node), fold(check_id))
+        tx.touch(defined_check_topic(check))
     tx.catalog_changes.append((check, None))
     _mark_check_changed(tx, check)
     if not check.service_id:

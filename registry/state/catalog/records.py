@@ -13,6 +13,7 @@ Each read of the API is one range or one key of these tables:
     catalog.instance-checks  name, node, service id, check -> Check        (checks of an instance)
     catalog.checks-service   name, node, check id          -> Pointer
     catalog.checks-state     state, node, check id         -> Pointer
+    catalog.definitions      node, check id                -> CheckSpec    (with credentials)
 
 So reading the health of a service costs two ranges, and two keys for each node that runs it,
 however large the catalog is. Only `commands` writes these tables and keeps them consistent.
@@ -27,7 +28,7 @@ import msgspec
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-from registry.values.catalog import Check, Node, Service, ip_of
+from registry.values.catalog import Check, CheckSpec, Node, Service, ip_of
 from registry.values.catalog import fold as fold
 
 
@@ -61,6 +62,7 @@ NODE_CHECKS: Table[NodeChecksOf] = Table("catalog.node-checks", NodeChecksOf)
 INSTANCE_CHECKS: Table[Check] = Table("catalog.instance-checks", Check)
 CHECKS_BY_SERVICE: Table[Pointer] = Table("catalog.checks-service", Pointer)
 CHECKS_BY_STATE: Table[Pointer] = Table("catalog.checks-state", Pointer)
+FULL_DEFINITIONS: Table[CheckSpec] = Table("catalog.definitions", CheckSpec)
 
 
 def get_node(reader: Reader, name: str) -> Node | None:
@@ -153,6 +155,14 @@ def service_checks_topic(name: str) -> Topic:
 
 def state_checks_topic(state: str) -> Topic:
     return ("checks-state", state)
+
+
+DEFINED_CHECK = "defined-check"
+
+
+def defined_check_topic(check: Check) -> Topic:
+    """Touched by each change of a check that has or had a definition."""
+    return (DEFINED_CHECK, fold(check.node), fold(check.check_id))
 
 
 def address_topic(address: str) -> Topic:

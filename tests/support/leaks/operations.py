@@ -134,6 +134,7 @@ _CATALOG = [
     *_gets("acl::read", "timeline?kind=acl&limit=1000", shows="<description>"),
     *_gets("", "internal/ui/certificates internal/ui/leader internal/ui/absent-nodes"),
     *_gets("", "internal/ui/blocked-records"),
+    *_gets("", "internal/ui/external-checks"),
     *_gets("", "internal/ui/times?index=1 internal/ui/overview"),
     _txn(NODE, "Node", "get", "<node_id>", Node={"Node": "<node>"}),
     _txn(NODE, "Node", "get", "<node_meta>", Node={"ID": "<node_id>"}),

@@ -1,0 +1,32 @@
+"""The checks that the cluster runs for nodes without an agent, and those that are not run."""
+
+from __future__ import annotations
+
+import msgspec
+
+from registry.cli.on_call import screen
+from registry.cli.on_call.reading import Reader
+from registry.values.capacity import Fact
+
+
+class ExternalCheck(Fact, frozen=True):
+    """`problem` says why it is not run, or is "". `probers` has what each prober finds."""
+
+    node: str
+    check_id: str = msgspec.field(name="CheckID")
+    service: str
+    problem: str
+    probers: dict[str, str]
+
+    def row(self) -> tuple[str, list[str]]:
+        if self.problem:
+            return screen.YELLOW, [self.node, self.check_id, f"not run: {self.problem}"]
+        found = ", ".join(f"{outcome} from {name}" for name, outcome in self.probers.items())
+        return "", [self.node, self.check_id, found or "run by a prober"]
+
+
+def read_external_checks(reader: Reader, service: str = "") -> list[ExternalCheck]:
+    """Return all of one service, or else those that are not run."""
+    path, parameters = "/v1/internal/ui/external-checks", {"service": service or None}
+    found = reader.part("external checks", path, parameters, needs_leader=True)
+    return msgspec.convert(found or [], list[ExternalCheck])

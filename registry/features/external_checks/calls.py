@@ -1,0 +1,114 @@
+"""The heartbeat of a prober, and the question who runs a check."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.acl.permissions import Permission, Permissions
+from registry.calls.base import LeaderCall
+from registry.errors import PermissionDenied
+from registry.state.acl.declarations import any_token, has_permission
+from registry.state.level import RELEASE_LEVEL
+from registry.storage.store import Reader
+from registry.values.catalog import CheckSpec
+
+#: The name in the rule that makes a token a prober's. No service identity can have it.
+PROBER_SERVICE = "_external-checks"
+PROBER_RULE = f'service "{PROBER_SERVICE}" {{ policy = "write" }}'
+
+HEARTBEAT_S = 1.0
+#: The results in one heartbeat, and the jobs in its answer. The rest follows at once.
+BATCH_MAX = 64
+#: The characters of an output.
+OUTPUT_MAX = 4608
+#: The checks in one list.
+LISTED_MAX = 2000
+
+#: "refused": this prober may not or cannot run the check, which says nothing about the target.
+Outcome = Literal["passing", "warning", "critical", "refused"]
+
+
+class Job(msgspec.Struct, frozen=True):
+    """One check for one prober. The jobs of one `owner`, a service or a node, share their turns."""
+
+    check_id: str
+    owner: str
+    definition: CheckSpec
+
+
+class Result(msgspec.Struct, frozen=True):
+    outcome: Outcome
+    output: Annotated[str, msgspec.Meta(max_length=OUTPUT_MAX)] = ""
+
+
+class Work(msgspec.Struct, frozen=True):
+    """The changes of a prober's jobs, by number. None stops a job; `is_reset` first stops all."""
+
+    cursor: str
+    is_reset: bool
+    jobs: dict[int, Job | None]
+
+
+class HeartbeatCall(LeaderCall[Work], frozen=True, array_like=True):
+    """Reports results by the numbers of their jobs. `cursor` is that of the previous answer."""
+
+    method = "prober-heartbeat"
+    level = RELEASE_LEVEL
+
+    node: str = ""
+    cidrs: tuple[str, ...] = ()
+    cursor: str = ""
+    results: dict[int, Result] = msgspec.field(default_factory=dict)
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        """Jobs have credentials. So a prefix, the default policy and observe mode do not count."""
+        decision = permissions.explain(Permission("service", PROBER_SERVICE, "write"))
+        if decision.rule != PROBER_RULE and not has_permission(permissions, "acl", "", "write"):
+            raise PermissionDenied(f"Permission denied: a prober needs the rule {PROBER_RULE}")
+        permissions.validate("service", PROBER_SERVICE, "write")
+        permissions.validate("node", self.node, "write")
+
+
+class ExternalCheck(msgspec.Struct, frozen=True, rename="pascal"):
+    """A check with a definition. `Problem` says why it is not run, or is "".
+
+    `Probers` has what each of its probers finds: a status, "refused" or "pending".
+    """
+
+    node: str
+    check_id: str = msgspec.field(name="CheckID")
+    service: str
+    problem: str
+    probers: dict[str, str]
+
+
+class ExternalChecksCall(LeaderCall[list[ExternalCheck]], frozen=True, array_like=True):
+    """Asks for the `checks` (node and id), else those of a `service`, else all that are not run."""
+
+    rpc_name = "Internal.ExternalChecks"
+    method = "external-checks"
+    level = RELEASE_LEVEL
+    authorize = any_token
+
+    service: str = ""
+    checks: tuple[tuple[str, str], ...] = ()
+
+    def visible(self, permissions: Permissions, value: list[ExternalCheck]) -> list[ExternalCheck]:
+        def may(resource: str, name: str, access: str = "read") -> bool:
+            return has_permission(permissions, resource, name, access) or permissions.observes
+
+        def is_shown(check: ExternalCheck) -> bool:
+            if self.checks and check.service and may("service", check.service, "write"):
+                return True  # its registration needs no right on the node
+            return may("node", check.node) and (not check.service or may("service", check.service))
+
+        if self.service and not may("service", self.service):
+            return []
+        return [
+            replace(each, probers={n: found for n, found in each.probers.items() if may("node", n)})
+            for each in islice(filter(is_shown, value), LISTED_MAX)
+        ]

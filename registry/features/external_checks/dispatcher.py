@@ -1,0 +1,217 @@
+"""Decides which probers run each check, and what their results mean. It is a core.
+
+Rendezvous hashing gives each check its own order of the probers, so few checks move when a prober
+comes or goes. The first one runs the check. While it finds a failure, the next one runs it too, and
+the better result counts: a prober that has lost its network denies no healthy service.
+
+Time is counted in ticks of one heartbeat. A leader that stalls has no ticks, and drops no prober.
+"""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import dataclass, field
+from hashlib import blake2b
+
+from registry.agent.outbound.networks import AllowedNetworks
+from registry.errors import Rejected
+from registry.features.external_checks.calls import (
+    BATCH_MAX,
+    ExternalCheck,
+    HeartbeatCall,
+    Job,
+    Result,
+    Work,
+)
+from registry.features.external_checks.definitions import host_of
+from registry.values import limits
+from registry.values.catalog import CRITICAL, Check, ip_of
+
+#: The probers that must find a failure, if so many can run the check.
+WITNESSES = 2
+#: A prober loses its jobs after this time without a heartbeat.
+SILENT_TICKS = 10
+#: A failure that no other prober can confirm counts when its prober is this old. After an election
+#: or an outage, the others may only be late.
+SETTLE_TICKS = 10
+#: A check goes to one more prober after this time without a first result.
+OVERDUE_TICKS = 60
+#: Each prober costs the leader a call for each tick, and a hash for each check.
+PROBERS_MAX = 64
+
+#: The node and the id of a check, in lower case.
+Key = tuple[str, str]
+
+
+@dataclass(slots=True, eq=False)
+class _Prober:
+    name: str
+    networks: AllowedNetworks
+    settled_at: int
+    heard_at: int = 0
+    cursor: str = ""
+    runs: dict[int, _Run] = field(default_factory=dict)
+    unsent: dict[int, Job | None] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class _Run:
+    number: int
+    key: Key
+    result: Result | None = None
+
+
+@dataclass(slots=True)
+class _Entry:
+    check: Check
+    #: Why it goes to no prober, or "".
+    obstacle: str
+    runs: dict[_Prober, _Run] = field(default_factory=dict)
+
+
+class Dispatcher:
+    """The probers and checks of one leadership. Call `decide` for each key in `changed`."""
+
+    def __init__(self, epoch: str) -> None:
+        """`epoch` must differ from that of each other dispatcher."""
+        self._epoch, self._numbers, self._now = epoch, itertools.count(), 0
+        self._waiting_since: dict[Key, int] = {}
+        self.probers: dict[str, _Prober] = {}
+        self.entries: dict[Key, _Entry] = {}
+        self.changed: dict[Key, None] = {}
+
+    def put(self, key: Key, check: Check, obstacle: str = "") -> None:
+        """Add or update a check. Its results stay as long as its definition does."""
+        old = self.entries.get(key)
+        if old and (old.check.definition, old.obstacle) == (check.definition, obstacle):
+            old.check = check
+        else:
+            self.remove(key)
+            self.entries[key] = _Entry(check, obstacle)
+        self.changed[key] = None
+
+    def remove(self, key: Key) -> None:
+        self._waiting_since.pop(key, None)
+        if entry := self.entries.pop(key, None):
+            _keep_runs(entry, {})
+
+    def heartbeat(self, call: HeartbeatCall, *, is_alone: bool = False) -> Work:
+        """Take results, and return changed jobs. `is_alone`: the cluster has no other agent."""
+        known = prober = self.probers.get(call.node)
+        if prober is None or prober.cursor != call.cursor:  # a restart, or a lost answer
+            prober = self._join(call, 0 if is_alone else SETTLE_TICKS)
+        prober.heard_at, prober.cursor = self._now, f"{self._epoch}/{next(self._numbers)}"
+        for number, result in call.results.items():
+            if run := prober.runs.get(number):
+                run.result, self.changed[run.key] = result, None
+        numbers = list(itertools.islice(prober.unsent, BATCH_MAX))
+        return Work(prober.cursor, prober is not known, {n: prober.unsent.pop(n) for n in numbers})
+
+    def _join(self, call: HeartbeatCall, settle_ticks: int) -> _Prober:
+        if call.node not in self.probers and len(self.probers) >= PROBERS_MAX:
+            raise Rejected(f"the datacenter already has {PROBERS_MAX} probers")
+        limits.validate_sizes(call)
+        try:
+            networks = AllowedNetworks(call.cidrs)
+        except ValueError as error:
+            raise Rejected("the prober has an invalid network") from error
+        prober = self.probers[call.node] = _Prober(call.node, networks, self._now + settle_ticks)
+        self.changed |= dict.fromkeys(self.entries)
+        return prober
+
+    def tick(self) -> None:
+        self._now += 1
+        for prober in list(self.probers.values()):
+            if is_silent := self._now - prober.heard_at > SILENT_TICKS:
+                del self.probers[prober.name]
+            if is_silent or prober.settled_at == self._now:
+                self.changed |= {run.key: None for run in prober.runs.values()}
+        began = self._now - OVERDUE_TICKS
+        self.changed |= {key: None for key, at in self._waiting_since.items() if at == began}
+
+    def decide(self, key: Key) -> Result | None:
+        """Give a check to its probers. Returns the result that counts, or None if none does yet."""
+        if (entry := self.entries.get(key)) is None:
+            return None
+        self._assign(key, entry)
+        results = {prober: run.result for prober, run in entry.runs.items() if run.result}
+        if is_waiting := len(results) < len(entry.runs):
+            self._waiting_since.setdefault(key, self._now)
+        else:
+            self._waiting_since.pop(key, None)
+        found = [(prober, each) for prober, each in results.items() if each.outcome != "refused"]
+        if not found:
+            return None
+        prober, last = found[-1]
+        if last.outcome != CRITICAL or len(found) == WITNESSES:
+            return last
+        may_get_witness = prober.settled_at > self._now or (
+            is_waiting and not self._is_overdue(key)
+        )
+        return None if may_get_witness else last
+
+    def _assign(self, key: Key, entry: _Entry) -> None:
+        """Go through the probers until one passes, enough have failed, or one is awaited."""
+        runs: dict[_Prober, _Run] = {}
+        left = {CRITICAL: WITNESSES, "pending": 2 if self._is_overdue(key) else 1}
+        for prober in sorted(self._candidates(entry), key=lambda each: _rank(each.name, key)):
+            run = runs[prober] = entry.runs.get(prober) or self._start(prober, key, entry.check)
+            if (outcome := _outcome(run)) != "refused":
+                left[outcome] = left.get(outcome, 1) - 1
+                if not left[outcome]:
+                    break
+        _keep_runs(entry, runs)
+
+    def _candidates(self, entry: _Entry) -> list[_Prober]:
+        """Only a prober can resolve a name, so all are candidates for one."""
+        if entry.obstacle:
+            return []
+        host = host_of(entry.check.definition)
+        is_name = ip_of(host) is None
+        return [each for each in self.probers.values() if is_name or each.networks.allows(host)]
+
+    def _start(self, prober: _Prober, key: Key, check: Check) -> _Run:
+        run = _Run(next(self._numbers), key)
+        owner = f"service {check.service_name}" if check.service_id else f"node {check.node}"
+        prober.runs[run.number] = run
+        prober.unsent[run.number] = Job("/".join(key), owner, check.definition)
+        return run
+
+    def _is_overdue(self, key: Key) -> bool:
+        return self._now - self._waiting_since.get(key, self._now) >= OVERDUE_TICKS
+
+    def describe(self, key: Key) -> ExternalCheck:
+        entry = self.entries[key]
+        probers = {prober.name: _outcome(run) for prober, run in entry.runs.items()}
+        check, problem = entry.check, entry.obstacle or self._problem(key, entry)
+        return ExternalCheck(check.node, check.check_id, check.service_name, problem, probers)
+
+    def _problem(self, key: Key, entry: _Entry) -> str:
+        if not self.probers:
+            return "there is no prober: set external_check_cidrs on an agent, or see its log"
+        if not entry.runs and not self._candidates(entry):
+            return "its address is in the external_check_cidrs of no prober"
+        results = [run.result for run in entry.runs.values() if run.result]
+        if any(each.outcome != "refused" for each in results):
+            return ""
+        if results and len(results) == len(entry.runs):
+            return f"each prober refuses it: {results[0].output}"
+        return "its probers are overloaded, or keep restarting" if self._is_overdue(key) else ""
+
+
+def _keep_runs(entry: _Entry, runs: dict[_Prober, _Run]) -> None:
+    """Replace the runs of a check, and stop those that it loses."""
+    for prober, run in entry.runs.items():
+        if prober not in runs:
+            del prober.runs[run.number]
+            if prober.unsent.pop(run.number, None) is None:
+                prober.unsent[run.number] = None
+    entry.runs = runs
+
+
+def _outcome(run: _Run) -> str:
+    return run.result.outcome if run.result else "pending"
+
+
+def _rank(prober: str, key: Key) -> bytes:
+    return blake2b("\0".join((prober, *key)).encode(), digest_size=8).digest()

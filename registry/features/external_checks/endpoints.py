@@ -1,0 +1,38 @@
+"""Tells who runs the checks of the catalog, and which ones are not run."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from registry.agent.facade import AgentFacade
+from registry.errors import RegistryError
+from registry.features.external_checks.calls import ExternalCheck, ExternalChecksCall
+from registry.features.external_checks.definitions import has_kind
+from registry.http import subjects
+from registry.http.api import ApiRequest, Routes
+from registry.http.params import DATACENTER, Parameter
+from registry.values.catalog import Check
+
+routes = Routes(is_namespaced=True)
+
+_SERVICE = Parameter("service", "List all external checks of this service, also those that run.")
+
+
+@routes.get("/v1/internal/ui/external-checks", DATACENTER, _SERVICE)
+async def external_checks(request: ApiRequest) -> list[ExternalCheck]:
+    """List the checks whose definitions in the catalog are not run. At most 2,000."""
+    service = _SERVICE.of(request)
+    request.declare(
+        subjects.of_service(service) if service else subjects.of_paths("/v1/health/state/any")
+    )
+    return await request.agent.backend.ask(ExternalChecksCall(service=service))
+
+
+async def check_warnings(agent: AgentFacade, checks: Sequence[Check]) -> list[str]:
+    """Name those of the checks, which were just written, that are not run."""
+    keys = tuple((each.node, each.check_id) for each in checks if has_kind(each.definition))
+    try:
+        found = await agent.backend.ask(ExternalChecksCall(checks=keys)) if keys else []
+    except RegistryError as error:  # the write has succeeded
+        return [f"the checks may not be run: {error}"]
+    return [f'check "{each.check_id[:128]}" is not run: {each.problem}' for each in found]

@@ -1,0 +1,270 @@
+"""The leader's part: gives the catalog's definitions to a `Dispatcher`, and writes its results."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import uuid
+from collections.abc import AsyncIterator, Iterable
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from registry.errors import NotLeader, Rejected, Unavailable
+from registry.features.external_checks.calls import (
+    HEARTBEAT_S,
+    ExternalCheck,
+    ExternalChecksCall,
+    HeartbeatCall,
+    Result,
+    Work,
+)
+from registry.features.external_checks.definitions import definition_error, has_kind
+from registry.features.external_checks.dispatcher import Dispatcher, Key
+from registry.runtime.tasks import task_group
+from registry.server.extensions import ServerParts
+from registry.state.catalog.credentials import with_credentials
+from registry.state.catalog.records import (
+    CHECKS,
+    DEFINED_CHECK,
+    checks_of_instance,
+    get_check,
+    get_node,
+    instances_of,
+    node_level_checks,
+    service_topic,
+)
+from registry.state.topics import ALL, Topic, table_topic
+from registry.state.txn import CheckOperation, Txn
+from registry.storage.store import Reader, prefix_stop
+from registry.values import limits
+from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Service, fold
+
+logger = logging.getLogger("registry.server.leader")
+
+T = TypeVar("T")
+
+#: The checks in one step of the event loop, and the writes in flight.
+STEP = 64
+#: The rows in one step of the search for definitions.
+SCAN_STEP = 512
+#: A new leader gives the probers this time to call, before it lists a check as not run.
+ARRIVAL_S = 3.0
+
+#: The default name under which consul-esm registers itself.
+ESM_SERVICE = "consul-esm"
+_ESM_TOPIC = service_topic(ESM_SERVICE)
+_TOPICS = frozenset((ALL, _ESM_TOPIC, table_topic("checks"), table_topic("nodes")))
+
+
+class ExternalChecks:
+    """The leader task and the call handlers of one server."""
+
+    def __init__(self, server: ServerParts) -> None:
+        self._server = server
+        self._leadership: _Leadership | None = None
+        server.state.machine.topics.listen(self._note)
+
+    def _note(self, topics: frozenset[Topic]) -> None:
+        if self._leadership and not _TOPICS.isdisjoint(topics):
+            self._leadership.note(topics)
+
+    async def run(self) -> None:
+        self._leadership = _Leadership(self._server)
+        try:
+            await self._leadership.run()
+        finally:
+            self._leadership = None
+
+    def _current(self) -> _Leadership:
+        if self._leadership is None:
+            raise NotLeader(self._server.consensus.leader_id)
+        return self._leadership
+
+    async def heartbeat(self, call: HeartbeatCall) -> Work:
+        return self._current().heartbeat(call)
+
+    async def describe(self, call: ExternalChecksCall) -> list[ExternalCheck]:
+        limits.validate_sizes(call)
+        return await self._current().describe(call)
+
+
+class _Leadership:
+    def __init__(self, server: ServerParts) -> None:
+        self._server = server
+        self._dispatcher = Dispatcher(uuid.uuid4().hex)
+        #: The ids of the checks that have a definition, by node; also those of consul-esm.
+        self._defined: dict[str, dict[str, None]] = {}
+        #: The checks that must be read again.
+        self._stale: dict[Key, None] = {}
+        self._must_scan, self._is_ready = True, False
+        self._has_esm = _has_esm(self._reader)
+        self._has_work, self._has_probers = asyncio.Event(), asyncio.Event()
+
+    @property
+    def _reader(self) -> Reader:
+        return self._server.state.machine.reader
+
+    def note(self, topics: frozenset[Topic]) -> None:
+        """Remember which checks these changes of the state concern."""
+        keys = [(str(each[1]), str(each[2])) for each in topics if each[0] == DEFINED_CHECK]
+        nodes = [str(each[1]) for each in topics if each[0] == "node"]
+        self._must_scan |= ALL in topics
+        if ALL in topics or (_ESM_TOPIC in topics and self._has_esm != _has_esm(self._reader)):
+            self._has_esm, nodes = _has_esm(self._reader), list(self._defined)
+        keys += [(node, each) for node in nodes for each in self._defined.get(node, ())]
+        self._stale |= dict.fromkeys(sorted(keys))
+        self._wake()
+
+    def heartbeat(self, call: HeartbeatCall) -> Work:
+        is_alone = not self._dispatcher.probers and len(self._server.members.pool.members()) == 1
+        work = self._dispatcher.heartbeat(call, is_alone=is_alone)
+        self._has_probers.set()
+        self._wake()
+        return work
+
+    def _wake(self) -> None:
+        if self._must_scan or self._stale or self._dispatcher.changed:
+            self._has_work.set()
+
+    async def run(self) -> None:
+        await self._read_changes()
+        async with task_group() as group:
+            group.create_task(self._tick())
+            group.create_task(self._work())
+            if self._defined:
+                await asyncio.sleep(ARRIVAL_S)
+            self._is_ready = True
+
+    async def _tick(self) -> None:
+        while await self._has_probers.wait():
+            await asyncio.sleep(HEARTBEAT_S)
+            self._dispatcher.tick()
+            self._wake()
+            if not self._dispatcher.probers:
+                self._has_probers.clear()
+
+    async def _work(self) -> None:
+        while await self._has_work.wait():
+            self._has_work.clear()
+            await self._read_changes()
+            keys = list(self._dispatcher.changed)
+            self._dispatcher.changed.clear()
+            for start in range(0, len(keys), STEP):
+                async with task_group() as group:
+                    for key in keys[start : start + STEP]:
+                        group.create_task(self._decide(key))
+
+    async def _read_changes(self) -> None:
+        if self._must_scan:
+            self._must_scan = False
+            await self._scan()
+        stale, self._stale = self._stale, {}
+        async for key in _in_steps(stale):
+            self._read(key)
+
+    async def _scan(self) -> None:
+        start, stop = CHECKS.prefix, prefix_stop(CHECKS.prefix)
+        while rows := list(self._reader.scan(start, stop, limit=SCAN_STEP)):
+            for _, raw in rows:
+                if has_kind((check := CHECKS.decode(raw)).definition):
+                    self._stale[fold(check.node), fold(check.check_id)] = None
+            start = rows[-1][0] + b"\0"
+            await asyncio.sleep(0)
+
+    def _read(self, key: Key) -> None:
+        """Tell the dispatcher what the catalog has under this key."""
+        reader, (name, check_id) = self._reader, key
+        node, check = get_node(reader, name), get_check(reader, name, check_id)
+        if node is None or check is None or not has_kind(check.definition):
+            self._forget(key)
+            return
+        self._defined.setdefault(name, {})[check_id] = None
+        is_of_esm = self._has_esm and (node.meta or {}).get("external-node") == "true"
+        if is_of_esm and (check.definition.http or check.definition.tcp):
+            self._dispatcher.remove(key)
+        elif get_check(reader, name, SERF_CHECK_ID):
+            self._dispatcher.put(key, check, "its node has an agent: register the check there")
+        else:
+            check = with_credentials(reader, check)
+            self._dispatcher.put(key, check, definition_error(check) or "")
+
+    def _forget(self, key: Key) -> None:
+        self._dispatcher.remove(key)
+        ids = self._defined.get(key[0], {})
+        ids.pop(key[1], None)
+        if not ids:
+            self._defined.pop(key[0], None)
+
+    async def _decide(self, key: Key) -> None:
+        result = self._dispatcher.decide(key)
+        if result is None or not _is_news(result, check := self._dispatcher.entries[key].check):
+            return
+        tags = None if check.service_id else check.service_tags  # the catalog copies them again
+        check = replace(check, status=result.outcome, output=result.output, service_tags=tags)
+        # If the check has changed meanwhile, the write fails, and the check is read again anyway.
+        write = CheckOperation(verb="cas", check=check)
+        try:
+            await self._server.state.propose(Txn(operations=(write,)))
+        except Rejected as error:  # a restored row may be out of today's bounds
+            self._dispatcher.put(key, check, f"its status cannot be written: {error}")
+        except Unavailable as error:
+            logger.debug("the status of an external check was not written: error=%s", error)
+            await asyncio.sleep(HEARTBEAT_S)
+            self._stale[key] = None
+            self._wake()
+
+    async def describe(self, call: ExternalChecksCall) -> list[ExternalCheck]:
+        dispatcher = self._dispatcher
+        if call.checks:
+            keys = [(fold(node), fold(check_id)) for node, check_id in call.checks]
+            async for key in _in_steps(keys):
+                self._read(key)  # the caller has just written it
+            self._wake()
+        elif not self._is_ready:
+            raise NotLeader(self._server.consensus.leader_id)  # the call is held, and repeated
+        else:
+            keys = await self._keys_of(call.service) if call.service else list(dispatcher.entries)
+        found = [
+            dispatcher.describe(key) async for key in _in_steps(keys) if key in dispatcher.entries
+        ]
+        return sorted(
+            (each for each in found if each.problem or call.service),
+            key=lambda each: (not each.problem, each.node, each.check_id),
+        )
+
+    async def _keys_of(self, service: str) -> list[Key]:
+        """Return the checks of a service's instances and of their nodes."""
+        instances = list(instances_of(self._reader, service)) if self._defined else []
+        keys: dict[Key, None] = {}
+        async for each in _in_steps(instances):
+            if (node := fold(each.node)) in self._defined:
+                keys |= {
+                    (node, fold(check.check_id)): None for check in _checks_of(self._reader, each)
+                }
+        return list(keys)
+
+
+def _is_news(result: Result, check: Check) -> bool:
+    """A new check is critical without a reason, so its first failure is news too."""
+    lacks_reason = check.status != PASSING and not check.output and bool(result.output)
+    return result.outcome != check.status or lacks_reason
+
+
+def _checks_of(reader: Reader, instance: Service) -> list[Check]:
+    return [*node_level_checks(reader, instance.node), *checks_of_instance(reader, instance)]
+
+
+def _has_esm(reader: Reader) -> bool:
+    """consul-esm gives work only to its passing instances."""
+    return any(
+        all(check.status == PASSING for check in _checks_of(reader, each))
+        for each in instances_of(reader, ESM_SERVICE)
+    )
+
+
+async def _in_steps(items: Iterable[T]) -> AsyncIterator[T]:
+    for count, item in enumerate(items, 1):
+        yield item
+        if count % STEP == 0:
+            await asyncio.sleep(0)

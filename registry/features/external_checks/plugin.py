@@ -1,0 +1,41 @@
+"""Adds external checks to an agent."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from registry.agent.extensions import AgentExtension, agent_hook
+from registry.config.values import AgentConfig
+from registry.http.extensions import HttpExtension, http_hook
+from registry.server.extensions import ServerExtension, ServerParts, server_hook
+
+if TYPE_CHECKING:
+    from registry.agent.facade import AgentFacade
+
+
+@server_hook
+def registry_server(server: ServerParts) -> ServerExtension:
+    from registry.features.external_checks.calls import ExternalChecksCall, HeartbeatCall
+    from registry.features.external_checks.leader import ExternalChecks
+
+    checks = ExternalChecks(server)
+    return ServerExtension(
+        calls={HeartbeatCall: checks.heartbeat, ExternalChecksCall: checks.describe},
+        leader_tasks=[checks.run],
+    )
+
+
+@agent_hook
+def registry_agent(config: AgentConfig) -> AgentExtension:
+    from registry.features.external_checks.endpoints import check_warnings
+    from registry.features.external_checks.prober import run_prober
+
+    tasks = [run_prober] if config.external_check_cidrs else []
+    return AgentExtension(tasks=tasks, check_warnings=[check_warnings])
+
+
+@http_hook
+def registry_http(agent: AgentFacade) -> HttpExtension:
+    from registry.features.external_checks.endpoints import routes
+
+    return HttpExtension(routes=[routes])

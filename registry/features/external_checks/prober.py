@@ -1,0 +1,160 @@
+"""An agent's part: runs the jobs that the leader gives it, and reports changes of their results."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import closing
+from functools import partial
+from itertools import islice
+from typing import cast
+from weakref import WeakValueDictionary
+
+from registry.agent.checks.base import CheckContext
+from registry.agent.checks.grpc import GrpcRunner
+from registry.agent.checks.http import HttpRunner
+from registry.agent.checks.scheduler import CheckScheduler, StartQueue, run_check
+from registry.agent.checks.tcp import TcpRunner
+from registry.agent.facade import AgentFacade
+from registry.agent.outbound.dialer import ClientTls, Dialer, client_tls
+from registry.agent.outbound.networks import NOT_ALLOWED, AllowedNetworks
+from registry.agent.records import FROM_API, LocalCheck
+from registry.errors import RegistryError, Unavailable
+from registry.features.external_checks.calls import (
+    BATCH_MAX,
+    HEARTBEAT_S,
+    OUTPUT_MAX,
+    HeartbeatCall,
+    Job,
+    Outcome,
+    Result,
+)
+from registry.features.external_checks.definitions import agent_definition
+from registry.hooks import CheckResult
+from registry.redaction import redact_urls
+from registry.runtime import open_files
+from registry.runtime.backoff import retry_pause_s
+from registry.runtime.tasks import task_group
+
+logger = logging.getLogger("registry.agent")
+
+#: The checks of one service may have one in this many of the agent's probes in flight.
+OWNER_PARTS = 4
+
+
+async def run_prober(agent: AgentFacade) -> None:
+    """Run external checks until cancelled."""
+    # The checks of others must not present this agent's certificate.
+    tls = client_tls(agent.config) or ClientTls()
+    networks = AllowedNetworks(agent.config.external_check_cidrs)
+    with closing(Dialer(ClientTls(tls.ca_file, tls.ca_path), networks)) as dialer:
+        scheduler = CheckScheduler()
+        async with task_group() as group:
+            group.create_task(scheduler.run())
+            await _Prober(agent, dialer, scheduler).run()
+
+
+class _Prober:
+    def __init__(self, agent: AgentFacade, dialer: Dialer, scheduler: CheckScheduler) -> None:
+        self._agent, self._dialer, self._scheduler = agent, dialer, scheduler
+        self._starts = StartQueue(agent.local.clock, agent.local.rng)
+        self._turns = WeakValueDictionary[str, asyncio.Semaphore]()
+        self._cursor = ""
+        #: The last outcome of each job; None before the first.
+        self._outcomes: dict[int, Outcome | None] = {}
+        self._unsent: dict[int, Result] = {}
+
+    async def run(self) -> None:
+        failures, logged = 0, ""
+        while True:
+            try:
+                pause_s = 0.0 if await self._beat() else HEARTBEAT_S
+                failures, logged = 0, ""
+            except RegistryError as error:
+                self._reset()  # what an agent finds while it is cut off must not count later
+                is_outage = isinstance(error, Unavailable)
+                if not is_outage and logged != str(error):
+                    logger.warning("this agent cannot run external checks: error=%s", error)
+                    logged = str(error)
+                pause_s = retry_pause_s(failures, self._agent.local.rng, is_outage=is_outage)
+                failures += 1
+            await asyncio.sleep(pause_s)
+
+    async def _beat(self) -> bool:
+        """Send one heartbeat. Returns whether more results or jobs may be waiting."""
+        agent = self._agent
+        results = {each: self._unsent.pop(each) for each in list(islice(self._unsent, BATCH_MAX))}
+        call = HeartbeatCall(
+            node=agent.node_name,
+            cidrs=agent.config.external_check_cidrs,
+            cursor=self._cursor,
+            results=results,
+        )
+        work = await agent.backend.acting_as(agent.tokens.agent).ask(call)
+        if work.is_reset:
+            self._reset()
+        self._cursor = work.cursor
+        for number, job in work.jobs.items():
+            if job is None:
+                self._stop(number)
+            else:
+                self._outcomes[number] = None
+                self._scheduler.start(str(number), partial(self._run_job, number, job))
+        return BATCH_MAX in (len(results), len(work.jobs))
+
+    def _reset(self) -> None:
+        self._cursor = ""
+        for number in list(self._outcomes):
+            self._stop(number)
+
+    def _stop(self, number: int) -> None:
+        self._scheduler.stop(str(number))
+        self._outcomes.pop(number, None)
+        self._unsent.pop(number, None)
+
+    async def _run_job(self, number: int, job: Job) -> None:
+        local = self._agent.local
+        try:
+            check = self._check_of(job)
+        except ValueError as error:  # such as a missing grpcio
+            self._unsent[number] = Result("refused", str(error)[:OUTPUT_MAX])
+            return
+        share = max(1, open_files.outgoing_max("checks") // OWNER_PARTS)
+        await run_check(
+            check,
+            partial(self._report, number),
+            lambda has_counted: None,
+            clock=local.clock,
+            rng=local.rng,
+            starts=self._starts,
+            probes=local.probes,
+            turn=self._turns.setdefault(job.owner, asyncio.Semaphore(share)),
+        )
+
+    def _check_of(self, job: Job) -> LocalCheck:
+        local, definition = self._agent.local, agent_definition(job.check_id, job.definition)
+        kind = HttpRunner if definition.http else TcpRunner if definition.tcp else GrpcRunner
+        runner = kind(definition)
+        runner.bind(
+            CheckContext(
+                check_id=job.check_id,
+                node_name=local.node_name,
+                output_bytes_max=local.output_bytes_max(definition),
+                local=local,
+                backend=None,
+                clock=local.clock,
+                dialer=self._dialer,
+                rng=local.rng,
+            )
+        )
+        return LocalCheck(definition, "external", FROM_API, runner)
+
+    def _report(self, number: int, result: CheckResult) -> None:
+        is_refused = result.output.startswith(NOT_ALLOWED)
+        outcome = cast("Outcome", "refused" if is_refused else result.status)
+        if self._outcomes.get(number, outcome) == outcome:
+            return
+        output = redact_urls(result.output)[:OUTPUT_MAX].encode(errors="replace").decode()
+        is_discarded = self._agent.config.discard_check_output and not is_refused
+        self._outcomes[number] = outcome
+        self._unsent[number] = Result(outcome, "" if is_discarded else output)
