@@ -36,6 +36,7 @@ R = TypeVar("R")
 FEATURES: list[str] = [
     "acl",
     "kv",  # the order of listeners must stay as in 1.0
+    "overrides",  # it changes the catalog, which the next ones follow
     "appconfig",
     "audit",
     "console",

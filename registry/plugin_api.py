@@ -58,6 +58,7 @@ from registry.acl.rules import NAMED, UNNAMED, AclRule
 from registry.errors import Unavailable
 from registry.runtime.backoff import retry_pause_s
 from registry.values.catalog import Check, InstanceHealth, Node, Service
+from registry.values.overrides import Override, Target
 from registry.values.session import Session
 
 T = TypeVar("T")
@@ -379,6 +380,29 @@ class Health(Protocol):
     def checks(self, status: Status | Literal["any"] = "any") -> Read[Sequence[Check]]: ...
 
 
+class Overrides(Protocol):
+    """Drains, weights, tags and metadata that outlive registrations (`registry.values.overrides`).
+
+    A write needs "write" on the target's service, else on its node; for a zone, on all nodes.
+    """
+
+    def get(self, target: Target) -> Read[Override | None]: ...
+    def list(self, service: str = "") -> Read[Sequence[Override]]:
+        """All overrides, or all but those of other services."""
+        ...
+
+    async def put(self, override: Override, *, force: bool = False, cas: int | None = None) -> bool:
+        """Replace the override of a target. Returns False if `cas` is not its index (0: none).
+
+        Without `force`, raises `CommandRefused` if a service would lose its last healthy instance.
+        """
+        ...
+
+    async def delete(self, target: Target, *, cas: int | None = None) -> bool:
+        """Remove an override if it exists. Returns False like `put`."""
+        ...
+
+
 class LocalServices(Protocol):
     """The services of this agent, which runs their checks and writes them to the catalog."""
 
@@ -547,6 +571,8 @@ class Api(Protocol):
     def catalog(self) -> Catalog: ...
     @property
     def health(self) -> Health: ...
+    @property
+    def overrides(self) -> Overrides: ...
     @property
     def agent(self) -> LocalServices: ...
     @property

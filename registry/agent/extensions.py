@@ -17,7 +17,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.agent.protocols import Backend
     from registry.agent.telemetry.server_gauges import MeasureState
     from registry.config.values import AgentConfig
-    from registry.plugin_api import Configurations, Timeline
+    from registry.plugin_api import Configurations, Overrides, Timeline
     from registry.server.reading.query_cache import QueryCache
     from registry.state.machine import StateMachine
     from registry.values.catalog import Check
@@ -47,6 +47,8 @@ class AgentExtension:
     timeline: Callable[[Actor], Timeline] | None = None
     #: Each returns warnings for a client that has written these checks, which have definitions.
     check_warnings: Sequence[Callable[[AgentFacade, Sequence[Check]], Awaitable[list[str]]]] = ()
+    #: The same for `api.overrides`.
+    overrides: Callable[[Actor], Overrides] | None = None
     #: All metrics that the feature can record, for the reference in the manual.
     metrics: Sequence[MetricSpec] = ()
 

@@ -95,6 +95,25 @@ def usual_port(ports: Sequence[ServicePort], port: int) -> int:
     return next((each.port for each in ports if each.default), port)
 
 
+class Adjustment(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """What the overrides of an instance do to it (`registry.values.overrides`)."""
+
+    drain: str = ""  # why it is drained; "" if it is not
+    weight: int | None = None
+    add_tags: tuple[str, ...] = ()
+    remove_tags: tuple[str, ...] = ()
+    meta: dict[str, str] = {}
+
+
+class Overridden(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The adjustment of an instance, and the values with which it was registered."""
+
+    by: Adjustment
+    tags: tuple[str, ...] | None = None
+    meta: dict[str, str] | None = None
+    weights: Weights | None = None
+
+
 class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """One instance of a service on a node.
 
@@ -119,6 +138,7 @@ class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     enable_tag_override: bool = False
     proxy: dict[str, Any] | None = None
     connect: dict[str, Any] | None = None
+    overridden: Annotated[Overridden | None, Since(4)] = None  # set by the catalog
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 
@@ -196,7 +216,7 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
 META_PAIRS_MAX, META_KEY_LENGTH_MAX, META_VALUE_LENGTH_MAX = 64, 128, 512
 META_RESERVED_PREFIX = "consul-"
 #: Metadata with further names, separated by commas, under which Eureka's clients find an instance.
-_ALIAS_KEYS = ("eureka-vipAddress", "eureka-secureVipAddress")
+ALIAS_KEYS = ("eureka-vipAddress", "eureka-secureVipAddress")
 #: Metadata with the share of healthy instances below which a service fails open, such as "50%".
 FAIL_OPEN_KEY = "registry-fail-open"
 #: Metadata with the share of healthy instances below which clients leave their own zone.
@@ -290,5 +310,5 @@ def aliases_of(name: str, meta: Mapping[str, str] | None) -> list[str]:
     if not meta:
         return []
     # Clients compare them in upper case, in which some other letters become ASCII.
-    listed = ",".join(meta.get(key, "") for key in _ALIAS_KEYS).upper().lower()
+    listed = ",".join(meta.get(key, "") for key in ALIAS_KEYS).upper().lower()
     return sorted({each.strip() for each in listed.split(",")} - {"", fold(name)})

@@ -22,6 +22,7 @@ from registry.hooks import PluginContext
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
 from registry.values.catalog import Check, Node, Service, fold
+from registry.values.overrides import as_registered
 
 from .instances import Instance, Instances, Key
 from .settings import ALL_NAMESPACES, Settings
@@ -169,7 +170,7 @@ class Mirror:
     async def _compare(self) -> None:
         """Read what is registered, and mark each instance that differs as changed."""
         await self._wait_for_node()
-        services = await self._api.catalog.node_services(self._node.node)
+        services = list(map(as_registered, await self._api.catalog.node_services(self._node.node)))
         checks = {each.check_id: each for each in await self._api.health.node(self._node.node)}
         self._foreign_ids = {fold(each.id) for each in services if not _is_own(each)}
         self._registered = {
@@ -203,7 +204,7 @@ class Mirror:
             if fold(node.node) == fold(self._node.node):
                 continue
             services = await catalog.node_services(node.node)
-            own = [each.id for each in services if _is_own(each)]
+            own = [each.id for each in services if _is_own(as_registered(each))]
             # Not together with the node: thousands in one command would stall the servers.
             for start in range(0, len(own), WRITES_MAX):
                 async with task_group() as group:

@@ -22,7 +22,7 @@ from registry.agent.api.store import AgentStore
 from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.errors import NotFound, Rejected
-from registry.plugin_api import Api, Configurations, Consistency, PluginStore, Timeline
+from registry.plugin_api import Api, Configurations, Consistency, Overrides, PluginStore, Timeline
 from registry.state.base import ReadOptions, WriteOrigin
 
 
@@ -53,6 +53,14 @@ class AgentApi:
             if extension.timeline is not None:
                 return extension.timeline(self._actor)
         raise NotFound("this agent has no timeline: see its setting plugins.disable")
+
+    @cached_property
+    def overrides(self) -> Overrides:
+        agent = self._actor.agent
+        for extension in agent.plugins.from_features(agent_hook, agent.config):
+            if extension.overrides is not None:
+                return extension.overrides(self._actor)
+        raise NotFound("this agent has no overrides: see its setting plugins.disable")
 
     def using(
         self,

@@ -27,6 +27,7 @@ from registry.runtime.backoff import retry_pause_s
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import NodeHealth
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, fold
+from registry.values.overrides import is_drain
 
 #: Time limit of one blocking read; a change ends it earlier.
 WAIT_MS = 60_000
@@ -133,7 +134,8 @@ class AliasRunner(BoundRunner):
         if caller and not answer.value:  # a hidden node has no failing checks, and would pass
             (await caller.permissions()).validate("node", node, "read")
         services = [fold(service.id) for found in answer.value for service in found.services]
-        checks = (check for found in answer.value for check in found.checks)
+        # A drain is no failure: it must not end a session here, or deregister a service.
+        checks = (it for found in answer.value for it in found.checks if not is_drain(it))
         exists = fold(self.definition.alias_service) in ("", *services)
         return answer.index, self._result(node, checks, exists=exists)
 

@@ -9,6 +9,7 @@ A record that changes while it is written keeps its mark, so that no change is l
 
 For a service with EnableTagOverride the tags in the catalog win. Records that only the catalog has
 are removed, except the gossip check and the servers' own service, which the leader maintains.
+The comparison ignores the effects of overrides.
 
 After a reboot or a partition, the catalog may show checks as passing that have failed. Until they
 are written, a gossip tag keeps the leader from marking this node healthy again.
@@ -74,6 +75,7 @@ from registry.values.catalog import (
 )
 from registry.values.durations import SECOND
 from registry.values.limits import LIST
+from registry.values.overrides import as_registered, is_drain
 
 logger = logging.getLogger("registry.agent")
 
@@ -426,8 +428,9 @@ class AntiEntropy:
                 checks = (await self._backend.read(query, options)).value
         # No `await` from here to the end, so local changes cannot interleave.
         self._node_in_sync = known is not None and _same_node(self._node, known.node)
-        self._compare_services({} if known is None else {each.id: each for each in known.services})
-        self._compare_checks({check.check_id: check for check in checks})
+        services = known.services if known else ()
+        self._compare_services({each.id: as_registered(each) for each in services})
+        self._compare_checks({check.check_id: check for check in checks if not is_drain(check)})
 
     def _compare_services(self, remote: Mapping[str, Service]) -> None:
         for service_id, service in self._local.services.items():

@@ -43,7 +43,7 @@ LIMIT_MAX: Final = 1000
 
 KEY_KINDS: Final = ("key", "lock", "release")
 #: Entries of these kinds about a node concern each service on it.
-_HEALTH_KINDS: Final = ("check", "member", "maintenance")
+_HEALTH_KINDS: Final = ("check", "member", "maintenance", "override")
 
 
 class TimelinePage(msgspec.Struct, frozen=True):
@@ -158,6 +158,8 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
             return entry.key.startswith(prefix) or (
                 entry.is_prefix and prefix.startswith(entry.key)
             )
+        if _is_of_zone(entry):
+            return True  # it may concern any service and node
         if self.node and fold(self.node) != fold(entry.node):
             return False
         if self.service and not entry.service and entry.kind in _HEALTH_KINDS:
@@ -168,6 +170,10 @@ class ReadTimeline(Query, tag="timeline-read", frozen=True, kw_only=True):
         only_keys = self.prefix is not None and not (self.service or self.node)
         of_kinds = tuple(map(kind_topic, self.kinds or (KEY_KINDS if only_keys else ())))
         return (*(of_kinds or (TOPIC,)), LEVEL_TOPIC)
+
+
+def _is_of_zone(entry: Entry) -> bool:
+    return entry.kind == "override" and not (entry.node or entry.service)
 
 
 def _empty_index(reader: Reader) -> int:
@@ -203,6 +209,8 @@ def _may_read(permissions: Permissions, entry: Entry) -> bool:
         return permissions.allows("key", entry.key, "read") and not (
             entry.is_prefix and permissions.hides_some("key", entry.key)
         )
+    if _is_of_zone(entry):
+        return permissions.allows_all("node", "read")
     if not (entry.node or entry.service):
         return permissions.allows("acl" if entry.kind == "acl" else "operator", "", "read")
     names = ("node", entry.node), ("service", entry.service)

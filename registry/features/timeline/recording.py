@@ -20,6 +20,7 @@ from registry.state.sessions import find_session
 from registry.storage.store import Reader
 from registry.values.bounds import Bound
 from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service, is_maintenance_id
+from registry.values.overrides import adjustment_of, is_drain
 from registry.values.session import Session
 
 #: Longer outputs and keys are cut, in characters and bytes. Other texts are cut at half of this.
@@ -167,6 +168,8 @@ def _catalog_entries(tx: Transaction) -> Iterator[Entry]:
     removed = {_owner(old) for old, new in tx.catalog_changes if not new and type(old) is not Check}
     for old, new in tx.catalog_changes:
         record = new or old
+        if _is_adjustment(old, new) and has_level(tx, RELEASE_LEVEL):
+            continue  # one entry of the override stands for all of its instances
         if type(record) is Service:
             if old and new and fold(old.name) != fold(new.name):  # it moves to another service
                 yield _service_entry(old, "deregistered")
@@ -184,6 +187,12 @@ def _catalog_entries(tx: Transaction) -> Iterator[Entry]:
             continue  # the entry of its service or node says it
         elif found := _check_entry(record, old, new):
             yield found
+
+
+def _is_adjustment(old: Any, new: Any) -> bool:
+    if type(old) is type(new) is Service:
+        return adjustment_of(old) != adjustment_of(new)
+    return type(new or old) is Check and is_drain(new or old)
 
 
 def _service_entry(service: Service, action: str) -> Entry:

@@ -27,6 +27,7 @@ _SERVICE_FIELDS = {
         Service,
         "node",
         "name",
+        "overridden",
         ports=unless_empty(tuple[ServicePort, ...]),
         locality=_LOCALITY_KIND,
         proxy=PROXY_KIND,

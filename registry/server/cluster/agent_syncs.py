@@ -57,6 +57,7 @@ from registry.state.recent import LEADERSHIP
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check
 from registry.values.members import Member, MemberStatus
+from registry.values.overrides import is_drain
 
 #: How long a report waits until the leader has registered a missing node.
 NODE_WAIT_S = 1.0
@@ -127,6 +128,7 @@ class AgentSyncs:
             each.check_id: each.service_id
             for each in checks_of_node(reader, member.name)
             if each.type in _AGENT_CHECK_TYPES and each.definition == Check().definition
+            if not is_drain(each)
         }
         return OwnRecords(
             {each.id: each.name for each in services_of_node(reader, member.name)}, checks
@@ -209,7 +211,7 @@ def withdrawal(reader: Reader, node: str, call: WithdrawCall) -> Command | None:
 
 
 def _failed_check(reader: Reader, node: str, sent: Check) -> Check | None:
-    if fold(sent.check_id) in ("", fold(SERF_CHECK_ID)):
+    if fold(sent.check_id) in ("", fold(SERF_CHECK_ID)) or is_drain(sent):
         return None
     if known := get_check(reader, node, sent.check_id):
         is_news = known.status != CRITICAL and known.service_id == sent.service_id
@@ -218,7 +220,8 @@ def _failed_check(reader: Reader, node: str, sent: Check) -> Check | None:
     if sent.service_id and service is None:
         return None
     others = checks_of_instance(reader, service) if service else node_level_checks(reader, node)
-    if any(each.status == CRITICAL and each.check_id != SERF_CHECK_ID for each in others):
+    own = (each for each in others if each.check_id != SERF_CHECK_ID and not is_drain(each))
+    if any(each.status == CRITICAL for each in own):
         return None  # one is enough, and a caller without a token must not fill the catalog
     return Check(
         check_id=sent.check_id,

@@ -15,6 +15,9 @@ The indexes (sent as `X-Consul-Index`):
 Most reads send the index of their subject instead (`registry.state.subjects`).
 
 Writing a record that is already there changes no index and touches no topic.
+
+Only `adjust_service` changes the effect of overrides. A registration keeps it, and a write or a
+removal of the check of a drain does nothing: agents of Consul try that in each full sync.
 """
 
 from __future__ import annotations
@@ -55,6 +58,8 @@ from registry.state.catalog.records import (
     NodeChecksOf,
     NodeName,
     Pointer,
+    adjusted_index,
+    adjusted_topic,
     checks_of_instance,
     checks_of_node,
     connect_topic,
@@ -84,6 +89,7 @@ from registry.values.catalog import (
     CRITICAL,
     NO_DEFINITION,
     SERF_CHECK_ID,
+    Adjustment,
     Check,
     CheckSpec,
     Locality,
@@ -95,6 +101,14 @@ from registry.values.catalog import (
     shares_error,
     usual_port,
     weights_error,
+)
+from registry.values.overrides import (
+    DRAIN_PREFIX,
+    adjusted,
+    adjustment_of,
+    drain_check,
+    is_drain_id,
+    without_echo,
 )
 from registry.values.proxy_rules import mesh_error
 from registry.values.uuids import strict_uuid_error
@@ -363,7 +377,9 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
     for service in list(services_of_node(tx, name)):
         delete_service(tx, name, service.id)
     for check in list(checks_of_node(tx, name)):
-        delete_check(tx, name, check.check_id)
+        _remove_check(tx, name, check.check_id)
+    if has_level(tx, RELEASE_LEVEL):
+        tx.drop_index(adjusted_index(name))
     coordinates.delete_coordinates(tx, name)
     tx.deleted_nodes.append(name)
     if node.id:
@@ -388,6 +404,8 @@ def set_service(tx: Transaction, service: Service, *, has_node: bool = False) ->
     """Create or replace an instance on a registered node. `has_node` saves the node's lookup."""
     node = service.node
     existing = get_service(tx, node, service.id)
+    if existing is not None:
+        service = without_echo(service, existing)
     if service.meta and (error := _service_meta_error(tx, service.meta)):
         return Refused(f"Invalid Service Meta for node {node} and serviceID {service.id}: {error}")
     if not has_node and get_node(tx, node) is None:
@@ -396,10 +414,17 @@ def set_service(tx: Transaction, service: Service, *, has_node: bool = False) ->
         return Refused("failed inserting service: object missing primary index")
     # The agent rejects weights that are out of range; the catalog replaces them with the default.
     weights = None if weights_error(service.weights) else service.weights
-    service = msgspec.structs.replace(service, weights=weights or Weights())
+    service = msgspec.structs.replace(service, weights=weights or Weights(), overridden=None)
+    service = adjusted(service, adjustment_of(existing))
     if not _is_same(service, existing):
         store_service(tx, tx.with_indexes(service, existing), existing)
     return None
+
+
+def adjust_service(tx: Transaction, stored: Service, by: Adjustment | None) -> None:
+    """Replace the adjustment of an instance. None restores what was registered."""
+    if by != adjustment_of(stored):
+        store_service(tx, tx.with_indexes(adjusted(stored, by), stored), stored)
 
 
 def store_service(tx: Transaction, service: Service, existing: Service | None) -> None:
@@ -421,6 +446,17 @@ def store_service(tx: Transaction, service: Service, existing: Service | None) -
     if existing and (existing.name, existing.tags) != (service.name, service.tags):
         for check in list(checks_of_instance(tx, service)):
             set_check(tx, check, has_node=True)  # copies the name and tags
+    if service.overridden or adjustment_of(existing):
+        _store_drain(tx, service)
+        tx.mark_changed(adjusted_index(service.node), adjusted_topic(service.node))
+
+
+def _store_drain(tx: Transaction, service: Service) -> None:
+    wanted, stored = drain_check(service), get_check(tx, service.node, DRAIN_PREFIX + service.id)
+    if wanted and not _is_same(wanted, stored):
+        _store_check(tx, tx.with_indexes(wanted, stored), stored)
+    elif stored and not wanted:
+        _remove_check(tx, service.node, stored.check_id)
 
 
 def _rename_instance(tx: Transaction, service: Service, name: str) -> None:
@@ -451,7 +487,9 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> None:
     if service is None:
         return
     for check in list(checks_of_instance(tx, service)):
-        delete_check(tx, node, check.check_id)
+        _remove_check(tx, node, check.check_id)
+    if service.overridden:
+        tx.mark_changed(adjusted_index(node), adjusted_topic(node))
     SERVICES.delete(tx, fold(node), fold(service_id))
     tx.catalog_changes.append((service, None))
     tx.touch(*name_topics(service, None))
@@ -484,6 +522,8 @@ def set_check(tx: Transaction, check: Check, *, has_node: bool = False) -> Refus
 
     A critical check ends the sessions that depend on it.
     """
+    if _is_reserved(tx, check.check_id):
+        return None
     existing = get_check(tx, check.node, check.check_id)
     check = msgspec.structs.replace(check, status=check.status or CRITICAL)
     if not has_node and get_node(tx, check.node) is None:
@@ -508,6 +548,10 @@ def set_check(tx: Transaction, check: Check, *, has_node: bool = False) -> Refus
     if check.status == CRITICAL:
         sessions.invalidate_sessions_of_check(tx, check.node, check.check_id)
     return None
+
+
+def _is_reserved(tx: Transaction, check_id: str) -> bool:
+    return is_drain_id(check_id) and has_level(tx, RELEASE_LEVEL)
 
 
 def _store_check(tx: Transaction, check: Check, existing: Check | None) -> None:
@@ -580,6 +624,11 @@ def _mark_check_changed(tx: Transaction, check: Check) -> None:
 
 def delete_check(tx: Transaction, node: str, check_id: str) -> None:
     """Remove a check and end the sessions that depend on it. An unknown check changes nothing."""
+    if not _is_reserved(tx, check_id):
+        _remove_check(tx, node, check_id)
+
+
+def _remove_check(tx: Transaction, node: str, check_id: str) -> None:
     check = get_check(tx, node, check_id)
     if check is None:
         return

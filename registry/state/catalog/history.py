@@ -9,7 +9,7 @@ one when its status changes.
 from __future__ import annotations
 
 import math
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -99,8 +99,13 @@ def past_of(reader: Reader, check: Check, now_ms: int) -> CheckPast:
 
 @Listener
 def after_command(tx: Transaction) -> None:
-    """Update the histories of the checks that the command has changed."""
-    for old, new in tx.catalog_changes:
+    if tx.catalog_changes:
+        update_histories(tx, tx.catalog_changes)
+
+
+def update_histories(tx: Transaction, changes: list[tuple[Any, Any]]) -> None:
+    """Update the histories of the checks among these changes of the catalog."""
+    for old, new in changes:
         if type(new or old) is Check and has_level(tx, HISTORY_LEVEL):
             _update(tx, old, new)
 

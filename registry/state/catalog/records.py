@@ -26,7 +26,7 @@ from collections.abc import Iterator
 import msgspec
 
 from registry.state.tables import Table
-from registry.state.topics import Topic, table_topic
+from registry.state.topics import Topic, feed_topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import Check, CheckSpec, Node, Service, ip_of
 from registry.values.catalog import fold as fold
@@ -110,6 +110,11 @@ def service_index(name: str) -> str:
     return f"service.{fold(name)}"
 
 
+def adjusted_index(node: str) -> str:
+    """The name of the index that rises when an instance on the node gets another adjustment."""
+    return f"adjusted.{fold(node)}"
+
+
 #: Raised when any service loses its last instance. Readers of an unknown service see this index.
 EXTINCTION_INDEX = "service_last_extinction"
 
@@ -128,6 +133,10 @@ def node_ids_topic(node_id: str) -> Topic:
 
 def node_services_topic(name: str) -> Topic:
     return ("node-services", fold(name))
+
+
+def adjusted_topic(node: str) -> Topic:
+    return feed_topic(adjusted_index(node))
 
 
 def service_topic(name: str) -> Topic:

@@ -149,7 +149,8 @@ async def assert_on_agent(http: httpx.AsyncClient) -> None:
     ("record", "sample", "others"),
     [
         (catalog.Node, NODE, ()),
-        (catalog.Service, OF_AGENT, ("node", "connect")),  # a proxy cannot be `Connect.Native`
+        # A proxy cannot be `Connect.Native`.
+        (catalog.Service, OF_AGENT, ("node", "overridden", "connect")),
         (catalog.Check, CHECK, ()),
         (catalog.CheckSpec, DEFINITION, ()),
     ],

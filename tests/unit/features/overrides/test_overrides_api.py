@@ -1,0 +1,94 @@
+"""`/v1/overrides` and `api.overrides`, with access control."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from registry.errors import CommandRefused, PermissionDenied
+from registry.plugin_api import Rule
+from registry.values.overrides import Override, Target
+from support.access.guarded import guarded_agent
+from support.plugins.acting_plugin import ActingPlugin
+
+DRAIN = {"Service": "web", "Drained": True}
+PASSING = "health/service/web?passing"
+INVALID: tuple[dict[str, Any], ...] = (
+    {"Service": ""},
+    {"Service": "", "ServiceID": "web", "Node": "n"},
+    {"Node": "n", "Zone": "a"},
+    {"Drain": True},
+    {"Weight": -1},
+    {"Weight": 65536},
+    {"AddTags": ["a"], "RemoveTags": ["A"]},
+    {"AddTags": ["a" * 5000]},
+    {"Meta": {"a b": ""}},
+    {"Meta": {"eureka-vipAddress": "db"}},
+    {"Meta": {"registry-fail-open": "half"}},
+    {"Reason": "a" * 1025},
+    {"TTL": "-1s"},
+    {"ExpiresAt": "1h"},
+    {"ExpiresAt": "1960-01-01T00:00:00Z"},
+)
+
+
+async def test_a_drain_outlives_its_program_until_it_expires() -> None:
+    async with guarded_agent() as agent:
+        await agent.ok("PUT agent/service/register", body={"Name": "web"})
+        for wrong in INVALID:
+            assert await agent.status("PUT overrides", body=DRAIN | wrong) == 400, wrong
+        refused = await agent.send("PUT overrides", body=DRAIN)
+        assert (refused.status_code, "instance of: web;" in refused.text) == (409, True)
+        done = await agent.ok("PUT overrides?force&reason=slow", body=DRAIN | {"TTL": "1h"})
+        assert done == {"Written": True, "Instances": 1, "Drained": 1}
+
+        await agent.ok("PUT agent/service/deregister/web")
+        await agent.ok("PUT agent/service/register", body={"Name": "web"})
+        assert not await agent.ok(f"GET {PASSING}")
+        (check,) = await agent.ok("GET health/checks/web")
+        assert check["Notes"] == "drained (service web): slow"
+
+        (shown,) = await agent.ok("GET overrides")
+        assert shown["Author"]["Address"] == "127.0.0.1"
+        assert not (await agent.ok("DELETE overrides?service=web&cas=1"))["Written"]
+        await agent.ok("PUT overrides", body=shown)
+        assert await agent.ok("GET overrides") == [shown]
+        await agent.ok(f"PUT overrides?cas={shown['ModifyIndex']}", body=shown | {"TTL": "1ms"})
+        await agent.until(PASSING)
+        assert not await agent.ok("GET overrides")
+
+
+async def test_a_team_steers_and_sees_only_its_own() -> None:
+    async with guarded_agent() as agent:
+        await agent.register("host", "web")
+        team = await agent.token(service=":write =web:deny", node=":write =host:deny")
+        for target in ({"Service": "web"}, {"Service": "WEB"}, {"Node": "HOST"}, {"Zone": "a"}):
+            assert await agent.status("PUT overrides", team, target | {"Weight": 2}) == 403
+            await agent.ok("PUT overrides", body=target | {"Weight": 2})
+        assert not await agent.ok("GET overrides", team)
+        assert not (await agent.ok("GET timeline?kind=override", team))["Entries"]
+        host = await agent.token(node="=host:write")
+        assert [each["Author"] for each in await agent.ok("GET overrides", host)] == [None]
+        refused = await agent.send("PUT overrides", host, {"Node": "host", "Drained": True})
+        assert (refused.status_code, "web" in refused.text) == (409, False)
+
+
+async def test_a_plugin_steers_what_it_has_declared() -> None:
+    plugin = ActingPlugin(Rule("service", "write", name="web"))
+    async with guarded_agent({"mine": plugin}) as agent:
+        await agent.register("host", "web")
+        await agent.ok("PUT overrides", body={"Service": "db", "Weight": 2})
+        overrides = (await plugin.api()).overrides
+        for target in (Target("db"), Target(node="host"), Target(zone="a")):
+            with pytest.raises(PermissionDenied):
+                await overrides.delete(target)
+        drain = Override(target=Target("web", "web"), drained=True)
+        with pytest.raises(CommandRefused, match="no healthy instance"):
+            await overrides.put(drain)
+        assert [await overrides.put(drain, force=True, cas=0) for _ in "12"] == [True, False]
+        assert await overrides.list() == [await overrides.get(drain.target)]
+        assert await overrides.get(Target("web")) is None
+        assert not await agent.ok(f"GET {PASSING}")
+        assert await overrides.delete(drain.target)
+        assert await agent.ok(f"GET {PASSING}")
