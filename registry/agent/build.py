@@ -224,7 +224,12 @@ class AgentParts:
             withdraw=lambda call: role.backend.ask(replace(call, proof=self.proof)),
         )
         self._reports = SyncReports(
-            self.sync, role.backend, self.proof, self._cluster_size, self.local.rng
+            self.sync,
+            role.backend,
+            self.proof,
+            self._cluster_size,
+            self.local.rng,
+            self.local.take_adjustments,
         )
         pools.member_changes.subscribe(self._reports.member_changed)
         if config.acl.enabled:

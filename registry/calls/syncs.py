@@ -10,7 +10,7 @@ from registry.acl.permissions import Permissions
 from registry.calls.base import LeaderCall
 from registry.state.acl.declarations import any_token, needs
 from registry.state.level import RELEASE_LEVEL
-from registry.values.catalog import Check
+from registry.values.catalog import Adjustment, Check
 
 #: How long the leader holds a report without news. It forgets one after twice that time.
 REPORT_WAIT_S: Final = 60.0
@@ -33,12 +33,14 @@ def spread_s(nodes: int) -> float:
 
 
 class Epoch(msgspec.Struct, frozen=True, array_like=True):
-    """Changes whenever the catalog may have lost records of a node."""
+    """Changes whenever the catalog may have lost records of a node, or overrides change them."""
 
     #: New for each leadership, and after each restore.
     id: str = ""
     #: The `create_index` of the node; 0 if the catalog lacks it.
     node_index: int = 0
+    #: Changes with `OwnRecords.adjustments`; 0 if the node has never had one.
+    adjusted_index: int = 0
 
 
 class BlockedRecord(msgspec.Struct, frozen=True, rename="pascal"):
@@ -103,6 +105,8 @@ class OwnRecords(msgspec.Struct, frozen=True, array_like=True):
     services: dict[str, str] = msgspec.field(default_factory=dict)
     #: Only the checks that an agent has written, each with the id of its service.
     checks: dict[str, str] = msgspec.field(default_factory=dict)
+    #: Of the services that have overrides.
+    adjustments: dict[str, Adjustment] = msgspec.field(default_factory=dict)
 
 
 class OwnRecordsCall(LeaderCall[OwnRecords], frozen=True, array_like=True):

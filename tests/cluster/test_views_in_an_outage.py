@@ -285,3 +285,46 @@ def test_stale_watches_leave_a_server_that_is_cut_off(tmp_path: Path) -> None:
             return found.headers["x-consul-knownleader"] == "false"
 
         eventually(is_stale, "an answer of the last server")
+
+
+def test_a_drain_holds_through_restarts_and_an_outage(tmp_path: Path) -> None:
+    config = ACL | SHORT_HOLD | {"restart_grace": "10m"}
+    with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:
+        server, agent = cluster.agents
+        ports = iter(range(1, 10))
+
+        def restart_program() -> None:
+            port = next(ports)
+            put(agent, "agent/service/deregister/web")
+            put(agent, "agent/service/register", Name="web", Port=port)
+            eventually(
+                lambda: any(it["Service"]["Port"] == port for it in cached(agent, "web").json()),
+                "the new instance",
+            )
+            assert agent.name not in nodes(
+                eventually(lambda: cached(agent, "web", passing=True), "a list")
+            )
+            assert agent.address not in dig(agent, "web.service")
+
+        register(server, "web", 1)
+        run_locally(agent, "web")
+        eventually(lambda: agent.address in dig(agent, "web.service"), "the instance")
+        agent.kill()
+        put(server, "overrides", Node=agent.name, Drained=True)
+        agent.start()
+        restart_program()
+        server.kill()
+        server.start()
+        restart_program()
+
+        put(agent, "agent/service/register", Name="unasked")
+        eventually(lambda: b"unasked" in stored(agent), "the file")
+        server.kill()
+        agent.kill()
+        start_alone(agent)
+        restart_program()
+        assert agent.address not in dig(agent, "unasked.service")
+
+        server.start()
+        put(server, "overrides", Node=agent.name)
+        eventually(lambda: agent.address in dig(agent, "web.service"), "the end of the drain")

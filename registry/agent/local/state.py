@@ -64,7 +64,7 @@ from registry.hooks import CheckResult
 from registry.redaction import redact_urls
 from registry.state.base import WriteOrigin
 from registry.state.topics import TopicHub, Waiter
-from registry.values.catalog import CRITICAL, PASSING, Check, fold, is_maintenance_id
+from registry.values.catalog import CRITICAL, PASSING, Adjustment, Check, fold, is_maintenance_id
 from registry.values.durations import SECOND
 from registry.values.limits import shortened
 from registry.values.publisher import Publisher
@@ -149,6 +149,9 @@ class LocalState:
         self.removal_origins: dict[tuple[str, str], WriteOrigin | None] = {}
         #: Without access control, the agent token sees all that is left in the catalog.
         self.former_services = FormerServices(data_dir if config.acl.enabled else None)
+        #: What overrides do to the services, by id, as the leader has last said.
+        self.adjustments: dict[str, Adjustment] = {}
+        self.adjustment_changes = Publisher[None]()
         #: Rises with each change that the catalog needs.
         self.version = 0
         #: Publishes when `version` rises.
@@ -718,6 +721,11 @@ class LocalState:
     def _unlist(self, check: LocalCheck) -> None:
         del self._checks_by_service[check.service_id][check.check_id]
         check.stop_output_timer()
+
+    def take_adjustments(self, adjustments: dict[str, Adjustment]) -> None:
+        if adjustments != self.adjustments:
+            self.adjustments = adjustments
+            self.adjustment_changes.publish(None)
 
     def _changed(self, kind: str, service_id: str) -> None:
         """Wake the waiters of this topic, and anti-entropy."""

@@ -1,5 +1,6 @@
 """Starts a full sync whenever the catalog may have lost records of this node, and reports its end.
 
+It also follows the overrides of this node's instances, for answers in an outage.
 `registry.server.cluster.agent_syncs` is the leader's side.
 """
 
@@ -14,11 +15,19 @@ from dataclasses import dataclass
 
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.protocols import Backend
-from registry.calls.syncs import ABSENT_MAX, AgentProof, Epoch, SyncReportCall, spread_s
+from registry.calls.syncs import (
+    ABSENT_MAX,
+    AgentProof,
+    Epoch,
+    OwnRecordsCall,
+    SyncReportCall,
+    spread_s,
+)
 from registry.errors import RegistryError, ServerTooOld, Unavailable
 from registry.membership.agent_tags import PROOF_TAG, is_client, restart_grace_s
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
+from registry.values.catalog import Adjustment
 from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.agent")
@@ -29,6 +38,9 @@ QUICK_RETRIES = 20
 #: For this time, a failed client agent is reported as one that may return.
 RETURN_S = 30.0
 
+#: Each read of the adjustments costs the leader all records of this node.
+ADJUSTMENTS_PAUSE_S = 1.0
+
 
 @dataclass(eq=False)
 class SyncReports:
@@ -37,6 +49,7 @@ class SyncReports:
     proof: AgentProof
     cluster_size: Callable[[], int]
     rng: random.Random
+    take_adjustments: Callable[[dict[str, Adjustment]], None]
 
     def __post_init__(self) -> None:
         self._refusals = 0
@@ -68,6 +81,8 @@ class SyncReports:
         while True:
             try:
                 epoch = await self._report(synced)
+                if epoch != synced:
+                    self.take_adjustments(await self._adjustments() if epoch.adjusted_index else {})
             except RegistryError as error:
                 logger.debug("could not report a sync: error=%s", error)
                 is_outage = isinstance(error, Unavailable) and not isinstance(error, ServerTooOld)
@@ -77,12 +92,17 @@ class SyncReports:
                 failures += 1
                 continue
             failures = self._refusals = 0
-            if epoch != synced:
+            if (epoch.id, epoch.node_index) != (synced.id, synced.node_index):
                 concerns_all = epoch.id != synced.id
                 if concerns_all:
                     await asyncio.sleep(self.rng.uniform(0, spread_s(self.cluster_size())))
                 await self.sync.next_full(at_once=concerns_all)
-                synced = epoch
+            elif epoch != synced:
+                await asyncio.sleep(ADJUSTMENTS_PAUSE_S)
+            synced = epoch
+
+    async def _adjustments(self) -> dict[str, Adjustment]:
+        return (await self.backend.ask(OwnRecordsCall(proof=self.proof))).adjustments
 
     async def _report(self, synced: Epoch) -> Epoch:
         """Return the leader's epoch, or `synced` as soon as there is more to report."""

@@ -74,7 +74,7 @@ class OutageViews(RemoteViews):
         self._followed_cluster = cluster_id()
         self._tokens_in_file: set[bytes] = set()
         self._saver = Saver(self._save)
-        self._has_waited_in_vain = False
+        self._has_waited_in_vain = self._had_adjustments = False
         self._live_since_s = -math.inf
         self._became_live, self._correction_due = asyncio.Event(), asyncio.Event()
         self._corrected: dict[int, RemoteView] = {}
@@ -92,6 +92,8 @@ class OutageViews(RemoteViews):
             self._tokens_in_file = {*self._stored.views, *self._stored.grants}
             if self._tokens_in_file:
                 self._needs_subscription.set()
+            own.local.take_adjustments(self._stored.adjustments)
+        own.local.adjustment_changes.subscribe(self._adjustments_changed)
 
     async def run(self) -> None:
         async with task_group() as group:
@@ -269,6 +271,11 @@ class OutageViews(RemoteViews):
         else:
             self._corrected[view.number] = view
 
+    def _adjustments_changed(self, _: None) -> None:
+        self._had_adjustments = True
+        self._saver.request(URGENT)
+        self._request_correction()
+
     def _request_correction(self) -> None:
         if self._corrected or (self.table and self.silence_s()):
             self._correction_due.set()
@@ -355,13 +362,14 @@ class OutageViews(RemoteViews):
         stored = self._to_store()
         before, now = self._tokens_in_file, {*stored.views, *stored.grants}
         self._tokens_in_file = now
-        if not (before or now):
+        if not (before or now or self._had_adjustments):
             return 0
         return await in_background(partial(file.write, self._owner(), stored), is_urgent=True)
 
     def _to_store(self) -> StoredViews:
         old = self._stored_now()
         stored = StoredViews(self.position, dict(old.views), dict(old.grants))
+        stored.adjustments = self._own.local.adjustments
         by_token: dict[str, dict[bytes, Known]] = {each: {} for each in self._own_tokens()}
         for view in self.table:
             if _is_stored(view) and (known := _known_of(view)):

@@ -30,6 +30,7 @@ from registry.values.catalog import (
     CRITICAL,
     SERF_CHECK_ID,
     SERVERS_SERVICE_ID,
+    Adjustment,
     Check,
     InstanceHealth,
     Node,
@@ -37,6 +38,7 @@ from registry.values.catalog import (
     fold,
     is_maintenance_id,
 )
+from registry.values.overrides import adjusted, adjustment_of, drain_check
 
 
 def select(query: ServiceHealth | ServiceNodes, rows: Iterable[InstanceHealth]) -> list[Any]:
@@ -104,15 +106,17 @@ class OwnNode:
             is_blocked = self.local.services[each.service.id].is_blocked
             if row := listed.get((each.service.name, each.service.id)):
                 latest = replace(each, service=row.service) if is_blocked else each
+                latest = _with_adjustment(latest, adjustment_of(row.service))
                 updated.append(_continued(row, latest, passing_percent))
             elif not is_blocked and may_read_instance(permissions, each):
-                updated.append(each)
+                updated.append(_with_adjustment(each, self.local.adjustments.get(each.service.id)))
         return updated
 
     def _passing_percent(self, rows: list[InstanceHealth], name: str) -> float:
         """The share of a service's known instances that pass."""
         known = [it for it in rows if fold(it.service.name) == name and not self._is_own(it)]
-        known += self._instances()[name]
+        by_id = self.local.adjustments
+        known += [_with_adjustment(it, by_id.get(it.service.id)) for it in self._instances()[name]]
         passing = sum(is_passing(each) and not each.fails_open for each in known)
         return passing * 100 / len(known)
 
@@ -162,6 +166,13 @@ class OwnNode:
 
 def _key(row: InstanceHealth | ServiceInstance) -> str:
     return fold(row.service.id)
+
+
+def _with_adjustment(own: InstanceHealth, by: Adjustment | None) -> InstanceHealth:
+    if by is None:
+        return own
+    drain = drain_check(service := adjusted(own.service, by))
+    return InstanceHealth(own.node, service, [*own.checks, drain] if drain else own.checks)
 
 
 def _continued(

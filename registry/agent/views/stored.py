@@ -29,7 +29,7 @@ from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadResult
 from registry.state.catalog.health import InstanceSelection
 from registry.state.machine import decode_query, encode_query
-from registry.values.catalog import Check, CheckSpec, InstanceHealth
+from registry.values.catalog import Adjustment, Check, CheckSpec, InstanceHealth
 
 logger = logging.getLogger("registry.agent.client")
 
@@ -63,6 +63,8 @@ class StoredViews(msgspec.Struct):
     grants: dict[bytes, tuple[Grant, float]] = {}
     #: When a server last heard a leader (`last_contact.py`).
     contact_at_s: float | None = None
+    #: Of the agent's own services. Without them, it would add a drained instance to its views.
+    adjustments: dict[str, Adjustment] = {}
 
 
 class _View(msgspec.Struct, array_like=True):
@@ -89,6 +91,7 @@ class _File(msgspec.Struct):
     grants: list[bytes]
     views: list[bytes]
     contact_age_s: float | None
+    adjustments: dict[str, Adjustment] = {}
 
 
 def token_digest(token: str) -> bytes:
@@ -134,7 +137,9 @@ def _encode(stored: StoredViews, owner: str, throttle: Throttle) -> bytes:
     views = (_record(token, known, now_s, throttle) for token, known in _by_priority(stored))
     fitting = _fitting(grants, BYTES_MAX // 8, throttle), _fitting(views, BYTES_MAX, throttle)
     age_s = None if stored.contact_at_s is None else now_s - stored.contact_at_s
-    body = msgpack.encode(_File(owner, wall_s, stored.position, *fitting, age_s))
+    body = msgpack.encode(
+        _File(owner, wall_s, stored.position, *fitting, age_s, stored.adjustments)
+    )
     return _FORMAT + checksum(body) + body
 
 
@@ -184,6 +189,7 @@ def _decode(content: bytes, owner: str, throttle: Throttle) -> StoredViews:
     if (passed_s := time.time() - file.written_at_s) < -_CLOCK_STEP_S:
         raise ValueError("the clock was set back, so their age is unknown")
     stored, written_at_s = StoredViews(file.position), time.monotonic() - max(0, passed_s)
+    stored.adjustments = file.adjustments
     if file.contact_age_s is not None and file.contact_age_s + passed_s <= AGE_S_MAX:
         stored.contact_at_s = written_at_s - file.contact_age_s
     for raw in throttle.through(file.grants):

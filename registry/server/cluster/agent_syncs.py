@@ -38,9 +38,11 @@ from registry.runtime.tasks import is_set_within
 from registry.server.cluster.warm_up import WarmUp
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
-from registry.state.base import Command, ReadOptions, WriteOrigin
+from registry.state.base import Command, ReadOptions, WriteOrigin, max_index
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.records import (
+    adjusted_index,
+    adjusted_topic,
     checks_of_instance,
     checks_of_node,
     fold,
@@ -130,9 +132,9 @@ class AgentSyncs:
             if each.type in _AGENT_CHECK_TYPES and each.definition == Check().definition
             if not is_drain(each)
         }
-        return OwnRecords(
-            {each.id: each.name for each in services_of_node(reader, member.name)}, checks
-        )
+        services = list(services_of_node(reader, member.name))
+        adjustments = {each.id: each.overridden.by for each in services if each.overridden}
+        return OwnRecords({each.id: each.name for each in services}, checks, adjustments)
 
     async def blocked_records(self, call: BlockedRecordsCall) -> list[BlockedRecord]:
         await self.state.admit(ReadOptions())
@@ -186,10 +188,12 @@ class AgentSyncs:
         machine = self.state.machine
         node = get_node(machine.reader, name)
         of_state = f"{self._run_id}/{self.consensus.term}/{machine.index_floor}"
-        return Epoch(of_state, node.create_index if node else 0)
+        adjusted_at = max_index(machine.reader, adjusted_index(name))
+        return Epoch(of_state, node.create_index if node else 0, adjusted_at)
 
     async def _wait_for_change(self, name: str, limit_s: float) -> None:
-        with self.state.machine.topics.waiting((node_topic(name), LEADERSHIP)) as changed:
+        topics = node_topic(name), adjusted_topic(name), LEADERSHIP
+        with self.state.machine.topics.waiting(topics) as changed:
             await is_set_within(changed.event, limit_s)
 
 

@@ -38,6 +38,7 @@ from registry.features.kv.versions.recording import (
 )
 from registry.features.kv.versions.restoring import RestoreKeys
 from registry.features.mesh.entries import DeleteConfigEntry, SetConfigEntry
+from registry.features.overrides.state import ExpireOverride, SetOverride
 from registry.features.queries.definitions import (
     PREFIX_TEMPLATE,
     PreparedQuery,
@@ -77,6 +78,7 @@ from registry.state.txn import (
     Txn,
     TxnOperation,
 )
+from registry.values import overrides as steering
 from registry.values.catalog import Check, Node, Service
 from registry.values.coordinates import Coordinate
 from support.inputs.releases import release_of, report_of
@@ -214,6 +216,14 @@ class RandomCommands:
 
     def deregister_member(self) -> Command:
         return DeregisterMember(node=self._one(*NODES))
+
+    def set_override(self) -> Command:
+        if self._one(False, False, True):
+            return ExpireOverride()
+        names = self._one(("web",), ("web", "s1"), ("", "", "n1"))
+        wanted = self._one({}, {"drained": True}, {"weight": 0, "remove_tags": ("v1",)})
+        override = steering.Override(target=steering.Target(*names), **wanted)
+        return SetOverride(override=override, force=self._one(False, True), ttl_ms=self._one(0, 1))
 
     def set_key(self) -> Command:
         return KvSet(key=self._one(*KEYS), value=self._one(b"", b"1", b"2"))
@@ -429,6 +439,7 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.register: 30,
     RandomCommands.deregister: 14,
     RandomCommands.deregister_member: 2,
+    RandomCommands.set_override: 5,
     RandomCommands.set_key: 6,
     RandomCommands.cas_key: 2,
     RandomCommands.delete_key: 3,

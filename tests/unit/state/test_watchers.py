@@ -46,6 +46,7 @@ from registry.features.mesh.entries import (
     IngressHealth,
     ListConfigEntries,
 )
+from registry.features.overrides.state import ReadOverrides
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.features.queries.state import (
     ExecuteQuery,
@@ -137,6 +138,7 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     KvKeys: asked(KvKeys, prefix=PREFIXES, separator=(b"", b"/")),
     KvSearch: asked(KvSearch, text=("a", "1"), prefix=PREFIXES, limit=(1, 100)),
     ActionsOfNode: asked(ActionsOfNode, node=NODES[1:]),
+    ReadOverrides: asked(ReadOverrides, service=("", "db")),
     KvCount: asked(KvCount),
     # Without keys: the readers of a busy one wake only once a second.
     ReadTimeline: asked(ReadTimeline, kinds=(("check", "lock"), ("service", "leader"))),

@@ -30,7 +30,7 @@ def test_only_agents_that_may_return_are_named(
     monkeypatch: pytest.MonkeyPatch, tags: dict[str, str], story: str, later_s: int, count: int
 ) -> None:
     monkeypatch.setattr(sync_reports, "time", clock := Mock(monotonic=lambda: 0))
-    reports = sync_reports.SyncReports(Mock(), Mock(), Mock(), Mock(), Mock())
+    reports = sync_reports.SyncReports(Mock(), Mock(), Mock(), Mock(), Mock(), Mock())
     for status in story.split():
         for number in range(ABSENT_MAX + 1):
             reports.member_changed(Member(f"n{number}", "10.0.0.1", 1, tags, MemberStatus[status]))

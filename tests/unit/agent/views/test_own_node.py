@@ -11,7 +11,8 @@ from registry.agent.views.own_node import OwnNode
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.state.catalog.health import ServiceHealth
-from registry.values.catalog import FAIL_OPEN_KEY, InstanceHealth, Node, Service
+from registry.values.catalog import FAIL_OPEN_KEY, Adjustment, InstanceHealth, Node, Service
+from registry.values.overrides import adjusted, is_drain
 
 
 def own_node(share: str = "0%", *, is_blocked: bool = False) -> OwnNode:
@@ -44,3 +45,13 @@ def test_a_failed_instance_stays_only_to_fail_open(share: str, kept: list[str]) 
 def test_the_service_of_the_servers_stays() -> None:
     rows = [row("here", "consul")]
     assert own_node().corrected(ServiceHealth(name="consul"), rows, ALL_PERMISSIONS) is rows
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_overrides_stay(is_listed: bool) -> None:
+    own, by, here = own_node("100%"), Adjustment("drained", add_tags=("new",)), row("here")
+    rows = [InstanceHealth(here.node, adjusted(here.service, by), [])] if is_listed else []
+    own.local.take_adjustments({} if is_listed else {"web": by})
+    (found,) = own.corrected(ServiceHealth(name="web", tags=("new",)), rows, ALL_PERMISSIONS)
+    assert any(map(is_drain, found.checks))
+    assert not found.fails_open

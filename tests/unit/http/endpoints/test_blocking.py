@@ -86,6 +86,7 @@ URLS: dict[str, tuple[str, ...]] = {
         "/v1/kv/a/?keys&separator=/",
     ),
     "/v1/operator/usage": ("/v1/operator/usage",),
+    "/v1/overrides": ("/v1/overrides",),
     "/v1/query": ("/v1/query",),
     "/v1/query/{id}": (f"/v1/query/{query_id(1)}",),
     "/v1/release/rollout/{number}": ("/v1/release/rollout/1", "/v1/release/rollout/2"),
