@@ -46,6 +46,7 @@ FEATURES: list[str] = [
     "from_consul",
     "jwt",
     "kubernetes",
+    "leases",
     "mesh",
     "queries",
     "timeline",

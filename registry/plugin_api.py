@@ -58,6 +58,7 @@ from registry.acl.rules import NAMED, UNNAMED, AclRule
 from registry.errors import Unavailable
 from registry.runtime.backoff import retry_pause_s
 from registry.values.catalog import Check, InstanceHealth, Node, Service
+from registry.values.leases import Lease
 from registry.values.overrides import Override, Target
 from registry.values.session import Session
 
@@ -432,6 +433,35 @@ class LocalServices(Protocol):
         ...
 
 
+class Leases(Protocol):
+    """Instances without an agent, as in `/v1/lease`. Each call needs "write" on the service."""
+
+    async def register(
+        self,
+        service: Service,
+        *,
+        ttl_s: float,
+        remove_after_s: float = 60,
+        status: Status = "passing",
+        notes: str = "",
+    ) -> None:
+        """Add or replace an instance, which needs an address. If nothing differs, renew it.
+
+        Its check has `status` and `notes`. It is critical after `ttl_s` without a renewal, and the
+        instance goes `remove_after_s` later. `registry.values.leases` names its node and check.
+        """
+        ...
+
+    async def renew(self, name: str, service_id: str) -> Lease | None:
+        """Restart the TTL, on any agent. Returns None if the instance must register again."""
+        ...
+
+    async def get(self, name: str, service_id: str) -> Lease | None: ...
+    async def deregister(self, name: str, service_id: str) -> bool:
+        """Remove an instance. Returns False if there is none."""
+        ...
+
+
 class Sessions(Protocol):
     """Sessions, which hold locks. They need the permission "session" for the name of their node."""
 
@@ -575,6 +605,8 @@ class Api(Protocol):
     def overrides(self) -> Overrides: ...
     @property
     def agent(self) -> LocalServices: ...
+    @property
+    def leases(self) -> Leases: ...
     @property
     def sessions(self) -> Sessions: ...
     @property

@@ -35,7 +35,7 @@ from registry.agent.clock import LoopClock
 from registry.agent.consul_import import consul_import
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
-from registry.agent.extensions import agent_hook
+from registry.agent.extensions import SyncParts, agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import NEW_LEADER, PREFIX, SYNC, GossipEvents, concerns
@@ -204,11 +204,8 @@ class AgentParts:
             metrics=metrics,
         )
         self._own_backend = OwnBackend(role.backend, tokens) if config.acl.enabled else role.backend
-        steps = [
-            create(self.local, self._own_backend, self._service_files)
-            for each in self._extensions
-            for create in each.sync_steps
-        ]
+        parts = SyncParts(self.local, self._own_backend, self._service_files, lambda: self.facade)
+        steps = [create(parts) for each in self._extensions for create in each.sync_steps]
         if resolver is not None and not config.server:
             steps.append(PrefetchImplicitTokens(resolver))
         self.proof = AgentProof(config.node_name, uuid.uuid4().hex)

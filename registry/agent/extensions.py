@@ -17,7 +17,7 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.agent.protocols import Backend
     from registry.agent.telemetry.server_gauges import MeasureState
     from registry.config.values import AgentConfig
-    from registry.plugin_api import Configurations, Overrides, Timeline
+    from registry.plugin_api import Configurations, Leases, Overrides, Timeline
     from registry.server.reading.query_cache import QueryCache
     from registry.state.machine import StateMachine
     from registry.values.catalog import Check
@@ -27,14 +27,26 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
 ServiceFiles = Callable[[], Mapping[str, str]]
 
 
+@dataclass(frozen=True, slots=True)
+class SyncParts:
+    """What a step of the full sync can use."""
+
+    local: LocalState
+    #: Acts with the agent's own token.
+    backend: Backend
+    service_files: ServiceFiles
+    #: Returns the facade, which exists before the first sync.
+    agent: Callable[[], AgentFacade]
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentExtension:
     """What one feature adds to one agent. The agent calls each function when it needs the part."""
 
     #: Each runs from the start of the front ends until the agent stops. A failure ends the agent.
     tasks: Sequence[Callable[[AgentFacade], Coroutine[None, None, None]]] = ()
-    #: Each creates work for every full sync. The backend acts with the agent's own token.
-    sync_steps: Sequence[Callable[[LocalState, Backend, ServiceFiles], SyncStep]] = ()
+    #: Each creates work for every full sync.
+    sync_steps: Sequence[Callable[[SyncParts], SyncStep]] = ()
     #: For front ends such as DNS, by the kind of name, such as "query".
     lookups: Mapping[str, InstanceLookup] = field(default_factory=dict)
     #: Each creates a cache for the agent's server. A server needs them before its `server_hook`.
@@ -49,6 +61,8 @@ class AgentExtension:
     check_warnings: Sequence[Callable[[AgentFacade, Sequence[Check]], Awaitable[list[str]]]] = ()
     #: The same for `api.overrides`.
     overrides: Callable[[Actor], Overrides] | None = None
+    #: The same for `api.leases`.
+    leases: Callable[[Actor], Leases] | None = None
     #: All metrics that the feature can record, for the reference in the manual.
     metrics: Sequence[MetricSpec] = ()
 

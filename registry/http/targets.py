@@ -15,7 +15,7 @@ import random
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from functools import lru_cache
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 from msgspec.structs import replace
 
@@ -51,6 +51,8 @@ from registry.state.acl.tables import AclCommand
 from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin
 from registry.values.absent_features import DEFAULT_SCOPE
 from registry.values.catalog import NO_DEFINITION, Check
+
+C = TypeVar("C", bound=Command)
 
 #: A blocking read waits up to 1/16 longer, chosen at random, so that clients that started together
 #: do not all return at the same time.
@@ -267,7 +269,7 @@ async def denial_first(
         raise
 
 
-def with_origin(request: ApiRequest, command: Command) -> Command:
+def with_origin(request: ApiRequest, command: C) -> C:
     """Return the command with the client's address, identity and `?reason=`.
 
     Raise `HttpError` 400 if the reason is too long.

@@ -7,7 +7,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -39,6 +39,7 @@ from registry.values.acl import HIDDEN
 from registry.values.durations import SECOND
 
 T = TypeVar("T")
+C = TypeVar("C", bound=Command)
 
 #: What a call reaches: a key, all keys with a prefix, a service, a node, or an endpoint's path.
 Subject = Literal["key", "prefix", "service", "node", "path"]
@@ -157,9 +158,14 @@ class Actor:
             raise NoPath
         return there
 
+    def prepared(self, command: C) -> C:
+        """Return a validated copy with this actor as its origin. Raises `Rejected`."""
+        signed: Command = replace(command, origin=self.origin)
+        return cast("C", _validated(signed, encode_command, decode_command))
+
     async def write(self, command: Command) -> Any:
         """Return the result of a command. Raises `CommandRefused` in place of a `Refused`."""
-        valid = _validated(replace(command, origin=self.origin), encode_command, decode_command)
+        valid = self.prepared(command)
         return _accepted(await self.run(lambda: self.target().write(valid)))
 
     def options_for(self, index: int, wait_s: float) -> ReadOptions:

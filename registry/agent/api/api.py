@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import math
+from collections.abc import Callable
 from functools import cached_property
-from typing import get_args
+from typing import TypeVar, get_args
 
 from msgspec.structs import replace
 
@@ -19,11 +20,21 @@ from registry.agent.api.local import AgentServices
 from registry.agent.api.sessions import AgentSessions
 from registry.agent.api.snapshots import AgentSnapshots
 from registry.agent.api.store import AgentStore
-from registry.agent.extensions import agent_hook
+from registry.agent.extensions import AgentExtension, agent_hook
 from registry.agent.facade import AgentFacade
 from registry.errors import NotFound, Rejected
-from registry.plugin_api import Api, Configurations, Consistency, Overrides, PluginStore, Timeline
+from registry.plugin_api import (
+    Api,
+    Configurations,
+    Consistency,
+    Leases,
+    Overrides,
+    PluginStore,
+    Timeline,
+)
 from registry.state.base import ReadOptions, WriteOrigin
+
+T = TypeVar("T")
 
 
 class AgentApi:
@@ -40,27 +51,28 @@ class AgentApi:
 
     @cached_property
     def configurations(self) -> Configurations:
-        agent = self._actor.agent
-        for extension in agent.plugins.from_features(agent_hook, agent.config):
-            if extension.configurations is not None:
-                return extension.configurations(self._actor)
-        raise NotFound("this agent serves no configurations: see its setting plugins.disable")
+        return self._of_feature(lambda each: each.configurations, "serves no configurations")
 
     @cached_property
     def timeline(self) -> Timeline:
-        agent = self._actor.agent
-        for extension in agent.plugins.from_features(agent_hook, agent.config):
-            if extension.timeline is not None:
-                return extension.timeline(self._actor)
-        raise NotFound("this agent has no timeline: see its setting plugins.disable")
+        return self._of_feature(lambda each: each.timeline, "has no timeline")
 
     @cached_property
     def overrides(self) -> Overrides:
+        return self._of_feature(lambda each: each.overrides, "has no overrides")
+
+    @cached_property
+    def leases(self) -> Leases:
+        return self._of_feature(lambda each: each.leases, "takes no leases")
+
+    def _of_feature(
+        self, part: Callable[[AgentExtension], Callable[[Actor], T] | None], lack: str
+    ) -> T:
         agent = self._actor.agent
         for extension in agent.plugins.from_features(agent_hook, agent.config):
-            if extension.overrides is not None:
-                return extension.overrides(self._actor)
-        raise NotFound("this agent has no overrides: see its setting plugins.disable")
+            if create := part(extension):
+                return create(self._actor)
+        raise NotFound(f"this agent {lack}: see its setting plugins.disable")
 
     def using(
         self,

@@ -28,6 +28,14 @@ def _require_read(actor: Actor, resource: Literal["node", "service"], name: str 
         actor.require_some(resource)
 
 
+def require_service_write(actor: Actor, service: Service) -> None:
+    """Require write on each name whose traffic the instance would get."""
+    for name in (service.name, *aliases_of(service.name, service.meta)):
+        actor.require("service", name, "write")
+    if destination := (service.proxy or {}).get("DestinationServiceName"):
+        actor.require("service", str(destination), "write")
+
+
 @dataclass(frozen=True, slots=True)
 class AgentCatalog:
     """Implements `registry.plugin_api.Catalog`."""
@@ -62,10 +70,7 @@ class AgentCatalog:
         # A token needs this less often. But what a write replaces is only known to the leader.
         actor.require("node", node.node, "write")
         if service is not None:
-            for name in (service.name, *aliases_of(service.name, service.meta)):
-                actor.require("service", name, "write")
-            if destination := (service.proxy or {}).get("DestinationServiceName"):
-                actor.require("service", str(destination), "write")
+            require_service_write(actor, service)
         for check in checks:
             if check.service_name and not check.service_id:  # it is listed with that service
                 actor.require("service", check.service_name, "write")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import ModuleType
 from typing import TYPE_CHECKING
 
-from registry.agent.extensions import AgentExtension, agent_hook
+from registry.agent.extensions import AgentExtension, SyncParts, agent_hook
 from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui
 from registry.http.extensions import HttpExtension, http_hook
@@ -33,8 +33,11 @@ def registry_state() -> list[ModuleType]:
 def registry_agent(config: AgentConfig) -> AgentExtension:
     from registry.features.console.action_runner import ActionRunner
 
+    def run_actions(parts: SyncParts) -> ActionRunner:
+        return ActionRunner(parts.local, parts.backend, parts.service_files)
+
     if not config.server:
-        return AgentExtension(sync_steps=[ActionRunner])
+        return AgentExtension(sync_steps=[run_actions])
     from registry.features.console.health_cache import NodeHealthCache, ServiceHealthCache
     from registry.features.console.search_cache import SearchCache
     from registry.features.console.summary_cache import SummaryCache
@@ -42,7 +45,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
     warms_up = config.ui_config.enabled and not config.dev_mode  # a development agent starts empty
     return AgentExtension(
-        sync_steps=[ActionRunner],
+        sync_steps=[run_actions],
         query_caches=[
             SearchCache,
             lambda machine: ServiceHealthCache(machine, now_ms),

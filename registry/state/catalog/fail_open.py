@@ -5,8 +5,8 @@ answer makes the outage complete. An instance asks for this rule with `FAIL_OPEN
 metadata. The rule depends only on the state, so all servers and front ends agree on it.
 
 Only instances that have worked count: not one that never passed, is in maintenance, has the weight
-0, or whose node has failed. But the catalog forgets what has passed when it loses a record. So if
-no instance is known to have worked, those count whose checks have run.
+0, or whose node or lease has failed. But the catalog forgets what has passed when it loses a
+record. So if no instance is known to have worked, those count whose checks have run.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from registry.values.catalog import (
     fail_open_percent,
     is_maintenance_id,
 )
+from registry.values.leases import LEASE_TYPE
 from registry.values.traffic import is_weightless
 
 #: Checks run at different times. So a failure up to this long before the one that broke the share
@@ -85,7 +86,8 @@ def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[
 
 def _is_final(check: Check) -> bool:
     """Whether the failure of this check always takes an instance out."""
-    return check.check_id == SERF_CHECK_ID or is_maintenance_id(check.check_id)
+    is_liveness = check.check_id == SERF_CHECK_ID or check.type == LEASE_TYPE
+    return is_liveness or is_maintenance_id(check.check_id)
 
 
 def _may_have_worked(row: InstanceHealth) -> bool:

@@ -37,6 +37,7 @@ from registry.features.kv.versions.recording import (
     TidyVersions,
 )
 from registry.features.kv.versions.restoring import RestoreKeys
+from registry.features.leases.state import DeregisterLease, ExpireLeases, RegisterLease, RenewLease
 from registry.features.mesh.entries import DeleteConfigEntry, SetConfigEntry
 from registry.features.overrides.state import ExpireOverride, SetOverride
 from registry.features.queries.definitions import (
@@ -81,6 +82,7 @@ from registry.state.txn import (
 from registry.values import overrides as steering
 from registry.values.catalog import Check, Node, Service
 from registry.values.coordinates import Coordinate
+from registry.values.leases import Lease
 from support.inputs.releases import release_of, report_of
 
 NODE_IDS: Final = (
@@ -253,6 +255,19 @@ class RandomCommands:
         if (node := self._one(*NODES)) == NODES[0]:
             return AddNote(service="web", text="deployed")
         return RecordEvent(kind="leader", action="elected", node=node)
+
+    def write_lease(self) -> Command:
+        name = self._one(*SERVICES[:3])
+        service = Service(name=name, id="s1", address="10.0.0.9", port=self._one(1, 2))
+        register, keys = RegisterLease(lease=Lease(service=service, ttl_ms=1000)), ((name, "s1"),)
+        command: Command = self._one(
+            register,
+            register,
+            RenewLease(service=name, id="s1"),
+            DeregisterLease(service=name, id="s1"),
+            ExpireLeases(lapsed=keys, removed=self._one((), keys)),
+        )
+        return command
 
     def set_versioning(self) -> Command:
         change: Any = {self._one("add", "add", "remove"): (self._one(*PREFIXES),)}
@@ -448,6 +463,7 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.release: 2,
     RandomCommands.raise_level: 4,
     RandomCommands.record_event: 1,
+    RandomCommands.write_lease: 4,
     RandomCommands.set_versioning: 2,
     RandomCommands.tidy_versions: 2,
     RandomCommands.apply_release: 2,

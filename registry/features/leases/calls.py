@@ -1,0 +1,46 @@
+"""What only the leader's memory knows about leases."""
+
+from __future__ import annotations
+
+import msgspec
+
+from registry.acl.permissions import Permissions
+from registry.calls.base import LeaderCall
+from registry.state.acl.declarations import any_token
+from registry.state.level import RELEASE_LEVEL
+
+
+class Doubt(msgspec.Struct, frozen=True, rename="pascal"):
+    """`overdue` leases of a service have run out, and stay for `seconds_left` at most."""
+
+    service: str
+    overdue: int
+    seconds_left: int
+
+
+class DoubtsCall(LeaderCall[list[Doubt]], frozen=True, array_like=True):
+    """Asks for the services whose leases the leader does not let lapse yet."""
+
+    method = "lease-doubts"
+    level = RELEASE_LEVEL
+    authorize = any_token
+
+    def visible(self, permissions: Permissions, value: list[Doubt]) -> list[Doubt]:
+        return [each for each in value if permissions.allows("service", each.service, "read")]
+
+
+class History(msgspec.Struct, frozen=True):
+    """Lets an agent tell a lease that was lost from one that was deregistered elsewhere."""
+
+    #: Differs after a restore, and on servers that have started blank.
+    data_id: str
+    #: How long this server has led, and the last change of a lease before that.
+    led_s: float
+    first_index: int
+
+
+class HistoryCall(LeaderCall[History], frozen=True, array_like=True):
+    method = "lease-history"
+    level = RELEASE_LEVEL
+    authorize = any_token
+    ignores_token = True

@@ -1,0 +1,84 @@
+"""`/v1/lease`: instances without an agent."""
+
+from __future__ import annotations
+
+from registry.features.leases.calls import Doubt, DoubtsCall
+from registry.features.leases.relay import LeaseRelay
+from registry.features.leases.state import DeregisterLease, RegisterLease, RenewLease
+from registry.http import subjects
+from registry.http.api import ApiRequest, Routes
+from registry.http.bodies import json_body
+from registry.http.operations import ErrorResponse, Parameter
+from registry.http.params import DATACENTER, REASON
+from registry.http.schemas.body_readers import duration, fields, object_schema, read_body, text
+from registry.http.schemas.catalog_bodies import SERVICE_KIND
+from registry.http.targets import with_origin
+from registry.values.catalog import PASSING, Service
+from registry.values.durations import MILLISECOND
+from registry.values.leases import REMOVE_AFTER_MS, Lease
+
+routes = Routes()
+
+_SERVICE = Parameter(
+    "service", "The name of the service.", missing=ErrorResponse(400, "Missing service name")
+)
+_ID = Parameter("id", "The id of the instance. The default is the name of the service.")
+_UNKNOWN = ErrorResponse(404, "There is no such lease: register the instance again")
+_FIELDS = fields(service=SERVICE_KIND, ttl=duration, remove_after=duration, status=text, notes=text)
+
+
+@routes.put(
+    "/v1/lease/register",
+    REASON,
+    DATACENTER,
+    json_body(object_schema(_FIELDS)),
+    ErrorResponse(400, "…"),
+    ErrorResponse(409, "…"),
+)
+async def register_lease(request: ApiRequest) -> bool:
+    """Register an instance that has no agent, or renew it if nothing differs.
+
+    It has its `Status` until `TTL` passes without a renewal. Then it is critical, and is removed
+    after `RemoveAfter` (one minute).
+    """
+    request.declare(subjects.of_paths("/v1/catalog/register"))
+    given, agent = await read_body(request, _FIELDS, "Lease"), request.agent
+    lease = Lease(
+        service=given.get("service") or Service(),
+        ttl_ms=_ms(given.get("ttl", 0)),
+        remove_after_ms=_ms(given.get("remove_after") or REMOVE_AFTER_MS * MILLISECOND),
+        status=given.get("status") or PASSING,
+        notes=given.get("notes", ""),
+    )
+    command = RegisterLease(lease=lease, datacenter=agent.datacenter)
+    return bool(await agent.part(LeaseRelay).hold(agent, with_origin(request, command)))
+
+
+def _ms(nanoseconds: int) -> int:
+    """The command refuses what is out of range, but must be able to hold it."""
+    return min(max(0, nanoseconds // MILLISECOND), 1 << 62)
+
+
+@routes.put("/v1/lease/renew", DATACENTER, _SERVICE, _ID, _UNKNOWN)
+async def renew_lease(request: ApiRequest) -> bool:
+    """Restart the TTL of a lease, also of a lapsed one whose instance is not removed yet."""
+    command = RenewLease(service=_SERVICE.of(request), id=_ID.of(request))
+    if not await request.agent.part(LeaseRelay).hold(request.agent, command):
+        raise _UNKNOWN.error()
+    return True
+
+
+@routes.put("/v1/lease/deregister", REASON, DATACENTER, _SERVICE, _ID)
+async def deregister_lease(request: ApiRequest) -> bool:
+    """Remove a leased instance. Return whether there was one."""
+    request.declare(subjects.of_paths("/v1/catalog/deregister"))
+    command = DeregisterLease(service=_SERVICE.of(request), id=_ID.of(request))
+    agent = request.agent
+    return await agent.part(LeaseRelay).deregister(agent, with_origin(request, command))
+
+
+@routes.get("/v1/lease/doubts", DATACENTER)
+async def lease_doubts(request: ApiRequest) -> list[Doubt]:
+    """List the services whose overdue leases are kept, because many have run out together."""
+    request.declare(subjects.of_paths("/v1/health/state/any"))
+    return await request.agent.backend.ask(DoubtsCall())

@@ -1,0 +1,168 @@
+"""The leader's work on leases.
+
+As for sessions (`registry.server.expiry`), a renewal only moves a timer, unless an expiry is in the
+log. A leader that may have missed renewals starts all timers again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from registry.agent.clock import Clock, pause
+from registry.errors import NoLeader, NotLeader, Unavailable
+from registry.features.leases.calls import Doubt, DoubtsCall, History, HistoryCall
+from registry.features.leases.state import (
+    LEASE_TOPIC,
+    LEASES,
+    LEASES_INDEX,
+    LEASES_TOPIC,
+    ExpireLeases,
+    Key,
+    Receipt,
+    RegisterLease,
+    RenewLease,
+    find_lease,
+    is_in_catalog,
+    is_in_force,
+    key_of,
+)
+from registry.features.leases.timers import LeaseTimers
+from registry.runtime.tasks import is_set_within
+from registry.server.cluster.liveness import RECONNECT_S
+from registry.server.expiry import RETRY_SECONDS
+from registry.server.host import ReplicatedState
+from registry.server.long_reads import read_on_snapshot
+from registry.server.writing.large_nodes import GROUP_MAX
+from registry.server.writing.steps import Proceed, Write
+from registry.state.base import ReadOptions, max_index
+from registry.state.cluster import cluster_identity
+from registry.state.tables import rows_under
+from registry.state.topics import ALL, Topic
+from registry.storage.store import Reader
+
+logger = logging.getLogger("registry.server.expiry")
+
+#: How long a call waits for the tasks of a new leader.
+_START_S: Final = 3.0
+
+
+class LeaseKeeper:
+    """`run` is a leader task. `may_judge` is set while renewals can reach this server."""
+
+    def __init__(self, state: ReplicatedState, may_judge: asyncio.Event, clock: Clock) -> None:
+        self._state, self._machine, self._may_judge = state, state.machine, may_judge
+        self._clock, self._timers = clock, LeaseTimers(clock)
+        self._is_running = asyncio.Event()
+        self._since_s, self._first_index = 0.0, 0
+        #: The leases whose expiry was proposed, and has no outcome yet.
+        self._expiring: tuple[Key, ...] = ()
+        self._machine.topics.listen(self._state_changed)
+
+    # Requests
+
+    async def renew(self, write: Write, proceed: Proceed) -> Any:
+        """The step that answers from memory if the command would change nothing."""
+        command = write.command
+        assert isinstance(command, RegisterLease | RenewLease)
+        await self._state.admit(ReadOptions())
+        reader = self._machine.reader
+        lease = held = command.renews(reader)
+        if lease is None:
+            if isinstance(command, RenewLease):
+                return Receipt(None, self._data_id())
+            held = find_lease(reader, command.lease.service.name, command.lease.service.id)
+        if held and self._is_running.is_set():  # now, so that no expiry follows it into the log
+            self._timers.start(command.key, replace(held, has_lapsed=False))
+        if lease and is_in_force(reader, lease) and command.key not in self._expiring:
+            return Receipt(lease, self._data_id())
+        result = await proceed(write)
+        return Receipt(result.lease, self._data_id()) if isinstance(result, Receipt) else result
+
+    async def doubts(self, call: DoubtsCall) -> list[Doubt]:
+        await self._state.admit(ReadOptions())
+        return self._timers.doubts()
+
+    async def history(self, call: HistoryCall) -> History:
+        await self._state.admit(ReadOptions())
+        if not await is_set_within(self._is_running, _START_S):
+            raise NoLeader
+        return History(self._data_id(), self._clock.monotonic() - self._since_s, self._first_index)
+
+    def _data_id(self) -> str:
+        return f"{cluster_identity(self._machine.reader).id} {self._machine.index_floor}"
+
+    # Timers
+
+    async def run(self) -> None:
+        self._since_s = self._clock.monotonic()
+        self._first_index = max_index(self._machine.reader, LEASES_INDEX)
+        self._is_running.set()
+        try:
+            while True:
+                await self._may_judge.wait()
+                generation = self._machine.generation
+                await self._start_all()
+                while await self._timers.wake.wait() and self._has_heard_all(generation):
+                    await self._judge(self._timers.take_due(GROUP_MAX))
+                    await asyncio.sleep(0)
+        finally:
+            self._is_running.clear()
+            self._timers.clear()
+
+    def _has_heard_all(self, generation: int) -> bool:
+        is_same_state = generation == self._machine.generation
+        return is_same_state and self._may_judge.is_set() and not self._timers.has_stalled
+
+    async def _start_all(self) -> None:
+        self._timers.clear()
+        if not any(rows_under(self._machine.reader, LEASES.prefix, limit=1)):
+            return
+        for at, key in enumerate(await read_on_snapshot(self._machine.snapshot(), _all_keys)):
+            self._follow(key, RECONNECT_S)
+            if at % GROUP_MAX == 0:
+                await asyncio.sleep(0)
+
+    def _state_changed(self, topics: frozenset[Topic]) -> None:
+        if ALL in topics:
+            self._timers.wake.set()
+        if LEASES_TOPIC in topics and self._is_running.is_set():
+            for _, name, service_id in sorted(it for it in topics if it[0] == LEASE_TOPIC):
+                self._follow((str(name), str(service_id)))
+
+    def _follow(self, key: Key, extra_s: float = 0) -> None:
+        if lease := LEASES.get(self._machine.reader, *key):
+            self._timers.start(key, lease, extra_s)
+        else:
+            self._timers.forget(key)
+
+    async def _judge(self, due: list[Key]) -> None:
+        lapsed, removed = [], []
+        for key in due:
+            if self._timers.has_lapsed(key) or not is_in_catalog(self._machine.reader, key):
+                removed.append(key)
+            elif not self._timers.advance(key):
+                lapsed.append(key)
+        if lapsed or removed:
+            await self._expire(ExpireLeases(lapsed=tuple(lapsed), removed=tuple(removed)))
+
+    async def _expire(self, command: ExpireLeases) -> None:
+        self._expiring = (*command.lapsed, *command.removed)
+        try:
+            await self._state.propose(command)
+        except NotLeader:
+            raise
+        except Unavailable as error:
+            logger.warning("could not expire leases: error=%s", error)
+            await pause(self._clock, RETRY_SECONDS)
+        finally:
+            for key in self._expiring:
+                self._timers.retry(key, RETRY_SECONDS)
+            self._expiring = ()
+
+
+def _all_keys(reader: Reader) -> list[Key]:
+    return [key_of(each.service.name, each.service.id) for each in LEASES.scan(reader)]

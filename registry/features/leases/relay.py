@@ -1,0 +1,176 @@
+"""An agent sends the writes of leases, and remembers each lease for its TTL.
+
+Servers that return blank or with an old state lack leases, and their holders only learn that at the
+next renewal. So the agent registers them again in its full sync, for which discovery waits
+(`registry.server.cluster.warm_up`). It uses the holder's token, and keeps nothing on disk.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from registry.agent.facade import AgentFacade
+from registry.agent.local.anti_entropy import WRITES_AT_ONCE
+from registry.errors import CommandRefused, RegistryError, Rejected, ServerTooOld, Unavailable
+from registry.features.leases.calls import History, HistoryCall
+from registry.features.leases.state import (
+    DeregisterLease,
+    Key,
+    Receipt,
+    RegisterLease,
+    RenewLease,
+    key_of,
+)
+from registry.runtime.shares import FairOrder, current_caller
+from registry.runtime.tasks import task_group
+from registry.state.base import Refused
+from registry.values.leases import Lease
+
+logger = logging.getLogger("registry.agent")
+
+#: Beyond this size, the token and the address with the most lose their oldest entry.
+MEMORY_BYTES_MAX: Final = 32 << 20
+_ENTRY_BYTES: Final = 600
+
+_decode = msgspec.msgpack.Decoder(Lease).decode
+
+
+@dataclass(slots=True, kw_only=True)
+class _Entry:
+    encoded: bytes
+    token: str
+    data_id: str
+    index: int
+    registered_ms: int
+    ttl_s: float
+    #: When the leader last answered, and when the holder last tried to renew.
+    confirmed_s: float
+    heard_s: float
+
+    def is_lost(self, history: History, now: float) -> bool:
+        is_of_former_leader = self.confirmed_s < now - history.led_s
+        is_ahead = is_of_former_leader and self.index > history.first_index
+        return is_ahead or self.data_id != history.data_id
+
+
+class LeaseRelay:
+    """One for each agent (`AgentFacade.part`). `agent` has the caller's token and datacenter."""
+
+    def __init__(self) -> None:
+        self._entries: dict[Key, _Entry] = {}
+        self._order = FairOrder[Key]()
+
+    async def hold(self, agent: AgentFacade, command: RegisterLease | RenewLease) -> Lease | None:
+        """Return the lease, or None if there is none to renew. Raises `CommandRefused`."""
+        if entry := self._own_entry(agent, command.key):
+            entry.heard_s = time.monotonic()  # also if no server answers
+        receipt: Receipt | Refused = await agent.write(command)
+        if isinstance(receipt, Refused):
+            raise CommandRefused(receipt.reason, receipt.kind)
+        if _is_home(agent) and not self._knows_more(command, receipt):
+            if receipt.lease:
+                self._remember(command.key, receipt.lease, agent.token, receipt.data_id)
+            elif entry:
+                self._forget(command.key)
+        return receipt.lease
+
+    async def deregister(self, agent: AgentFacade, command: DeregisterLease) -> bool:
+        key = key_of(command.service, command.id)
+        if self._own_entry(agent, key):
+            self._forget(key)  # also if no server answers
+        was_there: bool | Refused = await agent.write(command)
+        if isinstance(was_there, Refused):
+            raise CommandRefused(was_there.reason, was_there.kind)
+        if was_there and _is_home(agent):
+            self._forget(key)
+        return was_there
+
+    async def restore(self, agent: AgentFacade) -> None:
+        """Register the leases that the servers have lost. Raises `RegistryError`."""
+        now = time.monotonic()
+        for key in [key for key, it in self._entries.items() if now > it.heard_s + it.ttl_s]:
+            self._forget(key)
+        if not self._entries:
+            return
+        history = await agent.backend.ask(HistoryCall())
+        now = time.monotonic()
+        lost = iter([each for each in self._entries.items() if each[1].is_lost(history, now)])
+        async with task_group() as group:
+            for _ in range(WRITES_AT_ONCE):
+                group.create_task(self._register_again(agent, lost))
+
+    async def _register_again(self, agent: AgentFacade, lost: Iterator[tuple[Key, _Entry]]) -> None:
+        for key, entry in lost:
+            if self._entries.get(key) is not entry:
+                continue
+            command = RegisterLease(lease=_decode(entry.encoded), datacenter=agent.datacenter)
+            try:
+                receipt = await agent.acting_as(entry.token).write(command)
+            except Rejected:
+                continue  # its token may be missing too; the next sync tries again
+            if isinstance(receipt, Receipt) and receipt.lease:
+                entry.data_id, entry.index = receipt.data_id, receipt.lease.modify_index
+                entry.confirmed_s = time.monotonic()
+
+    def _own_entry(self, agent: AgentFacade, key: Key) -> _Entry | None:
+        entry = self._entries.get(key)
+        return entry if entry and entry.token == agent.token and _is_home(agent) else None
+
+    def _knows_more(self, command: RegisterLease | RenewLease, receipt: Receipt) -> bool:
+        """Whether a renewal has reached servers with an old state before `restore` has."""
+        if isinstance(command, RegisterLease) or not (entry := self._entries.get(command.key)):
+            return False
+        if receipt.lease is None:
+            return receipt.data_id != entry.data_id
+        return receipt.lease.registered_ms < entry.registered_ms
+
+    def _remember(self, key: Key, lease: Lease, token: str, data_id: str) -> None:
+        self._forget(key)
+        now, encoded = time.monotonic(), msgspec.msgpack.encode(lease)
+        self._entries[key] = _Entry(
+            encoded=encoded,
+            token=token,
+            data_id=data_id,
+            index=lease.modify_index,
+            registered_ms=lease.registered_ms,
+            ttl_s=lease.ttl_ms / 1000,
+            confirmed_s=now,
+            heard_s=now,
+        )
+        address = "".join(current_caller.get()[-1:])
+        self._order.put(key, (token, address), len(encoded) + _ENTRY_BYTES)
+        while self._order.size > MEMORY_BYTES_MAX:
+            self._forget(self._order.next_to_drop())
+
+    def _forget(self, key: Key) -> None:
+        if self._entries.pop(key, None):
+            self._order.remove(key)
+
+
+def _is_home(agent: AgentFacade) -> bool:
+    return agent.datacenter == agent.config.datacenter
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreLeases:
+    """A `SyncStep`."""
+
+    agent: Callable[[], AgentFacade]
+
+    async def before_sync(self) -> None:
+        """The agent's own records come first."""
+
+    async def after_sync(self) -> None:
+        agent = self.agent()
+        try:
+            await agent.part(LeaseRelay).restore(agent)
+        except RegistryError as error:
+            if isinstance(error, Unavailable) and not isinstance(error, ServerTooOld):
+                raise
+            logger.warning("the servers take no leases: error=%s", error)

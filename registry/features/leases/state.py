@@ -1,0 +1,275 @@
+"""The table of leases and its commands.
+
+Each service has a node of its own for them. So ids belong to the service, and write on the service
+is enough. The node comes with the first instance, and goes with the last.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.acl.permissions import Permissions
+from registry.state.acl.declarations import needs, servers_only, unfiltered
+from registry.state.base import Command, NeededStep, Query, Refused, Transaction
+from registry.state.catalog import commands as catalog
+from registry.state.catalog.permissions import validate_service_write
+from registry.state.catalog.records import SERVICES, get_check, get_node, get_service
+from registry.state.level import RELEASE_LEVEL
+from registry.state.tables import Table, rows_under
+from registry.state.topics import table_topic
+from registry.storage.store import Reader
+from registry.values.catalog import (
+    CRITICAL,
+    PASSING,
+    PORT_MAX,
+    SERVERS_SERVICE_ID,
+    WARNING,
+    Check,
+    Node,
+    fold,
+    weights_error,
+)
+from registry.values.leases import (
+    LAPSED,
+    LEASE_TYPE,
+    NOTES_BYTES_MAX,
+    Lease,
+    lease_check_id,
+    lease_node,
+)
+
+#: The name of a service and the id of an instance, in lower case.
+Key = tuple[str, str]
+
+LEASES: Final = Table("leases", Lease)
+LEASES_INDEX: Final = "leases"
+
+#: A command touches this topic, and `(LEASE_TOPIC, *key)` for each of its leases.
+LEASES_TOPIC: Final = table_topic("leases")
+LEASE_TOPIC: Final = "lease"
+
+#: Bounds the answer to a renewal, and the work of a command that ends many leases.
+LEASE_BYTES_MAX: Final = 64 << 10
+
+_DURATIONS_MS: Final = range(1000, 24 * 3_600_000 + 1)
+
+
+class Receipt(msgspec.Struct, frozen=True, gc=False):
+    """The result of a registration or renewal. The leader adds its `History.data_id`."""
+
+    lease: Lease | None
+    data_id: str = ""
+
+
+def key_of(name: str, service_id: str) -> Key:
+    return fold(name), fold(service_id or name)
+
+
+def is_in_catalog(reader: Reader, key: Key) -> bool:
+    """False after a deregistration through the catalog's API. The leader then removes the lease."""
+    service = get_service(reader, lease_node(key[0]), key[1])
+    return service is not None and fold(service.name) == key[0]
+
+
+def find_lease(reader: Reader, name: str, service_id: str) -> Lease | None:
+    """`name` must have the registered spelling, because rules of policies do not ignore case."""
+    lease = LEASES.get(reader, *(key := key_of(name, service_id)))
+    return lease if lease and lease.service.name == name and is_in_catalog(reader, key) else None
+
+
+def is_in_force(reader: Reader, lease: Lease) -> bool:
+    """Whether a renewal has nothing to write."""
+    check = get_check(reader, lease_node(lease.service.name), lease_check_id(lease.service.id))
+    shown = check and (check.service_id, check.status, check.notes)
+    return not lease.has_lapsed and shown == (lease.service.id, lease.status, lease.notes)
+
+
+def lease_error(lease: Lease) -> str | None:
+    service = lease.service
+    if not (service.name and service.address):
+        return "a leased service needs a name and an address"
+    if fold(service.name) == SERVERS_SERVICE_ID:
+        return f'the name "{SERVERS_SERVICE_ID}" is reserved for the servers'
+    if not 0 <= service.port <= PORT_MAX:
+        return f"Port must be from 0 to {PORT_MAX}"
+    if lease.ttl_ms not in _DURATIONS_MS or lease.remove_after_ms not in _DURATIONS_MS:
+        return "TTL and RemoveAfter must be from 1s to 24h"
+    if lease.status not in (PASSING, WARNING, CRITICAL):
+        return "Status must be passing, warning or critical"
+    if len(lease.notes.encode()) > NOTES_BYTES_MAX:
+        return f"Notes can have at most {NOTES_BYTES_MAX} bytes"
+    if len(msgspec.msgpack.encode(lease)) > LEASE_BYTES_MAX:
+        return f"a leased service can have at most {LEASE_BYTES_MAX} bytes"
+    return weights_error(service.weights)
+
+
+class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
+    """Add or replace a leased instance.
+
+    With `lease.registered_ms`, an agent repeats a registration. That replaces no later one.
+    """
+
+    lease: Lease
+    datacenter: str = ""
+
+    level = RELEASE_LEVEL
+
+    @property
+    def key(self) -> Key:
+        return key_of(self.lease.service.name, self.lease.service.id)
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        # Without the node: another service that was put there must not block an id.
+        validate_service_write(permissions, reader, "", self.lease.service)
+
+    def renews(self, reader: Reader) -> Lease | None:
+        """The stored lease, if this command does no more than renew it."""
+        old = find_lease(reader, self.lease.service.name, self.lease.service.id)
+        if old is None or 0 < self.lease.registered_ms <= old.registered_ms:
+            return old
+        return old if self._prepared() == _as_given(old) else None
+
+    def _prepared(self) -> Lease | Refused:
+        if error := lease_error(self.lease):
+            return Refused(error)
+        if isinstance(service := catalog.prepare_service(self.lease.service), Refused):
+            return service
+        service = replace(service, node=lease_node(service.name), create_index=0, modify_index=0)
+        return replace(_as_given(self.lease), service=service)
+
+    def apply(self, tx: Transaction) -> Receipt | Refused:
+        if old := self.renews(tx):
+            return Receipt(_store(tx, replace(old, has_lapsed=False)))
+        if isinstance(lease := self._prepared(), Refused):
+            return Refused(lease.reason, "bad-request")
+        if refused := self._make_room(tx, lease):
+            return refused
+        if refused := catalog.set_service(tx, lease.service):
+            return Refused(refused.reason, "bad-request")
+        registered_ms = min(self.lease.registered_ms or tx.now_ms, tx.now_ms)
+        return Receipt(_store(tx, replace(lease, registered_ms=registered_ms)))
+
+    def _make_room(self, tx: Transaction, lease: Lease) -> Refused | None:
+        service = lease.service
+        if (node := get_node(tx, service.node)) is None:
+            return catalog.set_node(tx, Node(node=service.node, datacenter=self.datacenter))
+        if node.id:
+            return Refused(f"an agent has the node name {service.node}: rename it", "conflict")
+        if (other := get_service(tx, service.node, service.id)) and other.name != service.name:
+            if fold(other.name) == fold(service.name):
+                return Refused("this instance has another spelling of the name", "conflict")
+            catalog.delete_service(tx, service.node, service.id)
+        return None
+
+
+class RenewLease(Command, tag="lease-renew", frozen=True, kw_only=True):
+    """Put a lease in force again. While it is in force, the leader answers without the log."""
+
+    service: str
+    id: str
+
+    level = RELEASE_LEVEL
+    repeatable = True
+    authorize = needs("service", "write", "service")
+
+    @property
+    def key(self) -> Key:
+        return key_of(self.service, self.id)
+
+    def renews(self, reader: Reader) -> Lease | None:
+        return find_lease(reader, self.service, self.id)
+
+    def apply(self, tx: Transaction) -> Receipt:
+        lease = self.renews(tx)
+        return Receipt(lease and _store(tx, replace(lease, has_lapsed=False)))
+
+
+#: A leader without the feature has no timers, so it must grant no lease.
+RENEWAL: Final = NeededStep("renew leases", "leases", (RegisterLease, RenewLease))
+
+
+class DeregisterLease(Command, tag="lease-deregister", frozen=True, kw_only=True):
+    """Remove a leased instance. Returns whether there was one."""
+
+    service: str
+    id: str
+
+    level = RELEASE_LEVEL
+    authorize = needs("service", "write", "service")
+
+    def apply(self, tx: Transaction) -> bool:
+        if find_lease(tx, self.service, self.id) is None:
+            return False
+        _remove(tx, key_of(self.service, self.id))
+        return True
+
+
+class ExpireLeases(Command, tag="lease-expire", frozen=True, kw_only=True):
+    """Let some leases lapse, and remove others unless they are in force again."""
+
+    lapsed: tuple[Key, ...] = ()
+    removed: tuple[Key, ...] = ()
+
+    level = RELEASE_LEVEL
+    authorize = servers_only
+
+    def apply(self, tx: Transaction) -> None:
+        for key in (*self.lapsed, *self.removed):
+            if (lease := LEASES.get(tx, *key)) is None:
+                continue
+            if not is_in_catalog(tx, key) or (lease.has_lapsed and key in self.removed):
+                _remove(tx, key)
+            elif key in self.lapsed:
+                _store(tx, replace(lease, has_lapsed=True))
+
+
+class GetLease(Query, tag="lease-get", frozen=True, kw_only=True):
+    """One lease, or None. It does not block."""
+
+    service: str
+    id: str
+
+    level = RELEASE_LEVEL
+    authorize = needs("service", "write", "service")
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, Lease | None]:
+        lease = find_lease(reader, self.service, self.id)
+        return lease.modify_index if lease else 0, lease
+
+
+def _as_given(lease: Lease) -> Lease:
+    return replace(lease, registered_ms=0, has_lapsed=False, modify_index=0)
+
+
+def _store(tx: Transaction, lease: Lease) -> Lease:
+    lease, service = replace(lease, modify_index=tx.index), lease.service
+    key = key_of(service.name, service.id)
+    LEASES.put(tx, lease, *key)
+    tx.mark_changed(LEASES_INDEX, LEASES_TOPIC, (LEASE_TOPIC, *key))
+    check = Check(
+        check_id=lease_check_id(service.id),
+        name="Lease",
+        node=service.node,
+        service_id=service.id,
+        type=LEASE_TYPE,
+        status=CRITICAL if lease.has_lapsed else lease.status,
+        output=LAPSED if lease.has_lapsed else f"The instance has registered as {lease.status}",
+        notes=lease.notes,
+    )
+    catalog.set_check(tx, check)
+    return lease
+
+
+def _remove(tx: Transaction, key: Key) -> None:
+    LEASES.delete(tx, *key)
+    tx.mark_changed(LEASES_INDEX, LEASES_TOPIC, (LEASE_TOPIC, *key))
+    name = lease_node(key[0])
+    if is_in_catalog(tx, key):
+        catalog.delete_service(tx, name, key[1])
+    node = get_node(tx, name)
+    if node and not node.id and not any(rows_under(tx, SERVICES.key(name), limit=1)):
+        catalog.delete_node(tx, name)

@@ -1,0 +1,42 @@
+"""A lease: the registration of an instance that has no agent, and how the catalog shows it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from registry.values.bounds import TimeMs, Unsigned
+from registry.values.catalog import PASSING, Service, fold
+
+#: The type of a lease's check, and its output once the lease has lapsed.
+LEASE_TYPE: Final = "lease"
+LAPSED: Final = "The lease was not renewed in time"
+
+NOTES_BYTES_MAX: Final = 16 << 10
+REMOVE_AFTER_MS: Final = 60_000
+
+
+class Lease(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """`service` is as it was registered, without overrides."""
+
+    service: Service
+    ttl_ms: Unsigned
+    #: How long the catalog keeps the instance after the lease has lapsed.
+    remove_after_ms: Unsigned = REMOVE_AFTER_MS
+    #: The status of its check while it is renewed, and the notes of that check.
+    status: str = PASSING
+    notes: str = ""
+    #: When one of the fields above last changed.
+    registered_ms: TimeMs = 0
+    has_lapsed: bool = False
+    modify_index: Unsigned = 0
+
+
+def lease_node(service_name: str) -> str:
+    """The node that has all leased instances of a service."""
+    return f"_leases-{fold(service_name)}"
+
+
+def lease_check_id(service_id: str) -> str:
+    return f"lease:{service_id}"

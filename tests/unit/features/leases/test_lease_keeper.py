@@ -1,0 +1,216 @@
+"""The leader's timers with the real state, on a manual clock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from registry.errors import Overloaded
+from registry.features.leases import leader as keeper_module
+from registry.features.leases.calls import Doubt, DoubtsCall
+from registry.features.leases.leader import LeaseKeeper
+from registry.features.leases.state import LEASES, RegisterLease, RenewLease
+from registry.features.leases.timers import DOUBT_S, LeaseTimers
+from registry.server.host import ReplicatedState
+from registry.server.writing.steps import Write
+from registry.state.base import Command
+from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.queries import ListNodes
+from registry.values.catalog import Check, Service
+from registry.values.leases import Lease
+from support.agents.state import newest_replica
+from support.timing.manual_clock import ManualClock
+
+
+def lease(name: str, number: int = 0, **fields: Any) -> Lease:
+    meta = {"registry-fail-open": "100%"}  # which must keep no lapsed instance
+    service = Service(name=name, id=str(number), address="10.0.0.1", meta=meta)
+    return Lease(**{"service": service, "ttl_ms": 90_000, **fields})
+
+
+class Leader:
+    def __init__(self) -> None:
+        self.replica, self.clock = newest_replica(), ManualClock()
+        self.may_judge, self.commits = asyncio.Event(), asyncio.Lock()
+        self.may_judge.set()
+        self.errors: list[Exception] = []
+        state = ReplicatedState(self.replica.machine, AsyncMock(), self.propose, Mock())
+        self.keeper = LeaseKeeper(state, self.may_judge, self.clock)
+
+    async def propose(self, command: Command) -> Any:
+        if self.errors:
+            raise self.errors.pop()
+        async with self.commits:
+            return self.replica.apply(command)
+
+    async def write(self, command: Command) -> Any:
+        return await self.keeper.renew(Write(command), lambda it: self.propose(it.command))
+
+    async def register(self, name: str, count: int = 1, **fields: Any) -> None:
+        for number in range(count):
+            assert (await self.write(RegisterLease(lease=lease(name, number, **fields)))).lease
+
+    async def renew(self, name: str, number: int = 0) -> Any:
+        return (await self.write(RenewLease(service=name, id=str(number)))).lease
+
+    def passing(self, name: str = "web") -> int:
+        return len(self.replica.ask(ServiceHealth(name=name, passing_only=True)))
+
+    async def lapses_in(self, seconds: float) -> None:
+        await self.clock.advance(seconds - 0.5)
+        assert self.passing()
+        await self.clock.advance(0.5)
+        assert not self.passing()
+
+    @asynccontextmanager
+    async def leading(self) -> AsyncIterator[Leader]:
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(self.keeper.run())
+            await self.clock.settle()
+            yield self
+            task.cancel()
+
+
+@pytest.fixture(autouse=True)
+def without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    at_once = AsyncMock(side_effect=lambda snapshot, read: read(snapshot))
+    monkeypatch.setattr(keeper_module, "read_on_snapshot", at_once)
+
+
+async def test_a_lease_is_renewed_without_the_log_and_then_lapses_returns_and_goes() -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web")
+        index = leader.replica.index
+        for renew in (leader.renew, leader.register):
+            await leader.clock.advance(89)
+            await renew("web")
+        assert not await leader.renew("unknown")
+        assert leader.replica.index == index
+        await leader.lapses_in(90)
+        await leader.clock.advance(59)
+        assert await leader.renew("web")
+        await leader.lapses_in(90)
+        await leader.clock.advance(60)
+        assert not await leader.renew("web")
+        assert not leader.replica.ask(ListNodes())
+        assert not leader.clock.pending()
+
+
+async def test_a_registration_changes_status_and_ttl_unless_it_repeats_an_older_one() -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web")
+        await leader.register("web", status="critical")
+        await leader.register("web", registered_ms=1)
+        await leader.clock.advance(80)
+        assert await leader.renew("web")
+        assert not leader.passing()
+        await leader.register("web", ttl_ms=2000)
+        await leader.lapses_in(2)
+
+
+@pytest.mark.parametrize(
+    ("fleet", "is_kept"),
+    [
+        pytest.param({"web": (0, 20)}, True, id="all of one service"),
+        pytest.param({"web": (3, 3)}, True, id="half of one service"),
+        pytest.param({"web": (4, 3)}, False, id="less than half"),
+        pytest.param({"web": (0, 2)}, False, id="two"),
+        pytest.param({"web": (0, 1), "a": (0, 1), "b": (0, 1)}, True, id="small services"),
+        pytest.param({"web": (0, 1), "a": (0, 2), "evil": (40, 0)}, True, id="diluted"),
+        pytest.param({"web": (1, 1), "evil": (0, 40)}, False, id="triggered"),
+    ],
+)
+async def test_which_lapses_are_doubted(fleet: dict[str, tuple[int, int]], is_kept: bool) -> None:
+    """`fleet` has the numbers of live and of silent instances."""
+    async with Leader().leading() as leader:
+        for name, counts in fleet.items():
+            await leader.register(name, sum(counts))
+        await leader.clock.advance(60)
+        for name, (live, _) in fleet.items():
+            await leader.register(name, live)
+        await leader.clock.advance(30)
+        live, silent = fleet["web"]
+        assert leader.passing() == live + silent * is_kept
+        assert (Doubt("web", silent, 120) in await leader.keeper.doubts(DoubtsCall())) == is_kept
+
+
+async def test_a_doubt_ends_although_a_neighbour_feeds_it() -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web")
+        for number in range(4):
+            await leader.register(f"evil{number}", 3)
+            await leader.clock.advance(45)
+        await leader.lapses_in(DOUBT_S - 90)
+
+
+async def test_renewals_stop_and_return_one_by_one() -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web", 6)
+        index = leader.replica.index
+        for pause_s in (0, 80):
+            await leader.clock.advance(pause_s)
+            for number in reversed(range(6)) if pause_s else range(6):
+                await leader.clock.advance(5)
+                await leader.renew("web", number)
+        assert leader.replica.index == index
+        assert not await leader.keeper.doubts(DoubtsCall())
+
+
+async def test_services_take_turns() -> None:
+    timers = LeaseTimers(clock := ManualClock())
+    for key in (("evil", "1"), ("evil", "2"), ("evil", "3"), ("web", "1")):
+        timers.start(key, lease(key[0]))
+    await clock.advance(45)
+    assert timers.take_due(2) == [("evil", "1"), ("web", "1")]
+
+
+async def test_a_leader_that_may_have_missed_renewals_gives_a_whole_ttl() -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web")
+        dump = leader.replica.dump()
+    await leader.clock.advance(1000)
+    async with leader.leading():
+        await leader.lapses_in(100)
+        leader.replica.restore(dump)
+        await leader.lapses_in(100)
+        await leader.renew("web")
+        leader.clock.stall(1000)
+        await leader.lapses_in(100)
+        await leader.renew("web")
+        leader.may_judge.clear()
+        await leader.clock.advance(1000)
+        leader.may_judge.set()
+        await leader.lapses_in(100)
+
+
+async def test_a_renewal_follows_a_proposed_expiry_and_a_failed_expiry_is_retried() -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web")
+        async with asyncio.TaskGroup() as group, leader.commits:
+            await leader.clock.advance(90)
+            group.create_task(leader.renew("web"))
+            await leader.clock.settle()
+        leader.errors.append(Overloaded("the queue is full"))
+        await leader.lapses_in(92)
+
+
+async def test_writes_through_the_catalog_leave_nothing_behind() -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web")
+        apply, node = leader.replica.apply, "_leases-web"
+        squatter, failing = Service(name="evil", id="1"), Check(name="x", service_id="1")
+        apply(Register(node=node, skip_node_update=True, service=squatter, checks=(failing,)))
+        await leader.register("web", 2)
+        assert leader.passing() == 2
+        apply(Deregister(node=node, service_id="0"))
+        apply(Deregister(node=node, check_id="lease:1"))
+        assert not await leader.renew("web")
+        await leader.lapses_in(90)
+        await leader.clock.advance(60)
+        assert not list(LEASES.scan(leader.replica.machine.reader))
