@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import msgspec
 
 from registry.values.bounds import Unsigned
-from registry.values.levels import Since
+from registry.values.levels import Since, Widened
 from registry.values.limits import CHECK_NAME
 from registry.values.quote import quote
 
@@ -114,6 +114,13 @@ class Overridden(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     weights: Weights | None = None
 
 
+def _has_dotted_key(meta: Mapping[str, str]) -> bool:
+    return "." in "".join(meta)
+
+
+_DOTTED_KEYS = Widened(4, "a dot in a key of Service.meta", _has_dotted_key)
+
+
 class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """One instance of a service on a node.
 
@@ -129,7 +136,7 @@ class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     tags: tuple[str, ...] | None = None
     address: str = ""
     tagged_addresses: dict[str, ServiceAddress] | None = None
-    meta: dict[str, str] | None = None
+    meta: Annotated[dict[str, str] | None, _DOTTED_KEYS] = None
     port: int = 0
     ports: tuple[ServicePort, ...] | None = None  # if set, `port` equals the default one of them
     socket_path: str = ""
@@ -222,7 +229,7 @@ FAIL_OPEN_KEY = "registry-fail-open"
 #: Metadata with the share of healthy instances below which clients leave their own zone.
 PREFER_ZONE_KEY = "registry-prefer-zone"
 _PERCENTS = {f"{percent}%": percent for percent in range(101)}
-_META_KEY = re.compile(r"[A-Za-z0-9_-]+")
+_META_KEY = re.compile(r"[A-Za-z0-9_.-]+")
 WEIGHT_MAX = 65535
 PORT_MAX = 65535
 
@@ -277,20 +284,24 @@ def shares_error(meta: Mapping[str, str]) -> str | None:
     return None
 
 
-def metadata_error(pairs: Mapping[str, str], *, allow_reserved: bool = False) -> str | None:
+def metadata_error(
+    pairs: Mapping[str, str], *, allow_reserved: bool = False, allow_dots: bool = True
+) -> str | None:
     """Return why `pairs` are invalid as metadata of a service or node, or None."""
     if len(pairs) > META_PAIRS_MAX:
         return f"Node metadata cannot contain more than {META_PAIRS_MAX} key/value pairs"
     for key, value in pairs.items():
-        if reason := _metadata_pair_error(key, value, allow_reserved):
+        if reason := _metadata_pair_error(key, value, allow_reserved, allow_dots):
             return f"Couldn't load metadata pair ('{key}', '{value}'): {reason}"
     return None
 
 
-def _metadata_pair_error(key: str, value: str, allow_reserved: bool) -> str | None:
+def _metadata_pair_error(
+    key: str, value: str, allow_reserved: bool, allow_dots: bool
+) -> str | None:
     if not key:
         return "Key cannot be blank"
-    if _META_KEY.fullmatch(key) is None:
+    if _META_KEY.fullmatch(key) is None or ("." in key and not allow_dots):
         return "Key contains invalid characters"
     if len(key) > META_KEY_LENGTH_MAX:
         return f"Key is too long (limit: {META_KEY_LENGTH_MAX} characters)"

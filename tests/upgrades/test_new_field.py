@@ -22,6 +22,8 @@ from support.upgrades.versions import (
 
 pytestmark = pytest.mark.slow
 
+DOTTED = {"Node": "n", "Address": "192.0.2.1", "Service": {"Service": "s", "Meta": {"a.b": "c"}}}
+
 
 def keepers(agent: AgentProcess, service: str) -> list[str | None]:
     found = agent.client.get(f"/v1/catalog/service/{service}?consistent").json()
@@ -47,6 +49,12 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
                 for name, request in requests:
                     with pytest.raises(ApiError, match=f"server server[23] is too old for {name}"):
                         send(agent, request)
+                with pytest.raises(ApiError, match="too old for a dot in a key"):
+                    send(agent, ("PUT", "/v1/catalog/register", DOTTED))
+        make_leader(cluster, first)
+        with pytest.raises(ApiError, match="too old for a dot in a key"):  # it sends unchecked
+            send(others[0], ("PUT", "/v1/catalog/register", DOTTED))
+        make_leader(cluster, others[0])
         for agent in (first, others[0]):  # beside an older leader, and at an older agent
             assert "without digests; upgrade it" in agent.run("operator", "compare", status=1)
         client.client.put("/v1/agent/service/register", json_body={"Name": "web", "Keeper": "bob"})
@@ -64,6 +72,7 @@ def test_what_is_new_is_refused_by_name_and_works_after_the_upgrade(tmp_path: Pa
         assert level_of_state(first.client) == new.level
         for _, request in NEW_WRITES:
             assert send(client, request)
+        assert send(client, ("PUT", "/v1/catalog/register", DOTTED))
         assert send(client, NEW_QUERY) is True
         assert keepers(first, "kept") == ["ann"]
         assert_equal_stores(cluster.servers)

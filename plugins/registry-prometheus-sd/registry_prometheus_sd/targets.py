@@ -60,4 +60,6 @@ def _tags(tags: Iterable[str], separator: str) -> str:
 
 
 def _named(prefix: str, values: Mapping[str, str] | None) -> dict[str, str]:
-    return {f"{prefix}_{_NO_LABEL.sub('_', name)}": text for name, text in (values or {}).items()}
+    """`a.b` and `a_b` give the same label. The latter wins, because it is sorted last."""
+    pairs = sorted((values or {}).items())
+    return {f"{prefix}_{_NO_LABEL.sub('_', name)}": text for name, text in pairs}

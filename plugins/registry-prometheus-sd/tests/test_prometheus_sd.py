@@ -165,3 +165,8 @@ async def test_a_service_is_converted_again_after_a_change(monkeypatch: pytest.M
         await register(http, "r1", ID="web-2", Service="web")
         assert await ids(http, "service=web") == ["web-1", "web-2"]
         assert endpoint.conversions == 2
+
+
+def test_a_key_with_dots_is_a_valid_label_and_displaces_no_other() -> None:
+    labels = target_group(instance(meta={"a_b": "1", "a.b": "2", "c.d": "3"}), ",")["labels"]
+    assert [labels[f"__meta_consul_service_metadata_{it}"] for it in ("a_b", "c_d")] == ["1", "3"]

@@ -264,8 +264,7 @@ def _compile_match(tree: Any, selectors: Selectors, work: _Compilation) -> Predi
     # "x contains v" is the same as "v in x", and errors name the latter.
     operator = token.type.replace("CONTAINS", "IN")
     form, negated = operator.replace("NOT_", ""), "NOT_" in operator
-    path = tuple(map(_text, selector.children))
-    field = _resolve(path, selectors)
+    path, field = _resolve(tuple(map(_text, selector.children)), selectors)
     if form not in _FORMS.get(field if isinstance(field, type) else type(field), ()):
         shown = operator.replace("_", " ").title()
         raise InvalidFilter(f'Invalid match operator "{shown}" for selector {_quoted(path)}')
@@ -312,20 +311,24 @@ def _character(escape: re.Match[str]) -> str:
     return chr(number)
 
 
-def _resolve(path: tuple[str, ...], selectors: Selectors) -> FilterField:
-    """Return the type of the selected field. Raise `InvalidFilter` if it does not exist."""
+def _resolve(path: tuple[str, ...], selectors: Selectors) -> tuple[tuple[str, ...], FilterField]:
+    """Return the path and type of the selected field. Raise `InvalidFilter` if it does not exist.
+
+    All parts after a field with metadata are one key, which has dots.
+    """
     field: Any = selectors
     for at, part in enumerate(path):
         if isinstance(field, ListOf):
             field = field.item
         if isinstance(field, MapOf):
+            if field.item is str and path[at - 1].endswith("Meta"):
+                return (*path[:at], ".".join(path[at:])), str
             field = field.item
         elif isinstance(field, Mapping) and part in field:
             field = field[part]
         else:
             raise InvalidFilter(f"Selector {_quoted(path[: at + 1])} is not valid")
-    found: FilterField = field
-    return found
+    return path, field
 
 
 #: Type of a field -> the operators that it supports, each also in its negated form.

@@ -396,7 +396,7 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
 
 
 def _service_meta_error(tx: Transaction, meta: dict[str, str]) -> str | None:
-    error = metadata_error(dict(sorted(meta.items())))
+    error = metadata_error(dict(sorted(meta.items())), allow_dots=has_level(tx, RELEASE_LEVEL))
     return error or (shares_error(meta) if has_level(tx, RELEASE_LEVEL) else None)
 
 

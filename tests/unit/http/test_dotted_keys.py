@@ -1,0 +1,42 @@
+"""Keys of metadata may have dots."""
+
+from __future__ import annotations
+
+from urllib.parse import quote
+
+from registry.state.catalog.commands import Register
+from registry.state.level import RELEASE_LEVEL, RaiseLevel, needed_level
+from registry.values.catalog import Service
+from support.access.guarded import guarded_agent
+from support.agents.state import Replica
+
+META = {"spring.boot.version": "3.4"}
+FOUND = {
+    'health/service/web?filter=Service.Meta["spring.boot.version"] == "3.4"': 1,
+    'health/service/web?filter=Service.Meta.spring.boot.version == "3.4"': 1,
+    'health/service/web?filter=Service.Meta.spring.boot == "3.4"': 0,
+    "health/service/web?filter=Node.Meta.os.name == linux": 1,
+    "catalog/service/web?filter=spring.boot.version in ServiceMeta": 1,
+    'catalog/service/web?filter=ServiceMeta.spring.boot.version != "3.4"': 0,
+    'agent/services?filter=Meta.spring.boot.version matches "^3"': 1,
+    "catalog/nodes?node-meta=os.name:linux": 1,
+}
+
+
+async def test_they_are_registered_and_selected() -> None:
+    async with guarded_agent(node_meta={"os.name": "linux"}) as agent:
+        await agent.ok("PUT agent/service/register", body={"Name": "web", "Meta": META})
+        assert (await agent.until("catalog/service/web"))[0]["ServiceMeta"] == META
+        assert {it: len(await agent.ok("GET " + quote(it, "/?="))) for it in FOUND} == FOUND
+        wanted = {"Service": "web", "ServiceMeta": META, "NodeMeta": {"os.name": "linux"}}
+        await agent.ok("POST query", body={"Name": "q", "Service": wanted})
+        assert len((await agent.ok("GET query/q/execute"))["Nodes"]) == 1
+
+
+def test_an_entry_of_an_older_leader_is_refused_as_that_refuses_it() -> None:
+    command = Register(node="n", address="10.0.0.1", service=Service(name="web", meta=META))
+    assert needed_level(command).level == RELEASE_LEVEL
+    replica = Replica()
+    assert "Key contains invalid characters" in replica.apply(command).reason
+    replica.apply(RaiseLevel(to=RELEASE_LEVEL))
+    assert replica.apply(command) is True
