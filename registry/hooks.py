@@ -109,7 +109,9 @@ class CheckField(msgspec.Struct, frozen=True):
     """
 
     name: str
-    kind: Literal["string", "bool", "int", "duration", "strings", "map", "header", "any"] = "string"
+    kind: Literal[
+        "string", "bool", "int", "duration", "strings", "map", "header", "any", "ints"
+    ] = "string"
     file_names: tuple[str, ...] = ()  # further names in files, in lower case
     http_names: tuple[str, ...] = ()  # further names over HTTP, in lower case
     api_name: str = ""  # its spelling in the API's document; "": derived from `name`

@@ -54,6 +54,8 @@ HTTP = CheckSyntax(
         CheckField("header", "header"),
         CheckField("body"),
         CheckField("disable_redirects", "bool", http_names=("disable_redirects",)),
+        CheckField("expect_status", "ints", http_names=("expect_status",)),
+        CheckField("expect_text", http_names=("expect_text",)),
         *TLS_FIELDS,
     ),
 )

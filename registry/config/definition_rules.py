@@ -22,6 +22,7 @@ from registry.errors import ConfigError, TooLarge
 from registry.values import limits
 from registry.values.catalog import (
     PORT_MAX,
+    CheckSpec,
     ServiceAddress,
     metadata_error,
     ports_error,
@@ -34,6 +35,7 @@ from registry.values.proxy_rules import mesh_error
 DNS_LABEL_LENGTH_MAX = 63
 _DNS_NAME_BYTES_MAX = 253 - len(".service.consul")
 CHECK_INTERVAL_NS_MIN = SECOND
+EXPECTED_TEXT_LENGTH_MAX = 1024
 
 #: Warnings about the tags of one service. Hundreds of tags would fill the log.
 _TAG_WARNINGS_MAX = 3
@@ -114,6 +116,19 @@ def check_error(check: CheckDefinition) -> str:
         return "TTL must be > 0 for TTL checks"
     if check.output_max_size < 0:
         return "MaxOutputMaxSize must be positive"
+    return expectation_error(check)
+
+
+def expectation_error(check: CheckDefinition | CheckSpec) -> str:
+    """Return why the status or the text that a check expects is invalid, or ""."""
+    if (check.expect_status or check.expect_text) and not check.http:
+        return "ExpectStatus and ExpectText are only for HTTP checks"
+    if not all(200 <= each <= 599 for each in check.expect_status):
+        return "ExpectStatus must list codes from 200 to 599"
+    if len(check.expect_text) > EXPECTED_TEXT_LENGTH_MAX:
+        return f"ExpectText is too long (limit: {EXPECTED_TEXT_LENGTH_MAX} characters)"
+    if check.expect_text and check.method.upper() == "HEAD":
+        return "ExpectText needs a body, and the method HEAD gets none"
     return ""
 
 

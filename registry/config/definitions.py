@@ -45,6 +45,8 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     tls_skip_verify: bool = False
     tls_server_name: str = ""  # "": the host name of the target
     disable_redirects: bool = False
+    expect_status: tuple[int, ...] = ()  # the HTTP statuses that pass; (): 2xx
+    expect_text: str = ""  # the body of the HTTP response must contain it
     output_max_size: int = 0  # bytes; 0 = the agent's check_output_max_size
     success_before_passing: int = 0
     failures_before_critical: int = 0

@@ -62,6 +62,7 @@ def _plain(value: Any) -> Any:
 
 
 _ANY: Final = Leaf(lambda value, _: _plain(value))
+_INTS: Final = Converted(ListKind("int", null_is="skipped"), tuple)
 _HEADER: Final = MapKind(Converted("strings", list), null_is="skipped")
 
 
@@ -143,6 +144,7 @@ FILE: Final = Dialect(
         "int": _scalar(partial(_integer, "int")),
         "uint": _scalar(partial(_integer, "uint")),
         "float": _scalar(_float),
+        "ints": _INTS,
         "duration": Leaf(_duration),
         "strings": Converted(ListKind("string", null_is="skipped"), tuple),
         "map": MapKind("string", null_is="skipped"),
@@ -206,6 +208,7 @@ DEFINITION_BODY: Final = Dialect(
         "string": Leaf(_http_string, _TEXT),
         "bool": Leaf(partial(_http_typed, bool, "bool"), {"type": "boolean"}),
         "int": Leaf(partial(_http_typed, int, "int"), {"type": "integer"}),
+        "ints": _INTS,
         "duration": Leaf(_http_duration, {"oneOf": [DURATION, {"type": "integer"}]}),
         # Leaves, because their errors name Go's type, and no position.
         "strings": Leaf(_http_strings, {"type": "array", "items": _TEXT}),

@@ -178,6 +178,8 @@ class CheckSpec(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaul
     h2ping: str = ""
     h2ping_use_tls: bool = False
     disable_redirects: bool = False
+    expect_status: Annotated[tuple[int, ...], Since(4)] = ()
+    expect_text: Annotated[str, Since(4)] = ""
 
 
 NO_DEFINITION = CheckSpec()

@@ -1,4 +1,7 @@
-"""HTTP checks: one request; 2xx is passing, 429 a warning, everything else critical."""
+"""HTTP checks: one request; 2xx is passing, 429 a warning, everything else critical.
+
+A definition can expect other statuses in place of 2xx, and a text in the body.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from registry.agent.outbound.http_client import (
     make_request,
     send,
 )
-from registry.agent.outbound.output import OutputTail
+from registry.agent.outbound.output import SearchedTail
 from registry.config import check_types
 from registry.hooks import CheckResult
 from registry.redaction import MASK, redact_url, sounds_secret
@@ -34,6 +37,7 @@ class HttpRunner(BoundRunner):
     """Sends one request, follows redirects, and keeps the end of the response.
 
     As in Consul, the status code decides, even if the body then fails or does not end in time.
+    An expected text must have arrived by then.
     """
 
     #: The response of the latest run.
@@ -74,7 +78,9 @@ class HttpRunner(BoundRunner):
         if isinstance(self._request, CheckResult):
             return self._request
         definition = self.definition
-        response = self._response = Response(OutputTail(self.context.output_bytes_max))
+        wanted = definition.expect_text.encode(errors="replace")
+        response = self._response = Response(SearchedTail(self.context.output_bytes_max, wanted))
+        expects_redirect = any(300 <= each < 400 for each in definition.expect_status)
         try:
             await send(
                 self.context.dialer,
@@ -82,7 +88,7 @@ class HttpRunner(BoundRunner):
                 response,
                 verify=not definition.tls_skip_verify,
                 server_name=definition.tls_server_name,
-                follow=not definition.disable_redirects,
+                follow=not (definition.disable_redirects or expects_redirect),
             )
         except RequestFailed as error:
             if not response.code:
@@ -95,8 +101,20 @@ class HttpRunner(BoundRunner):
         code, phrase, text = response.code, response.phrase, response.body.text()
         for secret in self._secrets:
             text = text.replace(secret, MASK)
-        output = f"HTTP {self._method} {self._redacted_url}: {code} {phrase} Output: {text}"
-        return CheckResult(state_of(code), output)
+        status, note = self._verdict(response)
+        output = f"HTTP {self._method} {self._redacted_url}: {code} {phrase}{note} Output: {text}"
+        return CheckResult(status, output)
+
+    def _verdict(self, response: Response) -> tuple[str, str]:
+        """The status of the check, and a note if the response is not as expected."""
+        assert isinstance(response.body, SearchedTail)
+        expected = self.definition.expect_status
+        if response.code not in (expected or range(200, 300)):
+            note = f" (expected {' or '.join(map(str, expected))})" if expected else ""
+            return WARNING if response.code == 429 else CRITICAL, note
+        if not response.body.is_found:
+            return CRITICAL, f" (expected the text {quote(self.definition.expect_text)})"
+        return PASSING, ""
 
     def timed_out(self, timeout_ns: int) -> CheckResult:
         if self._response is not None and self._response.code:
@@ -130,12 +148,6 @@ def url_error(url: str) -> str | None:
     if not scheme_of(url) and ":" in url.partition("/")[0]:
         return "first path segment in URL cannot contain colon"
     return None
-
-
-def state_of(status_code: int) -> str:
-    if 200 <= status_code <= 299:
-        return PASSING
-    return WARNING if status_code == 429 else CRITICAL
 
 
 CHECK_TYPE = check_types.HTTP.run_by(HttpRunner, type_name="http")

@@ -28,3 +28,21 @@ class OutputTail:
         if self.total <= self.limit:
             return self.text()
         return f"Captured {len(self._kept)} of {self.total} bytes\n...\n{self.text()}"
+
+
+class SearchedTail(OutputTail):
+    """Also searches the whole output for `wanted`."""
+
+    __slots__ = ("_overlap", "_wanted", "is_found")
+
+    def __init__(self, limit: int, wanted: bytes) -> None:
+        super().__init__(limit)
+        self._wanted, self._overlap = wanted, b""
+        self.is_found = not wanted
+
+    def write(self, data: bytes) -> None:
+        super().write(data)
+        if not self.is_found:
+            searched = self._overlap + data
+            self.is_found = self._wanted in searched
+            self._overlap = searched[-len(self._wanted) :]

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from registry.config.definition_rules import expectation_error
 from registry.http.api import ApiRequest
 from registry.http.schemas.body_readers import (
+    BodyError,
     fields_of,
     ignore_unknown,
     read_body,
@@ -44,9 +46,16 @@ def _service(content_hash: str = "", datacenter: str = "", **given: Any) -> Serv
     return Service(**given)
 
 
+def _definition(**given: Any) -> CheckSpec:
+    spec = CheckSpec(**given)
+    if reason := expectation_error(spec):
+        raise BodyError(reason)
+    return spec
+
+
 SERVICE_KIND = ObjectKind(_SERVICE_FIELDS, _service)
 _DEFINITION_KIND = ObjectKind(
-    fields_of(CheckSpec, output_max_size=unsigned), CheckSpec, ignores=ignore_unknown
+    fields_of(CheckSpec, output_max_size=unsigned), _definition, ignores=ignore_unknown
 )
 CHECK_KIND = ObjectKind(fields_of(Check, definition=_DEFINITION_KIND), Check)
 

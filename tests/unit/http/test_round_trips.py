@@ -57,6 +57,8 @@ DEFINITION = {
     "Method": "PUT",
     "Body": "x",
     "DisableRedirects": True,
+    "ExpectStatus": [200, 401],
+    "ExpectText": "UP",
     "TLSSkipVerify": True,
     "TLSServerName": "a",
     "TCP": "a:1",
@@ -326,3 +328,25 @@ async def test_later_settings_of_entries(client: httpx.AsyncClient, settings: An
 @pytest.mark.parametrize("value", [True, False])
 def test_a_body_may_spell_later_fields_of_checks_like_a_file(name: str, value: bool) -> None:
     assert getattr(read_check({name: value}, source="http"), name) is value
+
+
+@pytest.mark.parametrize("source", ["file", "http"])
+def test_what_an_http_check_expects_is_read(source: Any) -> None:
+    check = read_check({"expect_status": [401], "expect_text": "UP"}, source=source)
+    assert (check.expect_status, check.expect_text) == ((401,), "UP")
+
+
+async def test_agent_and_catalog_refuse_the_same_expectations(client: httpx.AsyncClient) -> None:
+    refused: dict[str, dict[str, object]] = {
+        "only for HTTP": {"HTTP": "", "TCP": "a:1", "ExpectText": "x"},
+        "from 200 to 599": {"ExpectStatus": [200, 2000]},
+        "cannot unmarshal": {"ExpectStatus": ["2xx"]},
+        "too long": {"ExpectText": "x" * 1025},
+        "needs a body": {"ExpectText": "x", "Method": "HEAD"},
+    }
+    for reason, fields in refused.items():
+        check = {"Name": "c", "HTTP": "http://a/", "Interval": "1h", **fields}
+        entry = {"Node": "n", "Address": "a", "Check": {"Name": "c", "Definition": check}}
+        for path, body in (("agent/check", check), ("catalog", entry)):
+            response = await client.put(f"/v1/{path}/register", json=body)
+            assert (response.status_code, reason in response.text) == (400, True), response.text

@@ -15,6 +15,7 @@ import pytest
 from registry.agent.checks import grpc as grpc_check
 from registry.agent.checks import http, tcp
 from registry.agent.outbound.dialer import ClientTls, Dialer
+from registry.agent.outbound.output import SearchedTail
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
@@ -117,6 +118,36 @@ async def test_http_status(dialer: Dialer, target: Target, status: str, state: s
     result = await http_runner(dialer, url).run()
     assert result.status == state
     assert result.output.startswith(f"HTTP GET {url}: {status.replace('_', ' ')} Output: ")
+
+
+@pytest.mark.parametrize(
+    ("path", "codes", "text", "state", "shown"),
+    [
+        ("status/401_No", (200, 401), "", "passing", "401 No"),
+        ("status/429_Busy", (429,), "", "passing", "429 Busy"),
+        ("status/429_Busy", (200,), "UP", "warning", "429 Busy (expected 200)"),
+        ("ok", (204, 401), "", "critical", "200 OK (expected 204 or 401)"),
+        ("moved", (302,), "", "passing", "302 Found"),
+        ("moved", (200,), "body", "passing", "200 OK"),
+        ("ok", (), "Body", "critical", '200 OK (expected the text "Body")'),
+        ("short", (), "body end", "critical", '200 OK (expected the text "body end")'),
+        ("status/500_Bad", (), "body", "critical", "500 Bad"),
+    ],
+)
+async def test_http_expects_a_status_or_a_text(
+    dialer: Dialer, target: Target, path: str, codes: object, text: str, state: str, shown: str
+) -> None:
+    url = f"http://{target.address}/{path}"
+    result = await http_runner(dialer, url, expect_status=codes, expect_text=text).run()
+    assert result.status == state
+    assert result.output.startswith(f"HTTP GET {url}: {shown} Output: ")
+
+
+def test_a_text_is_found_across_pieces_and_before_the_kept_end() -> None:
+    body = SearchedTail(2, b"ready")
+    for piece in (b"is re", b"a", b"", b"dy and", b" more"):
+        body.write(piece)
+    assert (body.is_found, body.text()) == (True, "re")
 
 
 @pytest.mark.parametrize("value", ["Bearer s3\n", " s3", "s3\x00", "s3\u00e4", "s3", "a=s3; b=1"])
