@@ -40,6 +40,13 @@ def of_service(name: str) -> list[Subject]:
     return found if name else [*found, Subject("/v1/catalog/services")]
 
 
+def of_instances(*names: str) -> list[Subject]:
+    """Return the subjects of these services. Without names, each blocked service blocks them."""
+    if not names:
+        return [Subject(each.path, is_prefix=True) for each in of_service("")]
+    return [each for name in names for each in of_service(name)]
+
+
 def of_node(name: str) -> list[Subject]:
     """Return the subjects of a node with its services and checks, or of all if `name` is ""."""
     found = of_paths(f"/v1/catalog/node/{name}", f"/v1/health/node/{name}")

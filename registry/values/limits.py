@@ -61,6 +61,7 @@ LIST: Final = Limit("list or map", 1024, "items")
 COPIED_TAGS: Final = Limit("tags of a service times its checks", 4 << 20, "bytes")
 TRANSACTION: Final = Limit("transaction", 128, "operations")
 TOPICS: Final = Limit("stream", 100, "topics")
+SERVICES: Final = Limit("read or stream of many services", 500, "services")
 
 # Languages
 DURATION: Final = Limit("duration", 64, "characters")

@@ -72,7 +72,9 @@ class OwnNode:
                 own = self._instances().get(fold(query.name), [])
                 return self._merged(value, select(query, self._updated(value, own, permissions)))
             case AllHealth():
-                return self._merged(value, self._updated(value, self._all(), permissions))
+                own = self._named(query.names) if query.names else self._all()
+                own = self._updated(value, own, permissions)
+                return self._merged(value, list(filter(query.fits, own)))
             case NodeServices() if fold(query.node) == self._name:
                 return self._node_services(value, permissions)
         if isinstance(value, InstanceSelection):  # it may have been read with another token
@@ -82,8 +84,7 @@ class OwnNode:
 
     def _without_new(self, rows: list[InstanceHealth]) -> list[InstanceHealth]:
         """Update or remove the rows of this node, but add none."""
-        names = dict.fromkeys(fold(each.service.name) for each in self._own_of(rows))
-        own = [each for name in names for each in self._instances().get(name, ())]
+        own = self._named(each.service.name for each in self._own_of(rows))
         return self._merged(rows, self._updated(rows, own, NO_PERMISSIONS))
 
     def _node_services(self, value: NodeServicesResult | None, permissions: Permissions) -> Any:
@@ -134,6 +135,10 @@ class OwnNode:
 
     def _is_own(self, row: InstanceHealth | ServiceInstance) -> bool:
         return fold(row.node.node) == self._name and row.service.id != SERVERS_SERVICE_ID
+
+    def _named(self, names: Iterable[str]) -> list[InstanceHealth]:
+        folded = dict.fromkeys(map(fold, names))
+        return [each for name in folded for each in self._instances().get(name, ())]
 
     def _all(self) -> list[InstanceHealth]:
         return [each for rows in self._instances().values() for each in rows]

@@ -7,6 +7,7 @@ from functools import partial
 from msgspec import to_builtins
 from msgspec.structs import replace
 
+from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
 from registry.http.long_responses import in_slices
@@ -27,8 +28,15 @@ from registry.http.schemas.catalog_objects import (
     instance_object,
 )
 from registry.state.base import ReadResult
-from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
+from registry.state.catalog.health import (
+    AllHealth,
+    ChecksInState,
+    NodeChecks,
+    ServiceChecks,
+    ServiceHealth,
+)
 from registry.state.catalog.lookup import has_tags
+from registry.values import limits
 from registry.values.catalog import InstanceHealth, Locality
 from registry.values.traffic import preferred
 
@@ -49,6 +57,13 @@ PREFER = Parameter(
     "nearest if the service has `registry-prefer-zone`.",
 )
 _INSTANCES = (SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, PASSING, PREFER, FILTER)
+TOO_MANY_SERVICES = ErrorResponse(400, f"Too many services: {limits.SERVICES.maximum} at most")
+SERVICES = Parameter(
+    "service",
+    "The name of a service; by default all.",
+    repeated=True,
+    errors=(TOO_MANY_SERVICES,),
+)
 STATE = argument(
     "state",
     "`any`, `passing`, `warning` or `critical`; any other finds nothing.",
@@ -84,6 +99,21 @@ async def state(request: ApiRequest) -> ReadResponse[list[CheckObject]]:
 async def service(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     """List the instances of a service with their health."""
     return await _instances(request, connect=False)
+
+
+@routes.get("/v1/health/services", SERVICES, *READ, CACHED, TAG, PASSING, FILTER)
+async def services(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
+    """List the instances of many services with their health, ordered by service.
+
+    Each response has all of them. `/v1/stream` sends only the services that have changed.
+    """
+    names = tuple(sorted(set(SERVICES.of(request))))
+    if len(names) > limits.SERVICES.maximum:
+        raise TOO_MANY_SERVICES.error()
+    request.declare(subjects.of_instances(*names))
+    tags = tuple(TAG.of(request)) or None
+    query = AllHealth(names=names, tags=tags, passing_only=bool(PASSING.of(request)))
+    return await respond(request, query, JsonList(instance_object, InstanceObject))
 
 
 @routes.get("/v1/health/connect/", *_INSTANCES)

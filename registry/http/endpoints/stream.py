@@ -35,6 +35,7 @@ import msgspec
 
 from registry.errors import PermissionDenied, RegistryError, TokenNotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
+from registry.http.endpoints.health import TOO_MANY_SERVICES
 from registry.http.endpoints.kv import key_json
 from registry.http.endpoints.stream_topics import Feed, FollowedFeed, FollowedTopic, Item
 from registry.http.formatting import batches
@@ -77,8 +78,9 @@ PIECE_BYTES: Final = 64 * 1024
 _ID: Final = r"([0-9]{1,19})(?:-([0-9a-f]*))?"
 
 _TOPICS: Final = (
-    "`key:NAME`, `prefix:NAME`, `names:PREFIX`, `service:NAME`, `services`, `node:NAME`, `nodes`, "
-    "`node-summaries`, `checks`, `sessions`, `locks`, or that of a feature"
+    "`key:NAME`, `prefix:NAME`, `names:PREFIX`, `service:NAME`, `passing:NAME`, `services`, "
+    "`instances`, `node:NAME`, `nodes`, `node-summaries`, `checks`, `sessions`, `locks`, "
+    "or that of a feature"
 )
 
 
@@ -90,7 +92,7 @@ _TOPIC: Final = Parameter(
     {"type": "string", "examples": ["services", "prefix:app/"]},
     repeated=True,
     missing=ErrorResponse(400, f"Missing topic: {_TOPICS}"),
-    errors=(_UNKNOWN_TOPIC, _TOO_MANY),
+    errors=(_UNKNOWN_TOPIC, _TOO_MANY, TOO_MANY_SERVICES),
 )
 _SEEN: Final = Parameter(
     "index",
@@ -131,7 +133,10 @@ def routes_with(feeds: Mapping[str, Feed]) -> Routes:
 async def _stream(request: ApiRequest, feeds: Mapping[str, Feed]) -> ApiResponse:
     validate_datacenter(request)
     topics = [_topic(text, feeds) for text in dict.fromkeys(_TOPIC.of(request))]
-    if len(topics) > TOPICS_MAX:
+    services = sum(topic.part.kind == "service" for topic in topics)  # each is only one lookup
+    if services > limits.SERVICES.maximum:
+        raise TOO_MANY_SERVICES.error()
+    if len(topics) - services > TOPICS_MAX:
         raise _TOO_MANY.error()
     own = [topic for topic in topics if isinstance(topic, FollowedTopic)]
     request.declare(each for topic in own for each in topic.kind.subjects_of(topic.name))
@@ -209,6 +214,8 @@ class _Follower:
                 began_s = loop.time()
                 unsent = b""
                 for topic, names in zip(self._topics, found.parts, strict=True):
+                    if names == ():
+                        continue
                     async for piece in self._changes(topic, names):
                         unsent += piece
                         if len(unsent) >= PIECE_BYTES:
@@ -234,9 +241,8 @@ class _Follower:
         if names is None:
             yield _event("reset", b'{"Topic":%b}' % topic.json)
         if isinstance(topic, FollowedFeed):
-            if names != ():
-                async for piece in self._feed(topic, is_reset=names is None):
-                    yield piece
+            async for piece in self._feed(topic, is_reset=names is None):
+                yield piece
         elif names is None:
             for piece in await self._everything(topic):
                 yield piece

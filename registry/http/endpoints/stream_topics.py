@@ -21,6 +21,7 @@ from registry.state import recent
 from registry.state.base import Query
 from registry.state.catalog.health import (
     ANY_STATE,
+    AllHealth,
     ChecksInState,
     NodeChecks,
     NodeHealth,
@@ -119,6 +120,10 @@ def _service(name: str) -> Query:
     return ServiceHealth(name=name)
 
 
+def _passing(name: str) -> Query:
+    return ServiceHealth(name=name, passing_only=True)
+
+
 def _node(name: str) -> Query:
     return NodeHealth(node=name)
 
@@ -133,6 +138,7 @@ NAMED: Final = {
     ),
     "names": TopicKind("prefix", _keys, _key, _show_names, subjects.of_key),
     "service": TopicKind("service", _service, _service, _show_instances, subjects.of_service),
+    "passing": TopicKind("service", _passing, _passing, _show_instances, subjects.of_service),
     "node": TopicKind("node", _node, _node, _show_nodes, subjects.of_node),
 }
 #: Topics without a name.
@@ -143,6 +149,13 @@ WHOLE: Final = {
         lambda name: SumUpServices(name=name),
         _show_summaries,
         subjects.of_service,
+    ),
+    "instances": TopicKind(
+        "services",
+        lambda _: AllHealth(),
+        _service,
+        _show_instances,
+        lambda _: subjects.of_instances(),
     ),
     "nodes": TopicKind("nodes", lambda _: NodeHealth(), _node, _show_nodes, subjects.of_node),
     "node-summaries": TopicKind(

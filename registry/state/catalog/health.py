@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import cache, lru_cache
-from itertools import groupby
-from typing import Any, Self
+from itertools import chain, groupby
+from typing import Annotated, Any, Self
 
 import msgspec
 
@@ -28,6 +28,7 @@ from registry.state.catalog.lookup import (
     instance_topics,
     instances_index,
     instances_with_nodes,
+    may_read_name,
     rows_by_node,
     rows_on_nodes,
     visible_instances,
@@ -51,17 +52,21 @@ from registry.state.catalog.records import (
     fold,
     get_check,
     get_node,
+    instances_of,
     node_checks_topic,
     node_level_checks,
     node_services_topic,
     node_topic,
     service_checks_topic,
+    service_topic,
     services_of_node,
     state_checks_topic,
 )
+from registry.state.subjects import topic_index
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, Check, InstanceHealth, Node, Service
+from registry.values.levels import Since
 
 #: The tables (and indexes) of queries over the whole catalog.
 _TABLES = ("nodes", "services", "checks")
@@ -260,9 +265,14 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
 
 
 class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
-    """Every instance of every service with its checks: `list[InstanceHealth]`, by service name."""
+    """Every instance of every service with its checks: `list[InstanceHealth]`, by service name.
 
-    waits_for = tuple(map(table_topic, _TABLES))
+    With `names`, only of these services. `tags` and `passing_only` are those of `ServiceHealth`.
+    """
+
+    names: Annotated[tuple[str, ...], Since(4)] = ()
+    tags: Annotated[tuple[str, ...] | None, Since(4)] = None
+    passing_only: Annotated[bool, Since(4)] = False
 
     kept = Kept(is_stored=True)
     rest_factor = 20
@@ -271,11 +281,33 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
     visible = rows_where(may_read_instance)
 
     def rows(self, reader: Reader) -> Generator[InstanceHealth, None, int]:
-        yield from health_of(reader, INSTANCES.scan(reader))
+        named = (instances_of(reader, name) for name in sorted(set(map(fold, self.names))))
+        instances = chain.from_iterable(named) if self.names else INSTANCES.scan(reader)
+        yield from filter(self.fits, health_of(reader, instances))
         return self.index(reader)
 
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Any, None, int]:
+        """The index must not show whether a hidden service exists."""
+        index = yield from super().rows_as(permissions, reader)
+        shows_all = permissions.reads_all("service") or all(
+            may_read_name(permissions, reader, name) for name in self.names
+        )
+        return index if shows_all else max_index(reader, *_TABLES)
+
+    def fits(self, row: InstanceHealth) -> bool:
+        return has_tags(row.service.tags, self.tags) and (not self.passing_only or is_passing(row))
+
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return self.tags is not None and not self.names and self.may_hide(permissions)
+
     def index(self, reader: Reader) -> int:
-        return max_index(reader, *_TABLES)
+        if not self.names:
+            return max_index(reader, *_TABLES)
+        return max(topic_index(reader, topic) for topic in self.topics(reader))
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        named = dict.fromkeys(map(service_topic, self.names))
+        return tuple(named or map(table_topic, _TABLES))
 
 
 def health_of(reader: Reader, instances: Iterable[Service]) -> Iterator[InstanceHealth]:

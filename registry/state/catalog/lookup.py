@@ -144,9 +144,12 @@ def visible_instances(
     if permissions is ALL_PERMISSIONS:
         return answer
     index, value = answer[0], query.visible(permissions, answer[1])
-    if value:
-        return index, value
-    stored = next(instances_of(reader, name), None)  # its name may differ in case
-    if permissions.allows("service", stored.name if stored else name, "read"):
+    if value or may_read_name(permissions, reader, name):
         return index, value
     return max_index(reader, "nodes", "services", "checks"), value
+
+
+def may_read_name(permissions: Permissions, reader: Reader, name: str) -> bool:
+    """Whether the token may read the service. Its name may differ in case, or it may not exist."""
+    stored = next(instances_of(reader, name), None)
+    return permissions.allows("service", stored.name if stored else name, "read")

@@ -52,6 +52,7 @@ QUESTIONS = [
     Question("health/service/web?", "cached"),
     Question("health/service/db?passing", BLOCKING),
     Question("health/service/db?", "index=1&wait=1ms", is_current=True),
+    Question("health/services?service=web&service=db&passing", "cached"),
     Question("catalog/services?", "cached"),
     Question("catalog/node/n1?", BLOCKING),
     Question("catalog/node-services/n2?", is_current=True),

@@ -180,7 +180,7 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
         *asked(ServiceHealth, name=("web",), connect=(False, True), node_meta=RACKS[1:]),
     ),
     SumUpServices: asked(SumUpServices, name=("", *SOME_SERVICES)),
-    AllHealth: asked(AllHealth),
+    AllHealth: (AllHealth(), AllHealth(names=("WEB", "db"), passing_only=True)),
     NodeHealth: asked(NodeHealth, node=("", *NODES[1:])),
     IngressHealth: asked(
         IngressHealth, service=("web", "db"), passing_only=(False, True), node_meta=RACKS

@@ -10,7 +10,7 @@ from registry.agent.records import FROM_FILE, LocalCheck, LocalService
 from registry.agent.views.own_node import OwnNode
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
-from registry.state.catalog.health import ServiceHealth
+from registry.state.catalog.health import AllHealth, ServiceHealth
 from registry.values.catalog import FAIL_OPEN_KEY, Adjustment, InstanceHealth, Node, Service
 from registry.values.overrides import adjusted, is_drain
 
@@ -40,6 +40,16 @@ def test_a_failed_instance_stays_only_to_fail_open(share: str, kept: list[str]) 
     query = ServiceHealth(name="web", passing_only=True)
     found = own_node(share).corrected(query, [row("a"), row("here")], ALL_PERMISSIONS)
     assert [each.node.node for each in found] == kept
+
+
+def test_a_read_of_many_services_gets_only_what_it_selects() -> None:
+    counts = {
+        AllHealth(names=("WEB", "db", "web")): 1,
+        AllHealth(names=("db",)): 0,
+        AllHealth(passing_only=True): 0,
+        AllHealth(tags=("v2",)): 0,
+    }
+    assert {it: len(own_node().corrected(it, [], ALL_PERMISSIONS)) for it in counts} == counts
 
 
 def test_the_service_of_the_servers_stays() -> None:

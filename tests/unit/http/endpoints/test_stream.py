@@ -11,12 +11,14 @@ import os
 import random
 from collections.abc import AsyncIterator
 from typing import Any, TypeVar
+from unittest.mock import AsyncMock
 
 import pytest
 
 from registry.client.event_stream import StreamEvent, read_events
 from registry.errors import NoLeader
 from registry.http.endpoints import stream
+from registry.http.reads import ask
 from registry.raft.messages import Entry, EntryKind
 from registry.state import kv
 from registry.state.base import Command, Query, ReadOptions, ReadResult
@@ -53,6 +55,8 @@ PLAIN = {
     "prefix:a/": ("/v1/kv/a/?recurse", "Key"),
     "names:a": ("/v1/kv/a?recurse", "Key"),
     "service:web": ("/v1/health/service/web", ""),
+    "passing:web": ("/v1/health/services?service=web&passing", ""),
+    "instances": ("/v1/health/services", "Service"),
     "services": ("/v1/internal/ui/services", "Name"),
     "node:n1": ("/v1/internal/ui/node/n1", ""),
     "nodes": ("/v1/internal/ui/nodes", "Node"),
@@ -61,7 +65,7 @@ PLAIN = {
     "locks": ("/v1/kv/?recurse", "Session"),
 }
 #: Topics whose items are lists.
-LISTS = {"checks", "sessions"}
+LISTS = {"checks", "instances", "sessions"}
 
 
 @pytest.fixture(autouse=True)
@@ -116,7 +120,8 @@ class Client:
             return held_keys(found)
         items: dict[str, Any] = {}
         for item in found:
-            name = item[member] if member == "Key" else item[member].lower()
+            named = item["Service"] if topic == "instances" else item
+            name = named[member] if member == "Key" else named[member].lower()
             if topic in LISTS:
                 items.setdefault(name, []).append(item)
             else:
@@ -187,6 +192,21 @@ async def test_a_client_has_the_state_that_plain_reads_give(
 
 
 WEB = Register(node="n1", address="10.0.0.1", service=Service(id="web", name="web"))
+
+
+async def test_a_change_of_one_of_200_services_reads_and_sends_only_that(
+    backend: InstantBackend, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = [f"s{number}" for number in range(200)]
+    apply(backend, *(Register(node="n1", address="a", service=Service(name=it)) for it in names))
+    client = Client(backend, *(f"passing:{name}" for name in names))
+    await client.connect()
+    assert all(client.mirror.state[f"passing:{name}"] for name in names)
+    monkeypatch.setattr(stream, "ask", asked := AsyncMock(wraps=ask))
+    apply(backend, Deregister(node="n1", service_id="s7"))
+    change, _ready = await client.next_events()
+    assert change.data == {"Topic": "passing:s7", "Key": "s7", "Value": None}
+    assert asked.await_count == 2  # the names that have changed, and that service
 
 
 async def test_a_client_resumes_after_the_last_id(backend: InstantBackend) -> None:
@@ -324,6 +344,9 @@ async def test_streams_share_their_reads() -> None:
         ("topic=services:web", "Unknown topic 'services:web': "),
         ("topic=key:", "Unknown topic 'key:': "),
         ("&".join(f"topic=key:{number}" for number in range(101)), "Too many topics: 100 at most"),
+        pytest.param(
+            "&".join(f"topic=service:{n}" for n in range(501)), "Too many services: 500", id="501"
+        ),
         ("topic=nodes&index=x", "Invalid index"),
         ("topic=nodes&index=-1", "Invalid index"),
         ("topic=nodes&index=9223372036854775808", "Invalid index"),
