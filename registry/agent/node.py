@@ -152,7 +152,6 @@ class AgentNode:
             systemd=self._systemd,
             leave=self._leave,
         )
-        await parts.local.former_services.load()
         await parts.local.start(loaded.services, loaded.checks)
         await parts.start_views()
         await pools.start()
@@ -203,6 +202,9 @@ class AgentNode:
 
         If this times out, the other members detect the missing agent themselves.
         """
+        if self._may_return:  # also without a grace, the catalog may keep this node
+            present = {key: each.definition.name for key, each in parts.local.services.items()}
+            await parts.local.former_services.store(present)
         try:
             async with asyncio.timeout(LEAVE_S_MAX):
                 is_kept = await self._announce_restart(role, parts)
@@ -226,8 +228,6 @@ class AgentNode:
         parts.local.expect_restart(grace_s)
         if not (told := await role.pools.announce_restart(grace_s)):
             await role.remember_servers(grace_s)
-        present = {key: each.definition.name for key, each in parts.local.services.items()}
-        await parts.local.former_services.store(present)
         return all(has_level(server.tags, RELEASE_LEVEL) for server in told)
 
     async def _join_at_start(self, membership: Membership) -> Sequence[JoinPlan]:

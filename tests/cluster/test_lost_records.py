@@ -192,3 +192,13 @@ def test_a_dead_service_leaves_without_any_token(tmp_path: Path) -> None:
         file.unlink()
         agent.start()
         wait_for_passing(server, "fails", "foreign", "stays")
+
+        # The catalog refuses a new name. The instance still fails and leaves under its old one.
+        renamed = in_file | {"name": "new", "token": "deleted", "check": {"ttl": "1h"}}
+        for given, listed in ((in_file, ["goes"]), (renamed, [])):
+            agent.write_config("web.json", {"service": given})
+            agent.client.put("/v1/agent/reload")
+            wait_for_passing(server, "fails", "foreign", "stays", *listed)
+        file.unlink()
+        agent.client.put("/v1/agent/reload")
+        wait_until(lambda: len(read(server, "catalog/service/web") or ()) == 3, "the removal")

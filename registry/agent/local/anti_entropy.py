@@ -395,10 +395,11 @@ class AntiEntropy:
             self.blocked = blocked
             self.blocked_changed.set()
 
-    async def _withdraw(self, call: WithdrawCall) -> bool:
+    async def _withdraw(self, *calls: WithdrawCall) -> bool:
         """Return False if this is refused too, as by servers of 1.0."""
         with suppress(Rejected, ServerTooOld):
-            await self._send_withdrawal(call)
+            for call in calls:
+                await self._send_withdrawal(call)
             return True
         return False
 
@@ -407,10 +408,10 @@ class AntiEntropy:
 
         Hidden records of other writers stay, as with Consul.
         """
-        with_our_checks, former = set(remote.checks.values()), self._local.former_services.names
+        with_our_checks, former = set(remote.checks.values()), self._local.former_services
         for service_id, name in remote.services.items():
             is_gone = service_id not in self._local.services and service_id != SERVERS_SERVICE_ID
-            if is_gone and (service_id in with_our_checks or former.get(service_id) == name):
+            if is_gone and (service_id in with_our_checks or name in former.names(service_id)):
                 self._local.mark_removed(service_id, name)
         for check_id, service_id in remote.checks.items():
             if check_id not in self._local.checks and service_id != SERVERS_SERVICE_ID:
@@ -516,9 +517,9 @@ class AntiEntropy:
             try:
                 await self._write(command, self._local.removal_tokens.get((kind, name)))
             except PermissionDenied:
-                known_as = self._local.former_services.names.get(name, "")
-                call = WithdrawCall(service_id=name, service_name=known_as)
-                if not (command.service_id and await self._withdraw(call)):
+                known_as = self._local.former_services.names(command.service_id)
+                calls = [WithdrawCall(service_id=name, service_name=each) for each in known_as]
+                if not (calls and await self._withdraw(*calls)):
                     raise
             except Rejected as error:
                 if not self._local.config.acl.enabled:
@@ -600,7 +601,10 @@ class AntiEntropy:
         for each in checks:
             if each.status == CRITICAL:
                 texts = {key: getattr(each, key)[:TEXT_MAX] for key in ("name", "notes", "output")}
-                await self._withdraw(WithdrawCall(check=replace(each, service_tags=None, **texts)))
+                former = self._local.former_services.names(each.service_id)
+                for name in dict.fromkeys((each.service_name, *former)):
+                    check = replace(each, service_name=name, service_tags=None, **texts)
+                    await self._withdraw(WithdrawCall(check=check))
 
     async def _write_checks(self, command: Register, token: str | None) -> None:
         # The catalog copies the service's tags into each check itself.

@@ -6,43 +6,34 @@ The file `former-services` has those of the last run, which may be gone from the
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 
-import msgspec
-
-from registry.runtime.private_files import replace_private_file
+from registry.agent.restart_note import RestartNote
 from registry.values.bounded_dict import BoundedDict
-
-logger = logging.getLogger("registry.agent")
 
 FILE_NAME = "former-services"
 REMEMBERED_MAX = 4096
+#: The names of one id. The catalog keeps an earlier one if it refuses a change.
+NAMES_MAX = 4
 
 
 class FormerServices:
     def __init__(self, data_dir: Path | None) -> None:
-        self._path = data_dir / FILE_NAME if data_dir else None
-        #: The name of each service by its id. The oldest is dropped.
-        self.names = BoundedDict[str, str](REMEMBERED_MAX)
+        self._note = RestartNote(data_dir, FILE_NAME, dict[str, tuple[str, ...]])
+        self._names = BoundedDict[str, tuple[str, ...]](REMEMBERED_MAX)
+        self._names.update(self._note.read() or {})
 
-    async def load(self) -> None:
-        """A missing or damaged file counts as empty."""
-        if self._path is not None:
-            with suppress(OSError, ValueError, msgspec.DecodeError):
-                content = await asyncio.to_thread(self._path.read_bytes)
-                for service_id, name in msgspec.json.decode(content, type=dict[str, str]).items():
-                    self.names[service_id] = name
+    def names(self, service_id: str) -> tuple[str, ...]:
+        return self._names.get(service_id, ())
+
+    def add(self, service_id: str, name: str) -> None:
+        """Beyond the limits, the oldest id or name is dropped."""
+        self._names[service_id] = tuple(dict.fromkeys((name, *self.names(service_id))))[:NAMES_MAX]
 
     async def store(self, present: Mapping[str, str]) -> None:
         """Write them, and the `present` services, for the next run."""
-        if self._path is not None and (names := {**dict(self.names.items()), **present}):
-            try:
-                await asyncio.to_thread(
-                    replace_private_file, self._path, msgspec.json.encode(names)
-                )
-            except OSError as error:
-                logger.warning("cannot store the ids of the services: error=%s", error)
+        for service_id, name in present.items():
+            self.add(service_id, name)
+        if self._names:
+            await self._note.write(dict(self._names.items()))

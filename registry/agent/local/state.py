@@ -297,7 +297,7 @@ class LocalState:
 
     def mark_removed(self, service_id: str, name: str) -> None:
         """Make the next sync remove a service that this agent does not have from the catalog."""
-        self.former_services.names[service_id] = name
+        self.former_services.add(service_id, name)
         self.removed_services.add(service_id)
 
     def token_of(self, record: LocalService | LocalCheck) -> str:
@@ -589,6 +589,8 @@ class LocalState:
         definition = service.definition
         if (before := self.services.get(definition.id)) and before.given == service.given:
             service.is_repeated = before.is_repeated or definition.id not in self.unsynced_services
+        elif before and before.definition.name != definition.name:
+            self.former_services.add(definition.id, before.definition.name)
         self.services[definition.id] = self.unsynced_services[definition.id] = service
         self.service_ids.add(definition.id)
         self.removed_services.discard(definition.id)

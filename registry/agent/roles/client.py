@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -12,9 +13,9 @@ from registry.agent.client_backend import ClientBackend
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.cluster_file import ClusterFile
-from registry.agent.gossip.last_servers import load_servers, store_servers
 from registry.agent.gossip.pool_settings import lan_settings
 from registry.agent.gossip.pools import Pools
+from registry.agent.restart_note import RestartNote
 from registry.agent.roles.base import AgentRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views.outage import OutageViews
@@ -77,9 +78,10 @@ class ClientRole(AgentRole):
             is_served=self.backend.is_connected,
         )
         self.pools.member_changes.subscribe(self._member_changed)
-        self._data_dir = data_dir
-        if data_dir and self._cluster.id:
-            self.backend.set_servers((), load_servers(data_dir))
+        self._last_servers = RestartNote(data_dir, "last-servers", tuple[float, list[str]])
+        until, servers = self._last_servers.read(deletes=True) or (0.0, [])
+        if self._cluster.id and time.time() <= until:
+            self.backend.set_servers((), servers)
 
     async def run(self) -> None:
         async with task_group() as group:
@@ -93,9 +95,11 @@ class ClientRole(AgentRole):
         self._update()
 
     async def remember_servers(self, grace_s: float) -> None:
-        if self._data_dir and self.backend.is_connected():
-            servers = self.backend.servers.servers
-            await asyncio.to_thread(store_servers, self._data_dir, servers, grace_s)
+        """The addresses expire with the grace. Later the node may be gone, and an agent outside
+        the pool would register services that nothing removes when it dies."""
+        if self.backend.is_connected():
+            servers = list(self.backend.servers.servers)
+            await self._last_servers.write((time.time() + grace_s, servers))
 
     def _check_server(self, address: str) -> None:
         """A server has refused this agent. Gossip alone may need minutes to notice the change."""

@@ -1,0 +1,44 @@
+"""A small JSON file that a stopping agent leaves for its next run, which can do without it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from pathlib import Path
+from typing import Generic, TypeVar
+
+import msgspec
+
+from registry.runtime.private_files import replace_private_file
+
+logger = logging.getLogger("registry.agent")
+
+T = TypeVar("T")
+
+
+class RestartNote(Generic[T]):
+    """Without a data directory it stores nothing."""
+
+    def __init__(self, data_dir: Path | None, name: str, kind: type[T]) -> None:
+        self._path, self._kind = data_dir / name if data_dir else None, kind
+
+    def read(self, *, deletes: bool = False) -> T | None:
+        """None if the file is missing or damaged. It blocks, so call it only at the start."""
+        if self._path is None:
+            return None
+        try:
+            value = msgspec.json.decode(self._path.read_bytes(), type=self._kind)
+            if deletes:
+                self._path.unlink()
+        except (OSError, ValueError, msgspec.DecodeError):
+            return None
+        return value
+
+    async def write(self, value: T) -> None:
+        """A failure is only logged."""
+        if self._path is None:
+            return
+        try:
+            await asyncio.to_thread(replace_private_file, self._path, msgspec.json.encode(value))
+        except OSError as error:
+            logger.warning("cannot write a file: path=%s error=%s", self._path, error)
