@@ -52,7 +52,15 @@ def test_a_heartbeat_waits_for_no_server(tmp_path: Path) -> None:
         agent.client.delete(f"/v1/acl/token/{accessor}", ROOT)
         of_db = partial(agent.client.put, "/v1/agent/check/pass/d", revoked, accept=(200, 403))
         wait_until(lambda: of_db().status == 403, "the revocation")
+        demoted = token_for("mail")
+        mail = {"Name": "mail", "Check": {"CheckID": "m", "TTL": "4s"}}
+        agent.client.put("/v1/agent/service/register", demoted, json_body=mail)
+        accessor = agent.client.get("/v1/acl/token/self", demoted).json()["AccessorID"]
+        agent.client.put(f"/v1/acl/token/{accessor}", ROOT, json_body={"ServiceIdentities": []})
+        of_mail = partial(agent.client.put, "/v1/agent/check/pass/m", demoted, accept=(200, 403))
+        wait_until(lambda: of_mail().status == 403, "the loss of the permission")
         server.kill()
+        assert of_mail().status == 403
         with pytest.raises(AgentUnreachable):  # it waits for a server
             of_db(timeout=3)
         assert [beat(each) for each in (own, colleague, stranger)] == [200, 200, 403]

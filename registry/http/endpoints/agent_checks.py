@@ -9,6 +9,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from registry.acl.filtering import FilteringPermissions
+from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.local.permissions import LocalPermissions
 from registry.agent.records import LocalCheck
 from registry.config.definition_reader import read_check
@@ -184,22 +185,28 @@ async def _authorize_report(request: ApiRequest, status: str) -> None:
         (await local_permissions(request)).validate_check_change(check_id)
         return
     check = agent.local.check(check_id)
-    own = check if check and _is_own_token(agent.token, check) else None
+    own = check if _is_own_token(agent.token, check) else None
     is_trusted = own is not None and status == PASSING and not own.is_token_refused
     extends = not is_trusted and agent.config.acl.down_policy == "extend-cache"
     try:
         async with asyncio.timeout(_OWNER_WAIT_S if is_trusted else None):
             permissions = await agent.resolver.permissions(agent.token, for_cache_hit=extends)
-        LocalPermissions(agent.local, permissions).validate_check_change(check_id)
     except TimeoutError:
         if not is_trusted:
             raise
+        permissions = NO_PERMISSIONS
     except TokenNotFound:
         if own is not None:
             own.is_token_refused = True
         raise
+    if is_trusted and permissions is NO_PERMISSIONS:  # no server has answered
+        if agent.resolver.grant_of(agent.token):
+            permissions = agent.resolver.last_permissions(agent.token)
+        elif _is_own_token(agent.token, agent.local.check(check_id)):  # it may have been replaced
+            return
+    LocalPermissions(agent.local, permissions).validate_check_change(check_id)
 
 
-def _is_own_token(token: str, check: LocalCheck) -> bool:
-    own = check.definition.token.encode(errors="replace")
+def _is_own_token(token: str, check: LocalCheck | None) -> bool:
+    own = check.definition.token.encode(errors="replace") if check else b""
     return bool(own) and hmac.compare_digest(own, token.encode(errors="replace"))
