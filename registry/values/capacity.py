@@ -1,8 +1,9 @@
 """Judges checks, instances, nodes and services, and ranks services by their lost capacity.
 
 The web UI and the command line share these rules. An instance is healthy if no check of it or of
-its node is critical, as in DNS by default. An instance in maintenance is not healthy, but it is no
-failure, whatever its other checks say.
+its node is critical, as in DNS by default. An instance in maintenance, which includes a drained
+one, is not healthy, but it is no failure, whatever its other checks say. A service without a
+healthy instance is critical, whatever the cause.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ class InstanceState(Fact, frozen=True):
 
 class ServiceState(Fact, frozen=True):
     """`healthy` includes `warning`. `since` is the latest change among the instances with the
-    service's status, and `cause` is the check of that instance. `availability` is the average of
+    worst status, and `cause` is the check of that instance. `availability` is the average of
     the instances, each with that of its worst check. `recovery` is the check that recovered last.
     """
 
@@ -159,11 +160,12 @@ def service_state(instances: Sequence[InstanceState]) -> ServiceState:
     worst = (each for each in instances if each.status == status)
     latest = max(worst, key=lambda each: _seconds(each.since))
     shares = [share for each in instances if (share := _availability(each)) is not None]
+    healthy = counts[PASSING] + counts[WARNING]
     return ServiceState(
         name=instances[0].service,
-        status=status,
+        status=status if healthy else CRITICAL,
         instances=len(instances),
-        healthy=counts[PASSING] + counts[WARNING],
+        healthy=healthy,
         warning=counts[WARNING],
         critical=counts[CRITICAL],
         maintenance=counts[MAINTENANCE],

@@ -112,6 +112,7 @@ def test_the_overview_ranks_by_lost_capacity_and_keeps_maintenance_apart(
         "payments": "n1 dead",
         "search": "n1 n2 n3 n4",
         "users": "n3",
+        "wiki": "n2 planned",
     }.items():
         for node in nodes.split():
             site.report(service, node, "passing")
@@ -131,6 +132,7 @@ def test_the_overview_ranks_by_lost_capacity_and_keeps_maintenance_apart(
         [
             "payments 0 of 2 healthy",
             "billing 0 of 2 healthy 1 in maintenance",
+            "archive 0 of 1 healthy 1 in maintenance",
             "search 2 of 4 healthy",
             "cart 1 of 2 healthy",
             "api 3 of 4 healthy",
@@ -138,9 +140,8 @@ def test_the_overview_ranks_by_lost_capacity_and_keeps_maintenance_apart(
             "mail 1 of 1 healthy Flapping",
         ]
     )
-    expect(rows(page, "Most urgent first")).to_have_count(7)
-    expect(rows(page, "Planned maintenance")).to_contain_text(["archive 0 of 1", "new kernel"])
-    expect(page.get_by_text("1 service is entirely in maintenance")).to_be_visible()
+    expect(rows(page, "Most urgent first")).to_have_count(8)
+    expect(rows(page, "Planned maintenance")).to_contain_text(["wiki 1 of 2", "new kernel"])
     for scheme, size in ("light", WIDE), ("dark", PHONE):
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size(size)
@@ -149,5 +150,5 @@ def test_the_overview_ranks_by_lost_capacity_and_keeps_maintenance_apart(
 
     page.goto("services")
     services = page.get_by_role("list", name="Services").get_by_role("listitem")
-    expect(services.nth(5)).to_contain_text(re.compile(r"Maintenance.*archive", re.DOTALL))
+    expect(services.nth(6)).to_contain_text(re.compile(r"Maintenance.*wiki", re.DOTALL))
     expect(services.filter(has_text="Flapping")).to_contain_text("mail")

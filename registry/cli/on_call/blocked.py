@@ -40,6 +40,6 @@ class Blocked(Fact, frozen=True):
 def read_blocked(reader: Reader, service: str = "") -> list[Blocked]:
     """Return those of one service, or all."""
     path, parameters = "/v1/internal/ui/blocked-records", {"service": service or None}
-    found = reader.optional(path, parameters) if reader.leader else None
+    found = reader.part("records that are not synced", path, parameters, needs_leader=True)
     records = msgspec.convert(found or [], list[Blocked])
     return sorted(records, key=lambda each: (each.kind == "node", each.node, each.id))

@@ -57,13 +57,8 @@ def service_row(service: ServiceState) -> tuple[str, list[str]]:
 
 def read_histories(reader: Reader, service: str = "") -> Histories:
     """Read since when checks have their status: all, or those of a service and its nodes."""
-    try:
-        rows = reader.get("/v1/timeline/checks", {"service": service or None}).json()
-    except ApiError as error:
-        reason = "this agent has no timeline" if error.status == 404 else error.text
-        reader.notes.append(f"The times of changes are unknown: {reason}.")
-        return {}
-    return {_check_key(row): row for row in rows}
+    rows = reader.part("times and flapping", "/v1/timeline/checks", {"service": service or None})
+    return {_check_key(row): row for row in rows or ()}
 
 
 def read_instances(reader: Reader, service: str = "") -> list[Any]:

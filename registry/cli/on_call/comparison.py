@@ -8,7 +8,7 @@ from typing import Any
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
-from registry.cli.on_call.reading import DEGRADED, Reader
+from registry.cli.on_call.reading import DEGRADED, Reader, refusal_text
 from registry.cli.output import print_json
 from registry.client import ApiError
 
@@ -71,6 +71,7 @@ def read_comparison(reader: Reader) -> tuple[Any, str]:
                 "this agent or its server runs a version without digests; "
                 "upgrade it, or ask an upgraded server with -http-addr"
             )
+        reader.has_failed |= not refusal_text(error)
         return None, "the token lacks operator:read" if error.status == 403 else error.text
 
 

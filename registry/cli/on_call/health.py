@@ -19,8 +19,8 @@ def health(call: Invocation) -> int:
     it shows stale data and says so.
 
     The exit status is 2 if a service has no healthy instance, 3 if one has a critical, warning or
-    flapping check, and 1 for an error. Maintenance counts only if it leaves SERVICE without a
-    healthy instance.
+    flapping check, and 1 for an error. Drains and maintenance count only if they leave a service
+    without a healthy instance.
 
     $ registry health payments
     """
@@ -43,7 +43,7 @@ def health(call: Invocation) -> int:
         else:
             screen.say_table(list(map(service_row, services)))
         reader.warn_of_limits()
-    return OUTAGE if name and not services[0].healthy else exit_status(services)
+    return reader.exit_status(exit_status(services))
 
 
 def exit_status(services: Sequence[ServiceState]) -> int:

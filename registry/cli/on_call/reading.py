@@ -52,6 +52,10 @@ class Reader:
         self.incomplete = ""
         #: Further limits of the report, as sentences.
         self.notes: list[str] = []
+        #: The parts of the report that are missing, by the reason.
+        self.unchecked: dict[str, list[str]] = {}
+        #: Whether a read has failed that this token and these versions allow.
+        self.has_failed = False
 
     def find_leader(self) -> None:
         """Set `leader`, or `failure`."""
@@ -76,8 +80,27 @@ class Reader:
         self.incomplete = self.incomplete or answer.incomplete
         return answer
 
+    def part(
+        self,
+        what: str,
+        path: str,
+        parameters: Mapping[str, Any] | None = None,
+        *,
+        needs_leader: bool = False,
+    ) -> Any:
+        """Return the parsed answer, or None. Then the report says why `what` is not checked."""
+        try:
+            if self.leader or not needs_leader:
+                return self.get(path, parameters).json()
+            reason = "there is no leader"
+        except ApiError as error:
+            if not (reason := refusal_text(error)):
+                reason, self.has_failed = f"the read failed: {error.text or error.status}", True
+        self.unchecked.setdefault(reason, []).append(what)
+        return None
+
     def optional(self, path: str, parameters: Mapping[str, Any] | None = None) -> Any:
-        """Return the parsed answer, or None if the agent returns an error."""
+        """Return the parsed answer, or None after an error. Only for hints: see `part`."""
         try:
             return self.get(path, parameters).json()
         except ApiError:
@@ -86,7 +109,13 @@ class Reader:
     def limits(self) -> list[str]:
         """Return what a person must know to trust the report."""
         stale = [] if self.stale_s is None else [stale_text(self.stale_s)]
-        return [*stale, *([f"{self.incomplete}."] if self.incomplete else []), *self.notes]
+        hidden = [f"{self.incomplete}."] if self.incomplete else []
+        unchecked = [f"Not checked: {', '.join(it)} ({why})." for why, it in self.unchecked.items()]
+        return [*stale, *hidden, *unchecked, *self.notes]
+
+    def exit_status(self, found: int) -> int:
+        """Return the status for what was found. A report with a failed read is never 0."""
+        return found or int(self.has_failed)
 
     def warn_of_limits(self) -> None:
         sys.stdout.flush()
@@ -97,9 +126,21 @@ class Reader:
         limits = {
             "Stale": self.stale_s is not None,
             "Incomplete": bool(self.incomplete),
+            "NotChecked": {what: why for why, parts in self.unchecked.items() for what in parts},
             "Warnings": self.limits(),
         }
         print_json(msgspec.to_builtins({**facts, **limits}))
+
+
+def refusal_text(error: ApiError) -> str:
+    """Say why this token or these versions do not allow a request; "" for other errors."""
+    if error.status == 403:
+        return "the token lacks the permission"
+    if error.status == 404:
+        return "this agent is too old, or the feature is turned off"
+    if " is too old for " in error.text or "unknown RPC method" in error.text:
+        return "a server is too old"
+    return ""
 
 
 def stale_s(answer: Response) -> float | None:

@@ -47,7 +47,7 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
     members.sort(key=lambda each: STATUS_NAMES[each["Status"]] == ALIVE)
     by_id = {each["Tags"].get("id"): each for each in members}
     by_address = {_address(each): each for each in members}
-    report = reader.optional("/v1/operator/autopilot/state") if reader.leader else None
+    report = reader.part("autopilot", "/v1/operator/autopilot/state", needs_leader=True)
     unhealthy = {
         key for key, each in (report or {}).get("Servers", {}).items() if not each["Healthy"]
     }
@@ -73,7 +73,7 @@ def _read_peers(reader: Reader, members: Sequence[Any]) -> list[Any]:
     elif configuration := reader.optional("/v1/operator/raft/configuration"):
         return list(configuration["Servers"])
     else:
-        addresses = reader.optional("/v1/status/peers") or []
+        addresses = reader.part("servers", "/v1/status/peers") or []
     return [{"Address": each} for each in addresses]
 
 

@@ -66,9 +66,10 @@ class Report(Triage, frozen=True):
     comparison_error: str
 
     def exit_status(self) -> int:
+        """Return the status if there is a leader. The last read may still have lost it."""
         of_services = exit_status(self.failing_services)
         has_expired = any(each.has_expired for each in self.certificates)
-        if not self.leader or has_expired or of_services == OUTAGE:
+        if has_expired or of_services == OUTAGE:
             return OUTAGE
         differs = self.comparison and has_difference(self.comparison)
         if of_services or self.problems or self.failing_nodes or self.certificates or differs:
@@ -90,11 +91,12 @@ def status(call: Invocation) -> int:
     """Shows the agent's datacenter on one screen: the leader, the servers and whether their states
     are equal, failing services by their lost capacity, failing nodes, certificates that expire,
     planned maintenance, and what has recovered in the last hour. Without a leader, it shows stale
-    data and says so. It judges only what the token may read.
+    data and says so. It judges only what the token may read, and names what it has not checked.
 
-    The exit status is 0 if nothing fails; maintenance is no failure. It is 2 for an outage: there
-    is no leader, a service has no healthy instance, or a certificate has expired. It is 3 for other
-    problems, and 1 for an error or if the token sees no service.
+    The exit status is 0 if nothing fails; an instance that is drained or in maintenance is no
+    failure. It is 2 for an outage: there is no leader, a service has no healthy instance, or a
+    certificate has expired. It is 3 for other problems. Otherwise it is 1 if a read has failed or
+    the token sees no service.
     """
     call.validate_argument_count(0)
     with fails_as("Error reading the status"):
@@ -105,7 +107,7 @@ def status(call: Invocation) -> int:
     else:
         _print_report(report, None if call["all"] else ROWS_MAX)
         reader.warn_of_limits()
-    return report.exit_status()
+    return reader.exit_status(report.exit_status()) if reader.leader else OUTAGE
 
 
 def _read_report(reader: Reader) -> Report:
@@ -157,24 +159,19 @@ def _read_catalog(reader: Reader) -> tuple[list[ServiceState] | None, list[Check
 
 
 def _read_certificates(reader: Reader) -> list[Certificate]:
-    try:
-        found = reader.get("/v1/internal/ui/certificates").json()
-    except ApiError as error:
-        reason = "the feature console is turned off" if error.status == 404 else error.text
-        reader.notes.append(f"Certificates are not checked: {reason}.")
-        return []
+    found = reader.part("certificates", "/v1/internal/ui/certificates") or ()
     now_s = time.time()
     expiries = (Expiry(each["Node"], each["IsAuthority"], each["AtS"]) for each in found)
     return [Certificate(each.node, each.at_s <= now_s, each.describe(now_s)) for each in expiries]
 
 
 def _read_absences(reader: Reader) -> list[Absence]:
-    found = reader.optional("/v1/internal/ui/absent-nodes") if reader.leader else None
+    found = reader.part("absent nodes", "/v1/internal/ui/absent-nodes", needs_leader=True)
     return msgspec.convert(found or [], list[Absence])
 
 
 def _engine_problems(reader: Reader) -> list[str]:
-    log = None if reader.failure else reader.optional("/v1/operator/log")
+    log = None if reader.failure else reader.part("the log engine", "/v1/operator/log")
     if not log or log["Engine"] == "raft" or not log["Problem"]:
         return []
     if log.get("Waiting"):

@@ -40,6 +40,11 @@ class Explanation(Fact, frozen=True):
     def is_returned(self) -> bool:
         return (self.dns or self.query).included
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether it is left out, and not on purpose."""
+        return not self.is_returned and self.instance.status != MAINTENANCE
+
 
 @command(
     "why [options] NAME",
@@ -53,8 +58,8 @@ def why(call: Invocation) -> int:
     agent that is asked, so ask the one that the client uses. The health query is judged with your
     token.
 
-    The exit status is 2 if DNS returns no instance, 3 if it leaves out some, and 1 for an error. If
-    the agent serves no DNS, the health query decides.
+    The exit status is 2 if DNS returns no instance, 3 if it leaves out one that is neither drained
+    nor in maintenance, and 1 for an error. If the agent serves no DNS, the health query decides.
 
     $ registry why payments
     $ registry why v2.payments.service.consul
@@ -77,6 +82,8 @@ def why(call: Invocation) -> int:
                 text = no_instances_text(reader, service)
             if not_synced:
                 text += f". {blocked.TITLE}: {', '.join(not_synced[0].cells())}"
+            if reader.has_failed:
+                reader.warn_of_limits()
             raise CommandError(screen.plain(text))
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
     narrowed = {"tag": tag, "dc": reader.datacenter}
@@ -96,8 +103,9 @@ def why(call: Invocation) -> int:
             screen.say(f"{blocked.TITLE}:", screen.BOLD)
             screen.say_table([(screen.YELLOW, each.cells()) for each in not_synced], "  ")
         reader.warn_of_limits()
-    included = sum(each.is_returned for each in rows)
-    return 0 if included == len(rows) and not not_synced else DEGRADED if included else OUTAGE
+    if not any(each.is_returned for each in rows):
+        return OUTAGE
+    return reader.exit_status(DEGRADED if not_synced or any(it.is_lost for it in rows) else 0)
 
 
 def _read_dns(reader: Reader, name: str, tag: str) -> Any:

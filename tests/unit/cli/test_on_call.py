@@ -18,6 +18,7 @@ import pytest
 
 from registry.cli.on_call import screen, timeline
 from registry.client import Client, Settings
+from registry.errors import ServerTooOld
 from registry.testing.agent_thread import agent_thread
 from registry.testing.command_line import RunCommand, Stub, StubAnswer, StubRequest
 from registry.testing.ports import free_ports
@@ -37,6 +38,8 @@ INSTANCES = [
     ("api", "n2", "passing"),
     ("api", "n3", "critical"),
     ("batch", "planned", "critical"),
+    ("mail", "planned", "critical"),
+    ("mail", "n2", "passing"),
     ("cache", "n1", "warning"),
     ("payments", "n1", "critical"),
     ("payments", "dead", "passing"),
@@ -131,6 +134,7 @@ def test_status_ranks_by_lost_capacity_and_keeps_maintenance_apart(run: RunComma
     assert [row[:2] for row in rows[rows.index(["Failing services:"]) :]] == [
         ["Failing services:"],
         ["payments", "0 of 2 healthy"],
+        ["batch", "0 of 1 healthy, 1 in maintenance"],
         ["web", "3 of 6 healthy, 1 with a warning, 1 in maintenance"],
         ["api", "2 of 3 healthy"],
         ["cache", "1 of 1 healthy, 1 with a warning"],
@@ -141,7 +145,7 @@ def test_status_ranks_by_lost_capacity_and_keeps_maintenance_apart(run: RunComma
         ["Nodes in maintenance:"],
         ["planned", "maintenance"],
         ["Services in maintenance:"],
-        ["batch", "0 of 1 healthy, 1 in maintenance"],
+        ["mail", "1 of 2 healthy, 1 in maintenance"],
     ]
     assert "node maintenance: new kernel" in done.out
     facts = json.loads(run("status", "-format=json").out)
@@ -160,7 +164,7 @@ def test_status_and_the_web_ui_agree(run: RunCommand, site: Site) -> None:
 
     facts = json.loads(run("status", "-format=json").out)
     shown = site.root.get("/v1/internal/ui/health/triage").json()
-    assert len(shown["FailingServices"]) == 4
+    assert len(shown["FailingServices"]) == 5
     assert without_durations(shown) == without_durations({name: facts[name] for name in shown})
 
 
@@ -249,6 +253,60 @@ def test_status_names_the_leader_that_was_elected_while_it_waited(
     for path in ("internal/ui/instances", "health/state/any", "agent/members"):
         stub.answer(f"GET /v1/{path}", [])
     assert cli("status").out.startswith("Leader: elected:1")
+
+
+#: The paths that `status` can do without, and how it names them.
+PARTS = {
+    "internal/ui/absent-nodes": "absent nodes",
+    "internal/ui/blocked-records": "records that are not synced",
+    "internal/ui/certificates": "certificates",
+    "operator/autopilot/state": "autopilot",
+    "operator/log": "the log engine",
+    "status/peers": "servers",
+    "timeline/checks": "times and flapping",
+}
+
+
+@pytest.fixture
+def calm(stub: Stub) -> Stub:
+    stub.answer("GET /v1/status/leader", "s1:8300")
+    for path in ("internal/ui/instances", "health/state/any", "agent/members", *PARTS):
+        stub.answer(f"GET /v1/{path}", [])
+    return stub
+
+
+def test_status_is_not_green_after_any_failed_read(cli: RunCommand, calm: Stub) -> None:
+    assert cli("status").status == 0
+    asked = {f"GET {each.path.partition('?')[0]}" for each in calm.requests}
+    answers = calm.answers
+    for request in asked - {"GET /v1/operator/raft/configuration"}:  # the peers replace it
+        calm.answers = answers | {request: (500, b"broken")}
+        done = cli("status")
+        assert (done.status > 0, "broken" in done.out + done.err) == (True, True), request
+
+
+@pytest.mark.parametrize(
+    ("answer", "status", "reason"),
+    [
+        ((429, b"busy"), 1, "the read failed: busy"),
+        ((403, b"Permission denied"), 0, "the token lacks the permission"),
+        ((404, b""), 0, "this agent is too old, or the feature is turned off"),
+        ((409, str(ServerTooOld("s1", 4, "x")).encode()), 0, "a server is too old"),
+    ],
+    ids=["overload", "token", "agent", "server"],
+)
+def test_status_says_why_a_part_is_not_checked(
+    cli: RunCommand, calm: Stub, answer: StubAnswer, status: int, reason: str
+) -> None:
+    calm.answers |= {f"GET /v1/{path}": answer for path in PARTS}
+    done = cli("status", "-format=json")
+    assert done.status == status
+    assert json.loads(done.out)["NotChecked"].items() >= {(it, reason) for it in PARTS.values()}
+
+
+def test_maintenance_is_a_failure_only_if_nothing_is_left(run: RunCommand) -> None:
+    for command in ("health", "why"):
+        assert (run(command, "mail").status, run(command, "batch").status) == (0, 2)
 
 
 def test_a_narrow_token_is_told_that_it_sees_a_part(run: RunCommand, site: Site) -> None:
@@ -365,7 +423,7 @@ def test_only_passing_and_features_that_are_turned_off(cli: RunCommand) -> None:
         assert "The DNS token of this agent does not exist" in run("why", "web").out
         done = run("status")
         assert ["payments", "0 of 2 healthy"] in [row[:2] for row in cells(done.out)]
-        assert "Certificates are not checked" in done.err
+        assert re.search("Not checked: .*certificates.*turned off", done.err)
         assert run("timeline").status == 1
 
 

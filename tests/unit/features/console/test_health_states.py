@@ -143,7 +143,7 @@ def test_maintenance_does_not_lower_the_availability() -> None:
     planned = Check(check_id="_node_maintenance", name="m", status="critical")
     replica.apply(Register(node="a", address="10.0.0.1", checks=(planned,)))
     (web,) = replica.ask(ServiceStates(now_ms=replica.now_ms + HOUR_MS))
-    assert (web.status, web.healthy, web.availability) == ("maintenance", 0, 1)
+    assert (web.status, web.healthy, web.availability) == ("critical", 0, 1)
 
 
 async def test_the_caches_follow_every_change() -> None:

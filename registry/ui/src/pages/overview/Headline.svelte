@@ -3,13 +3,13 @@
   import type { Trouble } from "./troubles";
   import { t } from "./words";
 
-  /** Summarizes the problems in one sentence. `paused` services have all instances in maintenance. */
-  const { found, paused, isKnown, isPartial }: { found: Trouble[]; paused: number; isKnown: boolean; isPartial: boolean } = $props();
+  /** Summarizes the problems in one sentence. */
+  const { found, isKnown, isPartial }: { found: Trouble[]; isKnown: boolean; isPartial: boolean } = $props();
 
   const kind = $derived(!isKnown ? "loading" : found.length ? "attention" : "fine");
   const critical = $derived(found.filter((each) => each.tone === "critical").length);
   const about = $derived(
-    [critical && t("critical", { n: critical }), found.length > critical && t("warnings", { n: found.length - critical }), paused && t("paused", { n: paused })]
+    [critical && t("critical", { n: critical }), found.length > critical && t("warnings", { n: found.length - critical })]
       .filter(Boolean)
       .join(" · "),
   );
@@ -20,7 +20,7 @@
     <Icon name={kind === "attention" ? "warning" : kind === "fine" ? "check" : "overview"} size={24} />
   </span>
   <div aria-live="polite">
-    <h1>{t(kind === "fine" && isPartial ? "partial" : kind === "fine" && paused ? "noFailure" : kind, { n: found.length })}</h1>
+    <h1>{t(kind === "fine" && isPartial ? "partial" : kind, { n: found.length })}</h1>
     <p class="faint">{about || (kind === "fine" ? t(isPartial ? "partialAbout" : "fineAbout") : "\u00a0")}</p>
   </div>
 </div>

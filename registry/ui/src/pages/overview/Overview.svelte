@@ -24,13 +24,12 @@
       { title: t("planned"), found: triage ? planned(triage) : [], step: 5 },
     ].filter((each) => each.found.length),
   );
-  const paused = $derived(triage?.ServicesInMaintenance.filter((each) => !each.Healthy).length ?? 0);
   const isFiltered = $derived(["service", "node", "key"].some((each) => readable(each) !== "all"));
   const isEmpty = $derived(!isFiltered && now.summary !== null && now.summary.Services <= 1 && !now.summary.Keys);
 </script>
 
 <div class="stack">
-  <Headline {found} {paused} isPartial={isFiltered || now.areServersHidden} isKnown={now.isReady || found.length > 0} />
+  <Headline {found} isPartial={isFiltered || now.areServersHidden} isKnown={now.isReady || found.length > 0} />
   {#if now.summary}<Counts summary={now.summary} found={now.isReady ? found : null} />{/if}
   {#if isEmpty && !found.length}
     <div class="card"><Notice icon="services" title={t("firstSteps")}>{t("firstStepsAbout")}</Notice></div>

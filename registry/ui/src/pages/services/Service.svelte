@@ -99,7 +99,7 @@
 
 <div class="head">
   <h1>{name}</h1>
-  {#if rows.length}<HealthBadge health={worst(rows.map((row) => row.health))} />{/if}
+  {#if rows.length}<HealthBadge health={healthy ? worst(rows.map((row) => row.health)) : "critical"} />{/if}
   <Kind kind={first?.Kind} proxied={first?.Proxy?.DestinationServiceName as string | undefined} />
   <Favourite address={router.to("services", name)} title={name} />
   {#if hasApplication}<a class="button bare" href={router.to("applications", name)}><Icon name="applications" size={16} />{t("configuration")}</a>{/if}
