@@ -105,7 +105,7 @@ def _health_now(reader: Reader, instance: Instance) -> tuple[str, str]:
     checks = [*node_level_checks(reader, service.node), *checks_of_instance(reader, service)]
     failing = (each for each in checks if each.status != PASSING)
     texts = (f"check {it.name or it.check_id} was {it.status}: {it.output}" for it in failing)
-    return health_of(checks), next(texts, "").rstrip(": \n")[:_PROBLEM_MAX]
+    return health_of(service, checks), next(texts, "").rstrip(": \n")[:_PROBLEM_MAX]
 
 
 def _with_health(tx: Transaction, old: Trial) -> Trial:
@@ -119,7 +119,7 @@ def _with_health(tx: Transaction, old: Trial) -> Trial:
         return asked_again(tx, replace(new, health=old.health) if is_failure(old.health) else new)
     if health == PASSING and old.health != GONE:
         return new if is_failure(old.health) else asked_again(tx, new)
-    if is_failure(health) or old.health == GONE:
+    if is_failure(health) or (old.health == GONE and not new.has_left):
         is_early = not old.was_ready or tx.now_ms < old.restart_until_ms
         is_restart = is_early and not old.has_restarted
         new = replace(new, has_restarted=True, failures=old.failures + (not is_restart))

@@ -8,7 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from registry.calls.syncs import WithdrawCall
+from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.rollouts.commands import AdvanceRollout
 from registry.features.appconfig.rollouts.fleet import health_by_place
+from registry.features.appconfig.rollouts.records import STARTING, Instance
+from registry.features.appconfig.rollouts.storage import TRIALS
 from registry.features.overrides import storage
 from registry.features.overrides.state import ExpireOverride, ReadOverrides, SetOverride
 from registry.features.timeline.queries import ReadTimeline
@@ -23,6 +27,7 @@ from registry.state.txn import CheckOperation, Txn
 from registry.values.catalog import FAIL_OPEN_KEY, Check, Locality, Service, Weights
 from registry.values.overrides import DRAIN_PREFIX, Override, Target, as_registered
 from support.agents.state import Replica, newest_replica
+from support.inputs.releases import release_of
 
 WEB, FIRST = Target("web"), Target("web", "web-a1")
 DRAIN = Check(node="a1", check_id=DRAIN_PREFIX + "web-a1", status="passing")
@@ -182,9 +187,24 @@ def test_a_drain_is_no_failure(replica: Replica) -> None:
     put(replica, WEB, drained=True, meta={FAIL_OPEN_KEY: "100%"})
     assert replica.ask(SessionList())
     assert not replica.ask(ServiceHealth(name="web", passing_only=True))
-    assert set(health_by_place(replica.machine.reader, "web").values()) == {"maintenance"}
     failed = Check(check_id="new", service_id="web-a1", service_name="web")
     assert withdrawal(replica.machine.reader, "a1", WithdrawCall(check=failed))
+
+
+@pytest.mark.parametrize("fields", [{"drained": True}, {"weight": 0}])
+def test_an_instance_without_traffic_is_no_evidence(replica: Replica, fields: Any) -> None:
+    def evidence() -> list[tuple[bool, int]]:
+        return [(each.is_ready, each.failures) for each in TRIALS.scan(replica.machine.reader)]
+
+    replica.apply(release_of({"web": {"a": 1}}, terms=Terms(steps=("1", "all"))))
+    taken = Instance(app="web", node="a1", id="web-a1", service="web")
+    replica.apply(AdvanceRollout(number=1, step=0, phase=STARTING, taken=(taken,)))
+    assert evidence() == [(True, 0)]
+    put(replica, FIRST, **fields)
+    assert evidence() == [(False, 0)]
+    replica.apply_all([Deregister(node="a1"), instance("a1")])
+    assert evidence() == [(False, 0)]
+    assert health_by_place(replica.machine.reader, "web")["a1", "web-a1"] == "maintenance"
 
 
 def test_a_snapshot_has_overrides_and_their_expiry(replica: Replica) -> None:
