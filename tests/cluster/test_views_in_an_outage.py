@@ -320,10 +320,11 @@ def test_a_drain_holds_through_restarts_and_an_outage(tmp_path: Path) -> None:
         put(agent, "agent/service/register", Name="unasked")
         eventually(lambda: b"unasked" in stored(agent), "the file")
         server.kill()
+        restart_program()
         agent.kill()
         start_alone(agent)
-        restart_program()
-        assert agent.address not in dig(agent, "unasked.service")
+        for name in ("web", "unasked"):
+            assert agent.address not in dig(agent, f"{name}.service")
 
         server.start()
         put(server, "overrides", Node=agent.name)

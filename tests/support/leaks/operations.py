@@ -123,6 +123,7 @@ _CATALOG = [
     *_gets(SERVICE, "config/service-defaults", shows="<service>"),
     *_gets(SERVICE, "config/service-defaults/<service>"),
     *_gets("", "internal/ui/summary"),
+    *_gets(INSTANCE, "overrides overrides?service=<service>", shows="<node>"),
     *_gets(NODE, "timeline?kind=node timeline?node=<node> timeline/checks", shows="<node>"),
     *_gets(INSTANCE, "timeline?service=<service> timeline?kind=check", shows="<output>"),
     *_gets(
@@ -147,6 +148,10 @@ _CATALOG = [
     AccessRow("PUT /v1/lease/deregister?service=<service>", SERVICE_W),
     AccessRow("PUT /v1/config", SERVICE_W, canaries.DEFAULTS),
     AccessRow("DELETE /v1/config/service-defaults/<service>", SERVICE_W),
+    AccessRow("PUT /v1/overrides", SERVICE_W, {"Service": "<service>", "Weight": 3}),
+    AccessRow("DELETE /v1/overrides?service=<service>", SERVICE_W),
+    AccessRow("PUT /v1/overrides", NODE_W, {"Node": "<node>", "Weight": 3}),
+    AccessRow("DELETE /v1/overrides?node=<node>", NODE_W),
     AccessRow("PUT /v1/coordinate/update", NODE_W, canaries.COORDINATE),
     AccessRow("PUT /v1/catalog/register", NODE_W, {"Node": "<node>", "Address": "192.0.2.9"}),
     AccessRow("PUT /v1/catalog/register", SERVICE_W, {**canaries.ON_NODE, "Service": _INSTANCE}),
