@@ -226,7 +226,7 @@ class AgentParts:
             self.proof,
             self._cluster_size,
             self.local.rng,
-            self.local.take_adjustments,
+            self.local,
         )
         pools.member_changes.subscribe(self._reports.member_changed)
         if config.acl.enabled:

@@ -223,12 +223,16 @@ def test_a_server_restarts_without_a_quorum(tmp_path: Path) -> None:
         both = {"10.0.0.1", server.address}
         register(server, "web", 1)
         run_locally(server, "web")
+        put(server, "overrides", Service="drained", Drained=True)
+        run_locally(server, "drained")
+        eventually(lambda: cached(server, "drained").json(), "the drained instance")
         eventually(lambda: dig(server, "web.service") == both and stored(server), "the state")
         cluster.kill()
         killed_s = time.monotonic()
         start_alone(server)
         assert dig(server, "web.service") == both
         assert dig(server, "nothing.service") == "NXDOMAIN"
+        assert not cached(server, "drained", passing=True).json()
         passed_s, answer = time.monotonic() - killed_s, cached(server, "web")
         assert int(passed_s) <= int(answer.headers["age"]) < 3600
         with pytest.raises(ApiError):
@@ -312,13 +316,14 @@ def test_a_drain_holds_through_restarts_and_an_outage(tmp_path: Path) -> None:
         agent.kill()
         put(server, "overrides", Node=agent.name, Drained=True)
         agent.start()
+        eventually(lambda: dig(agent, "web.service") == {"10.0.0.1"}, "the drain")
+        put(agent, "agent/service/register", Name="unasked")
+        eventually(lambda: b"unasked" in stored(agent), "its override in the file")
         restart_program()
         server.kill()
         server.start()
         restart_program()
 
-        put(agent, "agent/service/register", Name="unasked")
-        eventually(lambda: b"unasked" in stored(agent), "the file")
         server.kill()
         restart_program()
         agent.kill()

@@ -72,6 +72,9 @@ from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent")
 
+#: The overrides of this many deregistered services are remembered.
+_ABSENT_ADJUSTMENTS_MAX = 128
+
 #: Bytes that a check may add to an output that is already limited, for its own text.
 _WORDS_BYTES_MAX = 1024
 
@@ -724,7 +727,11 @@ class LocalState:
         del self._checks_by_service[check.service_id][check.check_id]
         check.stop_output_timer()
 
-    def take_adjustments(self, adjustments: dict[str, Adjustment]) -> None:
+    def take_adjustments(self, found: dict[str, Adjustment], listed: Iterable[str] = ()) -> None:
+        """Replace those of the `listed` ids. Others stay: their program may return in an outage."""
+        known = {*listed, *found}
+        absent = [each for each in self.adjustments.items() if each[0] not in known]
+        adjustments = dict(absent[-_ABSENT_ADJUSTMENTS_MAX:]) | found
         if adjustments != self.adjustments:
             self.adjustments = adjustments
             self.adjustment_changes.publish(None)

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from registry.agent.local.anti_entropy import AntiEntropy
+from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.calls.syncs import (
     ABSENT_MAX,
@@ -27,7 +28,6 @@ from registry.errors import RegistryError, ServerTooOld, Unavailable
 from registry.membership.agent_tags import PROOF_TAG, is_client, restart_grace_s
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
-from registry.values.catalog import Adjustment
 from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.agent")
@@ -49,7 +49,7 @@ class SyncReports:
     proof: AgentProof
     cluster_size: Callable[[], int]
     rng: random.Random
-    take_adjustments: Callable[[dict[str, Adjustment]], None]
+    local: LocalState
 
     def __post_init__(self) -> None:
         self._refusals = 0
@@ -82,7 +82,7 @@ class SyncReports:
             try:
                 epoch = await self._report(synced)
                 if epoch != synced:
-                    self.take_adjustments(await self._adjustments() if epoch.adjusted_index else {})
+                    await self._read_adjustments(epoch)
             except RegistryError as error:
                 logger.debug("could not report a sync: error=%s", error)
                 is_outage = isinstance(error, Unavailable) and not isinstance(error, ServerTooOld)
@@ -101,8 +101,11 @@ class SyncReports:
                 await asyncio.sleep(ADJUSTMENTS_PAUSE_S)
             synced = epoch
 
-    async def _adjustments(self) -> dict[str, Adjustment]:
-        return (await self.backend.ask(OwnRecordsCall(proof=self.proof))).adjustments
+    async def _read_adjustments(self, epoch: Epoch) -> None:
+        if not epoch.adjusted_index:
+            return self.local.take_adjustments({}, list(self.local.adjustments))
+        found = await self.backend.ask(OwnRecordsCall(proof=self.proof))
+        return self.local.take_adjustments(found.adjustments, found.services)
 
     async def _report(self, synced: Epoch) -> Epoch:
         """Return the leader's epoch, or `synced` as soon as there is more to report."""

@@ -17,6 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
+from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.agent.views.cache import CachedView, ViewCache
 from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
@@ -30,6 +31,7 @@ from registry.server.acl.authorizer import ResolvedToken
 from registry.server.reading.cache_validator import CacheValidator
 from registry.server.views.rows import view_topics
 from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.catalog.records import services_of_node
 from registry.state.topics import Topic, TopicIndex
 from registry.values.recorder import Recorder
 
@@ -101,6 +103,7 @@ class LocalViews(ViewCache[LocalView]):
         server.machine.topics.indexes.append(self._by_topic)
         self._last_contact, self._has_waited_in_vain = last_contact, False
         self._own: OwnNode | None = None
+        self._adjustments_index = 0
 
     async def start(self, own: OwnNode) -> None:
         self._own = own
@@ -145,9 +148,17 @@ class LocalViews(ViewCache[LocalView]):
     def _correct(self, view: View) -> View:
         view.is_substitute = self.correction() is not None
         if self._own is not None and view.is_substitute:
+            self._read_adjustments(self._own.local)
             value = self._own.corrected(view.query, view.result.value, self._allowed(view.token))
             view.result = replace(view.result, value=value)
         return view
+
+    def _read_adjustments(self, local: LocalState) -> None:
+        """After a restart, no leader has told them."""
+        if self._adjustments_index != (machine := self.server.machine).index:
+            self._adjustments_index = machine.index
+            own = {it.id: it.overridden for it in services_of_node(machine.reader, local.node_name)}
+            local.take_adjustments({key: it.by for key, it in own.items() if it}, own)
 
     def _allowed(self, token: str) -> Permissions:
         if (found := self.server.permissions_of(token)) is None:

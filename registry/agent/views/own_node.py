@@ -39,6 +39,7 @@ from registry.values.catalog import (
     is_maintenance_id,
 )
 from registry.values.overrides import adjusted, adjustment_of, drain_check
+from registry.values.traffic import is_weightless
 
 
 def select(query: ServiceHealth | ServiceNodes, rows: Iterable[InstanceHealth]) -> list[Any]:
@@ -118,8 +119,9 @@ class OwnNode:
         known = [it for it in rows if fold(it.service.name) == name and not self._is_own(it)]
         by_id = self.local.adjustments
         known += [_with_adjustment(it, by_id.get(it.service.id)) for it in self._instances()[name]]
+        known = [it for it in known if not (is_weightless(it.service) or drain_check(it.service))]
         passing = sum(is_passing(each) and not each.fails_open for each in known)
-        return passing * 100 / len(known)
+        return passing * 100 / max(1, len(known))
 
     def _merged(self, rows: list[Any], own: list[Any]) -> list[Any]:
         """`rows`, with `own` in place of those of this node. Others keep their order."""

@@ -33,7 +33,7 @@ from registry.state import sessions
 from registry.state.acl.declarations import (
     has_permission,
 )
-from registry.state.base import Command, Refused, Transaction
+from registry.state.base import Command, Refused, Transaction, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.credentials import store_credentials
 from registry.state.catalog.permissions import (
@@ -448,6 +448,9 @@ def store_service(tx: Transaction, service: Service, existing: Service | None) -
             set_check(tx, check, has_node=True)  # copies the name and tags
     if service.overridden or adjustment_of(existing):
         _store_drain(tx, service)
+    # The agent may remember the adjustment of an earlier instance with this id.
+    may_return = existing is None and max_index(tx, adjusted_index(service.node))
+    if may_return or adjustment_of(service) != adjustment_of(existing):
         tx.mark_changed(adjusted_index(service.node), adjusted_topic(service.node))
 
 
@@ -488,8 +491,6 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> None:
         return
     for check in list(checks_of_instance(tx, service)):
         _remove_check(tx, node, check.check_id)
-    if service.overridden:
-        tx.mark_changed(adjusted_index(node), adjusted_topic(node))
     SERVICES.delete(tx, fold(node), fold(service_id))
     tx.catalog_changes.append((service, None))
     tx.touch(*name_topics(service, None))

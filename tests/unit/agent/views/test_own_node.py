@@ -65,3 +65,12 @@ def test_overrides_stay(is_listed: bool) -> None:
     (found,) = own.corrected(ServiceHealth(name="web", tags=("new",)), rows, ALL_PERMISSIONS)
     assert any(map(is_drain, found.checks))
     assert not found.fails_open
+
+
+def test_the_override_of_an_absent_program_stays_until_it_is_listed_again() -> None:
+    local = own_node().local
+    local.take_adjustments({"web": Adjustment("drained")})
+    local.take_adjustments({}, ["db"])
+    assert local.adjustments
+    local.take_adjustments({}, ["web"])
+    assert not local.adjustments
