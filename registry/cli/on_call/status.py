@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
-from registry.cli.on_call import blocked, capacity, screen
+from registry.cli.on_call import blocked, capacity, leases, screen
 from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
 from registry.cli.on_call.health import exit_status, no_instances_text
@@ -61,6 +61,7 @@ class Report(Triage, frozen=True):
     services: int | None
     certificates: list[Certificate]
     absent_nodes: list[Absence]
+    overdue_leases: list[leases.Doubt]
     not_synced: list[blocked.Blocked]
     comparison: Any
     comparison_error: str
@@ -74,7 +75,8 @@ class Report(Triage, frozen=True):
         differs = self.comparison and has_difference(self.comparison)
         if of_services or self.problems or self.failing_nodes or self.certificates or differs:
             return DEGRADED
-        if any(each.reason in ("no-gossip", "doubted") for each in self.absent_nodes):
+        is_doubted = any(each.reason in ("no-gossip", "doubted") for each in self.absent_nodes)
+        if is_doubted or self.overdue_leases:
             return DEGRADED
         if any(each.kind != "node" or each.cause == "rejected" for each in self.not_synced):
             return DEGRADED
@@ -127,6 +129,7 @@ def _read_report(reader: Reader) -> Report:
         services=None if services is None else len(services),
         certificates=_read_certificates(reader),
         absent_nodes=absences,
+        overdue_leases=leases.read_doubts(reader),
         not_synced=blocked.read_blocked(reader),
         comparison=comparison,
         comparison_error=comparison_error,
@@ -226,6 +229,7 @@ def _print_report(report: Report, rows_max: int | None) -> None:
         ("Failing services", list(map(service_row, report.failing_services))),
         ("Failing nodes", list(map(_node_row, report.failing_nodes))),
         ("Absent nodes that count as healthy", list(map(_absence_row, report.absent_nodes))),
+        (leases.TITLE, [(screen.YELLOW, each.cells()) for each in report.overdue_leases]),
         (blocked.TITLE, [(screen.YELLOW, each.cells()) for each in report.not_synced]),
         ("Certificates", certificates),
         ("Nodes in maintenance", list(map(_node_row, report.nodes_in_maintenance))),

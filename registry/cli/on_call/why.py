@@ -9,7 +9,7 @@ from urllib.parse import quote
 import msgspec
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
-from registry.cli.on_call import blocked, capacity, screen
+from registry.cli.on_call import blocked, capacity, leases, screen
 from registry.cli.on_call.capacity import Histories, check_text
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
@@ -86,6 +86,7 @@ def why(call: Invocation) -> int:
                 reader.warn_of_limits()
             raise CommandError(screen.plain(text))
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
+        overdue = leases.doubts_of(reader, service, entries)
     narrowed = {"tag": tag, "dc": reader.datacenter}
     query = f"{path}?passing" + "".join(
         f"&{key}={quote(value, errors='surrogateescape')}"
@@ -95,17 +96,24 @@ def why(call: Invocation) -> int:
     if call.wants_json:
         about = dns and {key: dns[key] for key in ("Name", "IsServed", "Problems", "Notes")}
         found = {"Service": service, "DNS": about, "Query": query, "Instances": rows}
-        reader.print_json(found | {"NotSynced": not_synced})
+        reader.print_json(found | {"NotSynced": not_synced, "OverdueLeases": overdue})
     else:
         _print(rows, dns, query)
-        if not_synced:
-            print()
-            screen.say(f"{blocked.TITLE}:", screen.BOLD)
-            screen.say_table([(screen.YELLOW, each.cells()) for each in not_synced], "  ")
+        _print_section(blocked.TITLE, [each.cells() for each in not_synced])
+        _print_section(leases.TITLE, [each.cells() for each in overdue])
         reader.warn_of_limits()
     if not any(each.is_returned for each in rows):
         return OUTAGE
-    return reader.exit_status(DEGRADED if not_synced or any(it.is_lost for it in rows) else 0)
+    return reader.exit_status(
+        DEGRADED if not_synced or overdue or any(it.is_lost for it in rows) else 0
+    )
+
+
+def _print_section(title: str, rows: Sequence[list[str]]) -> None:
+    if rows:
+        print()
+        screen.say(f"{title}:", screen.BOLD)
+        screen.say_table([(screen.YELLOW, each) for each in rows], "  ")
 
 
 def _read_dns(reader: Reader, name: str, tag: str) -> Any:

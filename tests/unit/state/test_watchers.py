@@ -39,6 +39,7 @@ from registry.features.console.state.search import KvSearch
 from registry.features.console.state.times import ChangeTimes
 from registry.features.dns.names_below import DottedServices, HasNamesBelow
 from registry.features.kv.versions import queries as versions
+from registry.features.leases.state import GetLease
 from registry.features.mesh.entries import (
     GatewayHealth,
     GatewayServices,
@@ -231,9 +232,10 @@ ACL_QUERIES = (
 )
 ACL_HISTORY = acl_history(random.Random(SEED), 400)
 
-#: Transactions, `CatalogSearch` and `GetOrigin` do not block.
+#: Transactions, `GetLease`, `CatalogSearch` and `GetOrigin` do not block.
 #: The other queries are about past events.
 NEVER_BLOCKING = {
+    GetLease,
     CatalogSearch,
     GetOrigin,
     TxnRead,

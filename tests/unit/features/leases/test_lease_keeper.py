@@ -16,6 +16,7 @@ from registry.features.leases.calls import Doubt, DoubtsCall
 from registry.features.leases.leader import LeaseKeeper
 from registry.features.leases.state import LEASES, RegisterLease, RenewLease
 from registry.features.leases.timers import DOUBT_S, LeaseTimers
+from registry.features.overrides.state import SetOverride
 from registry.server.host import ReplicatedState
 from registry.server.writing.steps import Write
 from registry.state.base import Command
@@ -24,6 +25,7 @@ from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.queries import ListNodes
 from registry.values.catalog import Check, Service
 from registry.values.leases import Lease
+from registry.values.overrides import Override, Target
 from support.agents.state import newest_replica
 from support.timing.manual_clock import ManualClock
 
@@ -214,3 +216,17 @@ async def test_writes_through_the_catalog_leave_nothing_behind() -> None:
         await leader.lapses_in(90)
         await leader.clock.advance(60)
         assert not list(LEASES.scan(leader.replica.machine.reader))
+
+
+async def test_a_drain_outlasts_renewals_and_the_removal() -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web")
+        drain = Override(target=Target(service="web", service_id="0"), drained=True, weight=5)
+        leader.replica.apply(SetOverride(override=drain, force=True))
+        index = leader.replica.index
+        await leader.register("web")
+        assert (leader.replica.index, leader.passing()) == (index, 0)
+        await leader.clock.advance(150)
+        assert not leader.replica.ask(ListNodes())
+        await leader.register("web")
+        assert not leader.passing()

@@ -1,0 +1,74 @@
+"""Leases on real agents, while the server is away or returns with less than it knew."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from registry.client import ApiError
+from registry.testing.agent_cluster import AgentCluster
+from registry.testing.process import AgentProcess, wait_until
+from support.agents.answers import always, over_dns, over_http, read
+from support.agents.commands import command
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+
+def register(agent: AgentProcess, number: int, name: str = "web", ttl: str = "1h") -> None:
+    service = {"Service": name, "ID": str(number), "Address": f"10.0.0.{number}"}
+    body = {"Service": service, "TTL": ttl}
+    agent.client.put("/v1/lease/register", body=json.dumps(body).encode())
+
+
+def send(agent: AgentProcess, verb: str, number: int) -> None:
+    agent.client.put(f"/v1/lease/{verb}", {"service": "web", "id": number})
+
+
+def test_leases_outlast_the_server_and_its_data(tmp_path: Path) -> None:
+    config = {"ae_interval": "1h", "performance": {"raft_multiplier": 1, "rpc_hold_timeout": "3s"}}
+    with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:
+        server, client = cluster.agents
+
+        def start() -> None:
+            server.start()
+            wait_until(lambda: over_http(client) is not None, "the server", seconds=60)
+
+        command(server, "snapshot", "save", str(tmp_path / "snapshot"))
+        server.stop()
+        shutil.copytree(server.data_dir, tmp_path / "copy")
+        start()
+        register(client, 1)
+        register(server, 2)
+        send(client, "renew", 2)
+        register(client, 3)
+        send(server, "deregister", 3)
+
+        with always(2, [client], over_dns, over_http):
+            server.kill()
+            with pytest.raises(ApiError) as failure:
+                send(client, "renew", 1)
+            assert failure.value.status >= 500
+            start()  # nothing is lost, so the client must not bring back the third
+        with pytest.raises(ApiError, match="no such lease"):
+            send(client, "renew", 3)
+
+        with always(2, [client], over_dns, over_http):
+            server.kill()
+            shutil.rmtree(server.data_dir)
+            shutil.copytree(tmp_path / "copy", server.data_dir)
+            start()
+        with always(2, [client], over_dns, over_http):
+            command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
+        with always(2, [client], over_dns, over_http):
+            server.kill()
+            shutil.rmtree(server.data_dir)
+            start()
+
+        for number in range(20):
+            register(client, number, "shop", "2s")
+        wait_until(lambda: read(client, "lease/doubts"), "a doubt", seconds=60)
+        for words in (["status"], ["why", "shop"]):
+            assert "many ran out together" in command(client, *words, status=3)
