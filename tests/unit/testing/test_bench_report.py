@@ -109,7 +109,12 @@ def test_a_loss_is_as_long_as_the_inverse_win() -> None:
 
 def test_rows_are_chosen_by_patterns(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--list", "--only=required,put_c*", "--skip=*dns*,c*,outage_*"]) == 0
-    assert capsys.readouterr().out.split() == ["put_cas", "session_renew", "release_5000"]
+    assert capsys.readouterr().out.split() == [
+        "put_cas",
+        "session_renew",
+        "release_5000",
+        "lease_10000",
+    ]
 
 
 def test_without_consul_and_installer_the_error_says_what_to_do(

@@ -12,7 +12,16 @@ from urllib.parse import quote
 
 from support.bench import scenes
 from support.bench.agents import Fleet
-from support.bench.rows import checks, config, discovery, kv, large_catalog, processes, watches
+from support.bench.rows import (
+    checks,
+    config,
+    discovery,
+    kv,
+    large_catalog,
+    leases,
+    processes,
+    watches,
+)
 from support.bench.rows.discovery import busy, dns, health
 from support.bench.rows.large_catalog import first_reads, list_after_change
 from support.bench.rows.row import Row
@@ -135,6 +144,7 @@ SCENES = [
     Scene("Health checks of a client agent", scenes.one_server, _CHECKS),
     Scene("Blocking reads, on one server", scenes.one_server, _WATCHES),
     Scene("The config server, through a client agent", scenes.cluster, _CONFIG),
+    Scene("Leases, through a client agent", scenes.cluster, {"lease_10000": leases.renew(10_000)}),
     Scene("50,000 instances, on one server", scenes.one_server, _LARGE_CATALOG),
 ]
 
