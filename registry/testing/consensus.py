@@ -118,6 +118,8 @@ class InstantBackend:
         return await self._reads.read(query, options)
 
     async def ask(self, call: Call[T]) -> T:
+        if type(call) not in self.answers:  # like a server without the feature
+            raise Rejected(f"unknown RPC method {call.method!r}")
         answer: T = self.answers[type(call)](call)
         return answer
 

@@ -80,7 +80,7 @@ from registry.state.txn import (
     TxnOperation,
 )
 from registry.values import overrides as steering
-from registry.values.catalog import Check, Node, Service
+from registry.values.catalog import Check, CheckSpec, Node, Service
 from registry.values.coordinates import Coordinate
 from registry.values.leases import Lease
 from support.inputs.releases import release_of, report_of
@@ -169,7 +169,8 @@ class RandomCommands:
             check_id=self._one(*CHECK_IDS),
             name="check",
             status=self._one(*STATUSES),
-            output=self._one("", "fine"),
+            output=(output := self._one("", "fine")),
+            definition=CheckSpec(http=output and "http://user:password@db/?token=a&page=1"),
             service_id=self._one("", *SERVICE_IDS),
             service_name=self._one("", "", "web"),
             **more,

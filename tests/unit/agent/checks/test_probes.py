@@ -15,6 +15,7 @@ import pytest
 from registry.agent.checks import grpc as grpc_check
 from registry.agent.checks import http, tcp
 from registry.agent.outbound.dialer import ClientTls, Dialer
+from registry.agent.outbound.networks import AllowedNetworks
 from registry.agent.outbound.output import SearchedTail
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
@@ -409,27 +410,31 @@ def health_server(answers: dict[str, int]) -> grpc.Server:
         ("/none", CheckResult("critical", "rpc error: code = NotFound desc = unknown service")),
     ],
 )
-async def test_grpc(service: str, result: CheckResult) -> None:
+async def test_grpc(dialer: Dialer, service: str, result: CheckResult) -> None:
     server = health_server({"": 1, "web": 1, "down": 2, "unknown": 0})
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
     try:
         address = f"127.0.0.1:{port}{service}"
         runner = grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=address))
-        found = await run_once(runner, 10 * SECOND)
+        found = await run_once(bound(runner, dialer), 10 * SECOND)
         assert found == CheckResult(result.status, result.output.format(address))
     finally:
         server.stop(None).wait()
 
 
-async def test_grpc_without_a_server() -> None:
-    runner = grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=CLOSED))
+async def test_grpc_without_a_server(dialer: Dialer) -> None:
+    runner = bound(grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=CLOSED)), dialer)
     result = await run_once(runner, 10 * SECOND)
     assert result.status == "critical"
     assert result.output.startswith("rpc error: code = Unavailable")
 
 
-async def test_grpc_with_tls(dialer: Dialer, tmp_path: Path) -> None:
+@pytest.mark.parametrize("networks", [None, AllowedNetworks(["127.0.0.1/32"])])
+async def test_grpc_with_tls(
+    dialer: Dialer, tmp_path: Path, networks: AllowedNetworks | None
+) -> None:
+    dialer.networks = networks
     files = FileAuthority(tmp_path).issue("localhost")
     certificate, key = (Path(files[name]) for name in ("cert_file", "key_file"))
     server = health_server({"": 1})
@@ -439,7 +444,8 @@ async def test_grpc_with_tls(dialer: Dialer, tmp_path: Path) -> None:
     try:
         address = f"127.0.0.1:{port}"
         strict = CheckDefinition(id="c", grpc=address, grpc_use_tls=True)
-        assert (await run_once(grpc_check.GrpcRunner(strict), 10 * SECOND)).status == "critical"
+        refused = await run_once(bound(grpc_check.GrpcRunner(strict), dialer), 10 * SECOND)
+        assert refused.status == "critical"
         trusting = CheckDefinition(id="c", grpc=address, grpc_use_tls=True, tls_skip_verify=True)
         found = await run_once(bound(grpc_check.GrpcRunner(trusting), dialer), 10 * SECOND)
         assert found == CheckResult("passing", f"gRPC check {address}: success")

@@ -61,7 +61,7 @@ from registry.state.tables import Table
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch
 from registry.values.acl import AclRole, Token
-from registry.values.catalog import Check, Service
+from registry.values.catalog import Check, CheckSpec, Service
 from registry.values.coordinates import Coordinate
 from registry.values.levels import NO_NEED, Need, Since
 from support.agents.state import Replica
@@ -91,6 +91,7 @@ def full() -> Replica:
     many = replica.apply(SessionCreate(node="n")).id
     replica.apply_all([KvLock(key=b"many/%d" % at, session=many) for at in range(RELEASED_MAX + 1)])
     flaps = [Check(check_id="flaps", status=status) for status in ("passing", "critical")]
+    flaps.append(Check(check_id="external", definition=CheckSpec(http="http://a:b@db/")))
     commands: list[Command] = [
         AdvanceSink(name="sink", cursor=Cursor(1, 1)),
         StoreWrite(plugin="p", key="a", value=b"1"),
