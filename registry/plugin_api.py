@@ -365,12 +365,15 @@ class Health(Protocol):
         """The instances that have all `tags`. Raises `PermissionDenied` for a hidden service."""
         ...
 
-    def instances(self) -> Read[Sequence[InstanceHealth]]:
+    def instances(self, *, shared: bool = False) -> Read[Sequence[InstanceHealth]]:
         """The instances of all services, by service name without regard to case.
 
         Use it for a cached list. With a read for each name in `catalog.services()`, a new service
         has no view yet, so the list fails in an outage. A view has 8 MiB at most. On a client
         agent it lags by some seconds while a large catalog keeps changing.
+
+        With `shared`, the rows are the view's own and not copies, so never change them. A route
+        then gets the same list object for as long as the view stays the same.
         """
         ...
 

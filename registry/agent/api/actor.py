@@ -33,7 +33,7 @@ from registry.errors import (
 )
 from registry.plugin_api import Read, Result
 from registry.runtime.shares import CallBudget, CallerPath, current_caller
-from registry.state.base import Command, Query, ReadOptions, Refused, WriteOrigin
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused, WriteOrigin
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
 from registry.values.acl import HIDDEN
 from registry.values.durations import SECOND
@@ -64,6 +64,8 @@ class Actor:
     options: ReadOptions
     #: Whether `read` answers from views.
     is_cached: bool = False
+    #: Whether a read returns a view's own value, and not a copy.
+    is_shared: bool = False
     #: Is told the age of each cached result, in milliseconds.
     note_age: Callable[[int], None] | None = None
 
@@ -178,10 +180,14 @@ class Actor:
         """Return the result of a query, which blocks if `index` is set."""
         valid = _validated(query, encode_query, decode_query)
         options = self.options_for(index, wait_s)
-        found = await self.run(
-            lambda: reading.read(self.target(), valid, options, is_cached=is_cached),
-            blocks=bool(index),
-        )
+
+        async def read() -> ReadResult:
+            agent = self.target()
+            if not self.is_shared:
+                return await reading.read(agent, valid, options, is_cached=is_cached)
+            return (await reading.read_shared(agent, valid, options, is_cached=is_cached)).result
+
+        found = await self.run(read, blocks=bool(index))
         if is_cached and self.note_age is not None:
             self.note_age(found.last_contact_ms)
         value, index = _accepted(found.value), found.index or 1

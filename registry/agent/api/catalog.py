@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal
 
@@ -138,12 +138,12 @@ class AgentHealth:
 
         return Read(run)
 
-    def instances(self) -> Read[Sequence[InstanceHealth]]:
+    def instances(self, *, shared: bool = False) -> Read[Sequence[InstanceHealth]]:
         def validate() -> None:
             _require_read(self._actor, "service")
             self._actor.require_some("node")
 
-        return self._actor.read(AllHealth(), validate, list)
+        return replace(self._actor, is_shared=shared).read(AllHealth(), validate, lambda rows: rows)
 
     def node(self, name: str) -> Read[Sequence[Check]]:
         validate = partial(_require_read, self._actor, "node", name)
