@@ -26,6 +26,7 @@ SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
 
 
 def is_maintenance_id(check_id: str) -> bool:
+    """Whether a check stands for maintenance mode or a drain."""
     return check_id == NODE_MAINTENANCE_ID or check_id.startswith(SERVICE_MAINTENANCE_PREFIX)
 
 

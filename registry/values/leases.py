@@ -39,4 +39,5 @@ def lease_node(service_name: str) -> str:
 
 
 def lease_check_id(service_id: str) -> str:
+    """The id of the check that shows an instance's lease."""
     return f"lease:{service_id}"

@@ -1,15 +1,36 @@
-"""Serves Eureka's REST API on the catalog, below `/eureka/`."""
+"""Serves Eureka's REST API on the catalog, below `/eureka/`.
+
+`writes.py` turns requests into leases and overrides. `reads.py` answers from the agent's views.
+"""
 
 from __future__ import annotations
 
-from starlette.routing import Mount
+from starlette.routing import Mount, Route
 
-from registry.hooks import HttpRoute, hookimpl
+from registry.hooks import HttpRoute, PluginContext, hookimpl
+from registry.plugin_api import Rule
 
-from . import endpoints
+from . import reads, writes
 from .settings import Settings
 
 __version__ = "1.0.0"
+
+_ONE = "/apps/{app}/{id}"
+_OPERATIONS = (
+    ("GET", "/apps", reads.applications),
+    ("GET", "/apps/delta", reads.delta),
+    ("GET", "/apps/{app}", reads.application),
+    ("GET", _ONE, reads.instance_of_application),
+    ("GET", "/instances/{id}", reads.instance),
+    ("GET", "/vips/{vipAddress}", reads.by_virtual_address),
+    ("GET", "/svips/{secureVipAddress}", reads.by_virtual_address),
+    ("POST", "/apps/{app}", writes.register),
+    ("PUT", _ONE, writes.renew),
+    ("DELETE", _ONE, writes.cancel),
+    ("PUT", f"{_ONE}/status", writes.override_status),
+    ("DELETE", f"{_ONE}/status", writes.override_status),
+    ("PUT", f"{_ONE}/metadata", writes.update_metadata),
+)
 
 
 @hookimpl
@@ -18,8 +39,25 @@ def registry_settings() -> type[Settings]:
 
 
 @hookimpl
+def registry_permissions() -> list[Rule]:
+    return [Rule("service", "read"), Rule("node", "read")]
+
+
+@hookimpl
+async def registry_start(context: PluginContext) -> reads.Listings:
+    listings = reads.Listings(context)
+    if not listings.has_tokens:  # a view belongs to a token
+        context.tasks.supervise(listings.follow, name="follow")
+    return listings
+
+
+@hookimpl
 def registry_http_routes() -> list[HttpRoute]:
-    routes = endpoints.routes()
+    routes = [
+        Route(path + end, endpoint, methods=[method])
+        for end in ("", "/")
+        for method, path, endpoint in _OPERATIONS
+    ]
     return [
         HttpRoute(
             Mount("/eureka", routes=[*routes, Mount("/v2", routes=routes)]),

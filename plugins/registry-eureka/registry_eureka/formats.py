@@ -7,6 +7,8 @@ of an element with attributes, and a list a repeated element.
 from __future__ import annotations
 
 import re
+import zlib
+from collections.abc import Mapping, Sequence
 from typing import Any
 from xml.etree import ElementTree
 
@@ -36,15 +38,37 @@ def _data(element: ElementTree.Element) -> Any:
     fields = {f"@{name}": value for name, value in element.items()}
     fields |= {child.tag: _data(child) for child in element}
     if not fields:
-        return text or None
+        return text
     return {**fields, "$": text} if text else fields
 
 
-def encode(name: str, content: Any, *, is_json: bool) -> bytes:
-    """Return the document with this root."""
+def part(name: str, content: Any, *, is_json: bool) -> bytes:
+    """Encode an element. In JSON, the enclosing object has its name."""
     if is_json:
-        return msgspec.json.encode({name: content})
+        return msgspec.json.encode(content)
     return ElementTree.tostring(_element(name, content), encoding="unicode").encode()
+
+
+def application(name: str, instances: Sequence[bytes], *, is_json: bool) -> bytes:
+    """Join encoded instances."""
+    head = part("name", name, is_json=is_json)
+    if is_json:
+        return b'{"name":%b,"instance":[%b]}' % (head, b",".join(instances))
+    return b"<application>%b%b</application>" % (head, b"".join(instances))
+
+
+def applications(instances: Mapping[str, Sequence[bytes]], code: str, *, is_json: bool) -> bytes:
+    """Join the encoded instances of each application. `code` is the hash code."""
+    parts = [application(name, instances[name], is_json=is_json) for name in sorted(instances)]
+    body = (b"," if is_json else b"").join(parts)
+    # Clients skip a delta whose version they have seen, so agents cannot just count.
+    values = (zlib.crc32(body) >> 2) + 1, code.encode(), body
+    if is_json:
+        return b'{"versions__delta":"%d","apps__hashcode":"%b","application":[%b]}' % values
+    return (
+        b"<applications><versions__delta>%d</versions__delta>"
+        b"<apps__hashcode>%b</apps__hashcode>%b</applications>" % values
+    )
 
 
 def _element(name: str, content: Any) -> ElementTree.Element:

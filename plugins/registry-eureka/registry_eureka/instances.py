@@ -1,59 +1,75 @@
-"""Converts between Eureka's instances and the services of the catalog.
+"""What a Eureka client registers, and how the catalog keeps it.
 
-The fields that a service lacks are in its metadata, as `eureka-FIELD`. The lease is a TTL check. An
-instance that is not UP has a second check, which is critical.
+The service has the address, the port, the virtual addresses and the metadata that is valid there.
+The notes of its lease have the rest, as JSON.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Annotated, Any, Literal
 
 import msgspec
+from msgspec.structs import replace
 
-from registry.errors import TooLarge
-from registry.values.catalog import META_PAIRS_MAX, InstanceHealth, Service
+from registry.values.catalog import (
+    META_PAIRS_MAX,
+    WEIGHT_MAX,
+    Locality,
+    Service,
+    Weights,
+    metadata_error,
+)
 
 Status = Literal["UP", "DOWN", "STARTING", "OUT_OF_SERVICE", "UNKNOWN"]
 
 PREFIX = "eureka-"
-#: The names of metadata that had to be changed, separated by spaces.
-_KEYS = PREFIX + "keys"
-_NOT_IN_KEYS = re.compile(r"[^A-Za-z0-9_-]")
+#: The catalog requires write on the names in these two, so they are never taken from the notes.
+_VIP, _SECURE_VIP = PREFIX + "vipAddress", PREFIX + "secureVipAddress"
+#: The remaining pairs are for those two, and for overrides.
+_META_PAIRS_MAX = META_PAIRS_MAX - 16
 
 #: Eureka's defaults.
-_RENEWAL_S, _LEASE_S = 30, 90
-#: How long the catalog keeps an instance after its lease. An agent allows no less by default.
-_REMOVE_AFTER = "1m"
+RENEWAL_S, LEASE_S = 30, 90
+#: The longest lease of the servers.
+_LEASE_S_MAX = 24 * 3600
 
-_DATA_CENTER = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"}
-
+# A number beyond Java's type would make a client reject the whole list.
+_Int = Annotated[int, msgspec.Meta(ge=-1, lt=1 << 31)]
+_Time = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 _Text = Annotated[str, msgspec.Meta(min_length=1)]
-_Seconds = Annotated[int, msgspec.Meta(ge=0, le=24 * 3600)]
 
 
-class Port(msgspec.Struct, frozen=True, rename={"number": "$", "is_enabled": "@enabled"}):
-    number: Annotated[int, msgspec.Meta(ge=0, le=65535)]
+class _Record(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    pass
+
+
+class Port(_Record, frozen=True, rename={"number": "$", "is_enabled": "@enabled"}):
+    number: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
     is_enabled: bool = True
 
 
-class LeaseInfo(msgspec.Struct, frozen=True, rename="camel"):
-    renewal_interval_in_secs: _Seconds = 0
-    duration_in_secs: _Seconds = 0
+class LeaseInfo(_Record, frozen=True):
+    renewal_interval_in_secs: _Int = RENEWAL_S
+    duration_in_secs: _Int = LEASE_S
 
 
-class Instance(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
-    """The fields of a registration that are kept. Clients send null for those that they lack."""
+class DataCenter(_Record, frozen=True):
+    name: str = "MyOwn"
+    kind: str = msgspec.field(default="", name="@class")
+    metadata: dict[str, str] = {}
+
+
+class Instance(_Record, frozen=True, kw_only=True):
+    """The fields of a registration."""
 
     host_name: _Text
     ip_addr: _Text
-    instance_id: str | None = None
+    instance_id: str = ""
     status: Status = "UP"
-    overridden_status: Status | None = None
-    port: Port | None = None
-    secure_port: Port | None = None
+    overridden_status: Status = "UNKNOWN"
+    port: Port = Port(80, is_enabled=False)
+    secure_port: Port = Port(443, is_enabled=False)
     vip_address: str | None = None
     secure_vip_address: str | None = None
     home_page_url: str | None = None
@@ -61,146 +77,137 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     health_check_url: str | None = None
     secure_health_check_url: str | None = None
     app_group_name: str | None = None
-    lease_info: LeaseInfo | None = None
-    metadata: dict[str, str | int | float | bool | None] | None = None
-    last_dirty_timestamp: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)] | None = None
+    asg_name: str | None = None
+    sid: str | None = None
+    country_id: _Int = 1
+    is_coordinating_discovery_server: bool = False
+    data_center_info: DataCenter = DataCenter()
+    lease_info: LeaseInfo = LeaseInfo()
+    metadata: dict[str, str] = {}
+    last_dirty_timestamp: _Time = 0
 
     @property
     def id(self) -> str:
-        return self.instance_id or self.host_name
+        of_amazon = self.data_center_info.metadata.get("instance-id")
+        return self.instance_id or of_amazon or self.host_name
+
+    @property
+    def lease_s(self) -> int:
+        wanted_s = self.lease_info.duration_in_secs
+        return min(wanted_s, _LEASE_S_MAX) if wanted_s > 0 else LEASE_S
+
+    @property
+    def usual_port(self) -> int:
+        return next((it.number for it in (self.port, self.secure_port) if it.is_enabled), 0)
 
 
-#: The fields that are one text in the metadata of a service.
-_PLAIN_FIELDS = tuple(
-    field.encode_name
-    for field in msgspec.structs.fields(Instance)
-    if field.name not in ("ip_addr", "port", "secure_port", "lease_info", "metadata")
-)
-#: The pairs that are left beside those fields, two ports, two times of the lease and `_KEYS`.
-_METADATA_PAIRS_MAX = META_PAIRS_MAX - len(_PLAIN_FIELDS) - 5
+class Registration(_Record, frozen=True):
+    """An instance, with what the server adds."""
+
+    instance: Instance = msgspec.field(name="eureka")
+    updated_ms: _Time = 0
+    up_since_ms: _Time = 0
+    #: The keys that `PUT …/metadata` has set, each with the value that the client had registered.
+    edited: dict[str, str | None] = {}
+
+    def with_metadata(self, pairs: Mapping[str, str]) -> Registration:
+        own = self.instance.metadata
+        edited = {key: own.get(key) for key in pairs} | self.edited
+        instance = replace(self.instance, metadata={**own, **pairs})
+        return replace(self, instance=instance, edited=edited)
+
+    def followed_by(self, new: Instance) -> Registration:
+        """The result of registering again. An edit lasts until the client changes that key."""
+        old = self.instance
+        # A program at another address has another clock.
+        is_same = (new.ip_addr, new.usual_port) == (old.ip_addr, old.usual_port)
+        if is_same and 0 < new.last_dirty_timestamp < old.last_dirty_timestamp:
+            return self  # a later request has overtaken this one
+        if old.overridden_status != "UNKNOWN":
+            new = replace(new, overridden_status=old.overridden_status)
+        kept = {key for key, value in self.edited.items() if new.metadata.get(key) == value}
+        edits = {key: value for key, value in old.metadata.items() if key in kept}
+        return replace(self, instance=new, edited={}).with_metadata(edits)
 
 
-def read_instance(fields: object) -> Instance:
-    """Raises `msgspec.ValidationError`. Numbers and booleans may be text, as they are in XML."""
+def read_instance(given: object) -> Instance:
+    """Accept the spellings of all clients, and those of XML. Raises `msgspec.ValidationError`."""
+    fields = _plain(given)
+    fields.setdefault("overriddenStatus", fields.get("overriddenstatus"))
+    for name in ("status", "overriddenStatus"):
+        fields[name] = str(fields.get(name) or ("UP" if name == "status" else "UNKNOWN")).upper()
+    for name in fields.keys() & {"port", "securePort"}:
+        port = fields[name] if isinstance(fields[name], dict) else {"$": fields[name]}
+        fields[name] = {"@enabled": name == "port", **_plain(port)}
+    place = _plain(fields.get("dataCenterInfo"))
+    for each in (fields, place):
+        each["metadata"] = _texts(each.get("metadata"))
+    fields |= {"dataCenterInfo": place, "leaseInfo": _plain(fields.get("leaseInfo"))}
     return msgspec.convert(fields, Instance, strict=False)
 
 
-def service_id(app: str, instance_id: str) -> str:
-    """Instances of different applications may have the same id."""
-    return f"eureka:{app}:{instance_id}"
+def _plain(given: object) -> dict[str, Any]:
+    """Clients send null or an empty text for a field that they lack."""
+    fields = msgspec.convert(given or {}, dict[str, Any])
+    return {name: value for name, value in fields.items() if value not in (None, "")}
 
 
-def lease_check_id(service_id: str) -> str:
-    return f"lease:{service_id}"
-
-
-def definition(app: str, instance: Instance) -> dict[str, Any]:
-    """Return the instance as a body of `/v1/agent/service/register`. Raises `TooLarge`."""
-    own_id, lease = service_id(app, instance.id), instance.lease_info or LeaseInfo()
-    lease_s = lease.duration_in_secs or _LEASE_S
-    given = {"port": instance.port, "securePort": instance.secure_port}
-    ports = {name: port.number for name, port in given.items() if port and port.is_enabled}
-    fields = msgspec.to_builtins(instance)
-    kept = {name: fields[name] for name in _PLAIN_FIELDS if fields[name]} | ports
-    kept |= {"durationInSecs": lease_s, "renewalIntervalInSecs": lease.renewal_interval_in_secs}
-    checks = [
-        {
-            "CheckID": lease_check_id(own_id),
-            "Name": "Eureka lease",
-            "TTL": f"{lease_s}s",
-            "Status": "passing",
-            "DeregisterCriticalServiceAfter": _REMOVE_AFTER,
-        }
-    ]
-    if instance.status != "UP":
-        name = f"Eureka status {instance.status}"
-        checks.append({"CheckID": f"status:{own_id}", "Name": name, "TTL": f"{lease_s}s"})
+def _texts(metadata: object) -> dict[str, str]:
     return {
-        "ID": own_id,
-        "Name": app,
-        "Address": instance.ip_addr,
-        "Port": next(iter(ports.values()), 0),
-        "Meta": _meta(instance.metadata or {}) | {PREFIX + k: str(v) for k, v in kept.items()},
-        "Checks": checks,
-    }
-
-
-def _meta(metadata: Mapping[str, object]) -> dict[str, str]:
-    """A service's keys cannot have dots, which Eureka's often have: "management.port"."""
-    own = {
         key: value if isinstance(value, str) else msgspec.json.encode(value).decode()
-        for key, value in metadata.items()
-        if value is not None and not key.startswith("@")  # Java adds the "@class" of an empty map
+        for key, value in msgspec.convert(metadata or {}, dict[str, Any]).items()
+        if value is not None and key != "@class"  # Java adds the class of an empty map
     }
-    meta = {_NOT_IN_KEYS.sub("_", key): value for key, value in own.items()}
-    meta = {key: value for key, value in meta.items() if not key.startswith(PREFIX)}
-    if len(meta) > _METADATA_PAIRS_MAX:
-        raise TooLarge(
-            f"An instance can have {_METADATA_PAIRS_MAX} pairs of metadata, not {len(meta)}:"
-            f" the rest of a service's {META_PAIRS_MAX} are reserved for Eureka's fields"
-        )
-    changed = " ".join(key for key in own if _NOT_IN_KEYS.search(key))
-    return meta | {_KEYS: changed} if changed else meta
 
 
-def instance_of(service: Service, address: str = "") -> Instance:
-    """Return the instance for any service. `address` is that of its node."""
-    meta = service.meta or {}
-    kept = {key.removeprefix(PREFIX): meta[key] for key in meta if key.startswith(PREFIX)}
-    names = {_NOT_IN_KEYS.sub("_", key): key for key in meta.get(_KEYS, "").split()}
-    metadata = {names.get(key, key): meta[key] for key in meta if not key.startswith(PREFIX)}
-    address = service.address or address
-    if "hostName" in kept:
-        ports = {name: {"$": kept[name]} for name in ("port", "securePort") if name in kept}
-        others = {"ipAddr": address, "leaseInfo": kept, "metadata": metadata}
-        with suppress(msgspec.ValidationError):  # any client can write such metadata
-            return read_instance(kept | ports | others)
-    port, is_secure = Port(service.port), meta.get("secure") == "true"
-    return Instance(
-        instance_id=f"{service.node}:{service.id}",
-        host_name=address,
-        ip_addr=address,
-        port=None if is_secure else port,
-        secure_port=port if is_secure else None,
-        vip_address=service.name.lower(),
-        secure_vip_address=service.name.lower(),
-        metadata={**metadata},
+def to_catalog(app: str, registration: Registration) -> tuple[Service, str]:
+    """Return the service, and the notes of its lease."""
+    instance = registration.instance
+    meta: dict[str, str] = {}
+    rest: dict[str, str] = {}
+    for key, value in sorted(instance.metadata.items(), key=_by_importance):
+        is_valid = not key.startswith(PREFIX) and metadata_error({key: value}) is None
+        (meta if is_valid and len(meta) < _META_PAIRS_MAX else rest)[key] = value
+    names = {_VIP: instance.vip_address, _SECURE_VIP: instance.secure_vip_address}
+    zone = meta.get("zone") or instance.data_center_info.metadata.get("availability-zone")
+    weight = meta.get("weight", "")
+    has_weight = weight.isdecimal() and 0 < int(weight) <= WEIGHT_MAX
+    service = Service(
+        id=instance.id,
+        name=app,
+        address=instance.ip_addr,
+        port=instance.usual_port,
+        meta=meta | {key: value for key, value in names.items() if value},
+        locality=Locality(meta.get("region", ""), zone) if zone else None,
+        weights=Weights(int(weight)) if has_weight else None,
     )
+    instance = replace(
+        instance,
+        metadata=rest,
+        vip_address=None,
+        secure_vip_address=None,
+        overridden_status="UNKNOWN",
+    )
+    return service, msgspec.json.encode(replace(registration, instance=instance)).decode()
 
 
-def document(found: InstanceHealth) -> dict[str, Any] | None:
-    """Return an instance as Eureka shows it, or None if its lease has expired."""
-    failing = {check.check_id for check in found.checks if check.status == "critical"}
-    if found.fails_open:
-        failing.clear()
-    if lease_check_id(found.service.id) in failing:
+def _by_importance(pair: tuple[str, str]) -> tuple[bool, str]:
+    """The keys that steer traffic come first."""
+    return not pair[0].startswith(("zone", "region", "weight", "registry-")), pair[0]
+
+
+def from_catalog(service: Service, notes: str) -> Registration | None:
+    """The reverse of `to_catalog`. Returns None for a lease that was not registered here."""
+    try:
+        found = msgspec.json.decode(notes, type=Registration)
+    except (msgspec.DecodeError, RecursionError):
         return None
-    service = msgspec.structs.replace(found.service, node=found.node.node)
-    instance = instance_of(service, found.node.address)
-    status, lease = instance.status, instance.lease_info or LeaseInfo()
-    if status == "UP" and failing:
-        in_maintenance = failing & {"_node_maintenance", f"_service_maintenance:{service.id}"}
-        status = "OUT_OF_SERVICE" if in_maintenance else "DOWN"
-    fields, changed_ms = msgspec.to_builtins(instance), str(instance.last_dirty_timestamp or 0)
-    return {name: value for name, value in fields.items() if value is not None} | {
-        "instanceId": instance.id,
-        "app": service.name.upper(),
-        "status": status,
-        "overriddenStatus": instance.overridden_status or "UNKNOWN",
-        "port": _port(instance.port, 80),
-        "securePort": _port(instance.secure_port, 443),
-        "countryId": 1,
-        "dataCenterInfo": _DATA_CENTER,
-        "leaseInfo": {
-            "renewalIntervalInSecs": lease.renewal_interval_in_secs or _RENEWAL_S,
-            "durationInSecs": lease.duration_in_secs or _LEASE_S,
-        },
-        "isCoordinatingDiscoveryServer": "false",
-        "lastUpdatedTimestamp": changed_ms,
-        "lastDirtyTimestamp": changed_ms,
-        "actionType": "ADDED",
-    }
-
-
-def _port(port: Port | None, usual: int) -> dict[str, Any]:
-    return {"$": port.number if port else usual, "@enabled": "true" if port else "false"}
+    meta = dict(service.meta or {})
+    instance = replace(
+        found.instance,
+        instance_id=service.id,
+        vip_address=meta.pop(_VIP, None),
+        secure_vip_address=meta.pop(_SECURE_VIP, None),
+        metadata=found.instance.metadata | meta,
+    )
+    return replace(found, instance=instance)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from fnmatch import fnmatchcase
+from typing import Annotated
 
 import msgspec
 
@@ -13,7 +14,11 @@ SERVERS = "consul"
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     #: Patterns for the services that Eureka's clients can see and register, such as "shop-*".
     services: tuple[str, ...]
+    #: How long a change stays in the delta. It must exceed the clients' interval between fetches.
+    delta_retention_s: Annotated[float, msgspec.Meta(ge=0, le=3600)] = 180
 
     def covers(self, name: str) -> bool:
         """Whether a pattern matches this name, which is in lower case."""
-        return name != SERVERS and any(fnmatchcase(name, each.lower()) for each in self.services)
+        if name == SERVERS or name.upper().lower() != name:  # "ß" would be listed as "SS"
+            return False
+        return any(fnmatchcase(name, each.lower()) for each in self.services)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import sys
 import uuid
@@ -22,8 +23,9 @@ from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.timing.waiting import until
 
 JSON = {"Accept": "application/json"}
+OUT = "OUT_OF_SERVICE"
 ONE = "/eureka/apps/SHOP/host:shop:8080"
-SERVICE_ID = "eureka:shop:host:shop:8080"
+SERVICE_ID = "host:shop:8080"
 
 #: In the shape in which Spring Cloud registers.
 INSTANCE = {
@@ -51,7 +53,9 @@ XML = """<?xml version="1.0" encoding="UTF-8"?>
 
 
 def eureka_agent(**config: Any) -> AbstractAsyncContextManager[InProcessAgent]:
-    plugins = {"settings": {"eureka": {"services": ["shop", "d*", "consul"]}}}
+    plugins = {
+        "settings": {"eureka": {"services": ["shop", "d*", "consul"], "delta_retention_s": 0}}
+    }
     return agent_in_process({"eureka": registry_eureka}, config={"plugins": plugins, **config})
 
 
@@ -87,7 +91,7 @@ async def test_an_instance_is_a_service_until_it_cancels(agent: InProcessAgent) 
     assert await register(agent) == 204
     (service,) = await passing(agent)
     assert (service["ID"], service["Address"], service["Port"]) == (SERVICE_ID, "192.0.2.1", 8080)
-    assert service["Meta"]["management_port"] == "8081"
+    assert service["Meta"]["management.port"] == "8081"
     await agent.http.put(f"{ONE}/metadata?a.b=c")
     shown = await get(agent, ONE)
     assert shown["metadata"] == {"management.port": "8081", "zone": "a", "a.b": "c"}
@@ -100,14 +104,6 @@ async def test_an_instance_is_a_service_until_it_cancels(agent: InProcessAgent) 
     assert (await agent.http.put(f"{ONE}?lastDirtyTimestamp=1001")).status_code == 404
     assert [(await agent.http.delete(ONE)).status_code for _ in range(2)] == [200, 404]
     assert await passing(agent) == []
-
-
-async def test_an_expired_lease_hides_the_instance_until_a_heartbeat(agent: InProcessAgent) -> None:
-    await register(agent)
-    await agent.http.put(f"/v1/agent/check/fail/lease:{SERVICE_ID}")  # as the end of its TTL does
-    assert (await agent.http.get("/eureka/apps/SHOP")).status_code == 404
-    assert (await agent.http.put(ONE)).status_code == 200
-    assert (await get(agent, "/eureka/apps/"))["apps__hashcode"] == "UP_1_"
 
 
 async def test_an_instance_that_fails_open_is_up(agent: InProcessAgent) -> None:
@@ -130,9 +126,103 @@ async def test_an_override_outlasts_a_registration(agent: InProcessAgent) -> Non
     assert (await agent.http.put(ONE)).status_code == 200
     assert await status() == ("OUT_OF_SERVICE", 0)
     await agent.http.delete(f"{ONE}/status")
-    assert (await agent.http.put(ONE)).status_code == 404
-    await register(agent)
     assert await status() == ("UP", 1)
+
+
+@pytest.mark.parametrize("by_operator", [False, True])
+async def test_a_cancellation_ends_only_a_drain_by_eureka(
+    agent: InProcessAgent, by_operator: bool
+) -> None:
+    await register(agent)
+    record = {"Service": "shop", "ServiceID": SERVICE_ID, "Weight": 7, "Drained": by_operator}
+    await agent.http.put("/v1/overrides?force", json=record | {"Reason": "slow"})
+    await agent.http.put(f"{ONE}/status?value=DOWN")
+    assert (await get(agent, ONE))["status"] == ("OUT_OF_SERVICE" if by_operator else "DOWN")
+    await agent.http.delete(ONE)
+    await register(agent)
+    shown = await get(agent, ONE)
+    assert shown["status"] == ("OUT_OF_SERVICE" if by_operator else "UP")
+    assert shown["metadata"]["weight"] == "7"
+    assert [each["Reason"] for each in (await agent.http.get("/v1/overrides")).json()] == ["slow"]
+
+
+async def test_zones_and_weights_count(agent: InProcessAgent) -> None:
+    await register(agent, metadata={"zone": "a", "weight": "5"})
+    assert [each["Weights"]["Passing"] for each in await passing(agent)] == [5]
+    for fields, status in (({"Drained": True}, OUT), ({"Weight": 0}, OUT), ({}, "UP")):
+        await agent.http.put("/v1/overrides?force", json={"Zone": "a", **fields})
+        assert (await get(agent, ONE))["status"] == status
+    service = {"Name": "db", "Locality": {"Zone": "b"}, "Weights": {"Passing": 3, "Warning": 1}}
+    await agent.http.put("/v1/agent/service/register", json=service)
+    (shown,) = (await get(agent, "/eureka/apps/DB/"))["instance"]
+    assert shown["metadata"] == {"zone": "b", "weight": "3"}
+
+
+async def test_the_status_after_each_story(agent: InProcessAgent) -> None:
+    """A step is a registration or a request. Numbers are issues of Netflix/eureka."""
+    starting, drain = {"status": "STARTING"}, f"PUT /status?value={OUT}"
+    late = starting | {"lastDirtyTimestamp": 999}
+    stories: dict[str, list[Any]] = {
+        "802": [{}, late, "UP"],
+        "another clock": [{}, late | {"ipAddr": "192.0.2.2"}, "STARTING"],
+        "717": [{}, drain, "PUT /status?value=UP", {"status": "DOWN"}, "DOWN"],
+        "915": [{}, drain, f"DELETE /status?value={OUT}", "UP"],
+        "1116": [starting, "PUT /status?value=UP", "PUT ?status=STARTING", "UP"],
+        "1398": [{"status": OUT}, {}, "UP"],
+        "647": [{"port": "8080", "dataCenterInfo": None, "status": "up"}, "UP"],
+        "copied with its override": [{"overriddenStatus": OUT}, {}, OUT],
+        "a heartbeat is no status": [{"status": "DOWN"}, "PUT ?status=UP", "DOWN"],
+    }
+    for name, (*steps, status) in stories.items():
+        for step in steps:
+            if isinstance(step, dict):
+                assert await register(agent, **step) == 204
+            else:
+                method, path = step.split()
+                (await agent.http.request(method, ONE + path)).raise_for_status()
+        assert (await get(agent, ONE))["status"] == status, name
+        assert bool(await passing(agent)) == (status == "UP"), name
+        await agent.http.delete(ONE)
+    await register(agent, **starting)  # 1174
+    assert (await agent.http.put(f"{ONE}?status=UP&lastDirtyTimestamp=1000")).status_code == 404
+
+
+async def test_edited_metadata_lasts_until_the_client_changes_it(agent: InProcessAgent) -> None:
+    await register(agent, metadata={"a": "1", "b": "1"})
+    await agent.http.put(f"{ONE}/metadata?a=2&b=2&c=2")
+    await register(agent, metadata={"a": "1", "b": "3"})
+    assert (await get(agent, ONE))["metadata"] == {"a": "2", "b": "3", "c": "2"}
+
+
+async def test_a_delta_has_only_changes(agent: InProcessAgent) -> None:
+    async def delta() -> tuple[str, dict[str, str]]:
+        found = await get(agent, "/eureka/apps/delta")
+        listed = [each for app in found["application"] for each in app["instance"]]
+        return found["apps__hashcode"], {each["instanceId"]: each["actionType"] for each in listed}
+
+    for name in "abc":
+        await register(agent, instanceId=name)
+    await get(agent, "/eureka/apps")
+    await register(agent, instanceId="a")
+    await agent.http.put("/eureka/apps/SHOP/b")
+    assert await delta() == ("UP_3_", {})
+    await register(agent, instanceId="d")
+    await register(agent, instanceId="b", status="DOWN")
+    await agent.http.delete("/eureka/apps/SHOP/c")
+    assert await delta() == ("DOWN_1_UP_2_", {"b": "MODIFIED", "c": "DELETED", "d": "ADDED"})
+
+
+async def test_the_notes_of_a_lease_cannot_harm_others(agent: InProcessAgent) -> None:
+    place = {"@class": "no.Such", "name": "Moon"}
+    forged = {"hostName": "h", "ipAddr": "i", "vipAddress": "shop", "dataCenterInfo": place}
+    for name, notes in {"a": json.dumps({"eureka": forged}), "b": '{"x":' + "[" * 5000}.items():
+        service = {"Service": "db", "ID": name, "Address": "192.0.2.9"}
+        body = {"Service": service, "TTL": "1h", "Notes": notes}
+        (await agent.http.put("/v1/lease/register", json=body)).raise_for_status()
+    assert (await get(agent, "/eureka/vips/shop"))["application"] == []
+    listed = (await get(agent, "/eureka/apps/DB"))["instance"]
+    assert [each["dataCenterInfo"]["name"] for each in listed] == ["MyOwn", "MyOwn"]
+    assert "no.Such" not in str(listed)
 
 
 async def test_other_services_are_applications(agent: InProcessAgent) -> None:
@@ -151,6 +241,8 @@ async def test_other_services_are_applications(agent: InProcessAgent) -> None:
     paths = ("ipAddr", "port[@enabled='true']", "vipAddress", "metadata/note", "overriddenstatus")
     assert [*map(first.findtext, paths)] == ["127.0.0.1", "5432", "db", "<>", "UNKNOWN"]
     assert (await agent.http.delete("/eureka/apps/DB/test-node:a")).status_code == 404
+    await agent.http.put(f"/eureka/apps/DB/test-node:a/status?value={OUT}")
+    assert (await get(agent, "/eureka/apps"))["apps__hashcode"] == "DOWN_1_OUT_OF_SERVICE_2_"
 
 
 async def test_registrations_in_xml_and_invalid_ones(agent: InProcessAgent) -> None:
@@ -163,7 +255,7 @@ async def test_registrations_in_xml_and_invalid_ones(agent: InProcessAgent) -> N
         ("SHOP", "<a>" * 5000 + "</a>" * 5000, 400),
     ):
         assert (await agent.http.post(f"/eureka/apps/{path}", content=body)).status_code == status
-    for changes in ({"ipAddr": None}, {"status": "FINE"}, {"metadata": {"a": "x" * 513}}):
+    for changes in ({"ipAddr": None}, {"status": "FINE"}, {"metadata": {"a": "x" * 17000}}):
         assert await register(agent, **changes) == 400
     assert [each["Port"] for each in await passing(agent)] == [8443]
 
@@ -175,7 +267,6 @@ async def test_a_refusal_gives_its_reason(agent: InProcessAgent) -> None:
         ("SHOP", {"instanceId": None, "hostName": ".."}, 400, "URL path"),
         ("Dß", {}, 400, "upper case"),
         ("CONSUL", {}, 403, "reserved"),
-        ("SHOP", {"metadata": {f"k{n}": "v" for n in range(48)}}, 400, "47 pairs"),
     ):
         body = {"instance": INSTANCE | changes}
         response = await agent.http.post(f"/eureka/apps/{app}", json=body)
@@ -183,12 +274,25 @@ async def test_a_refusal_gives_its_reason(agent: InProcessAgent) -> None:
     assert (await get(agent, "/eureka/apps"))["application"] == []
 
 
-async def test_the_most_metadata_fits_beside_all_fields(agent: InProcessAgent) -> None:
-    texts = ("appGroupName", "statusPageUrl", "healthCheckUrl", "secureHealthCheckUrl")
-    fields: dict[str, Any] = {"securePort": {"$": 443}, **dict.fromkeys(texts, "x")}
-    assert await register(agent, metadata={f"k.{n}": "v" for n in range(47)}, **fields) == 204
-    assert (await agent.http.put(f"{ONE}/status?value=UP")).status_code == 200
-    assert [len(each["Meta"]) for each in await passing(agent)] == [64]
+async def test_all_that_a_client_sends_is_kept(agent: InProcessAgent) -> None:
+    texts = ("appGroupName", "asgName", "sid", "healthCheckUrl", "secureHealthCheckUrl")
+    odd = {"a.b": "1", "a_b": "2", "a/b ü": "", "consul-x": "x" * 600, "eureka-vipAddress": "db"}
+    fields: dict[str, Any] = {
+        **dict.fromkeys(texts, "x"),
+        "countryId": 2,
+        "securePort": {"$": 8443, "@enabled": "false"},
+        "metadata": odd | {f"k.{n}": "v" for n in range(100)},
+        "dataCenterInfo": {
+            "@class": "com.netflix.appinfo.AmazonInfo",
+            "name": "Amazon",
+            "metadata": {"instance-id": "i-1", "availability-zone": "us-east-1a"},
+        },
+    }
+    assert await register(agent, instanceId=None, **fields) == 204
+    shown = await get(agent, "/eureka/apps/SHOP/i-1")
+    assert {name: shown[name] for name in fields} == fields
+    assert shown["leaseInfo"]["serviceUpTimestamp"] == int(shown["lastUpdatedTimestamp"]) > 0
+    assert [each["Locality"]["Zone"] for each in await passing(agent)] == ["us-east-1a"]
 
 
 async def test_a_name_that_is_unfit_for_dns_gets_a_warning(
@@ -277,9 +381,30 @@ async def answers(agent: InProcessAgent, path: str, status: int) -> bool:
 
 
 @pytest.mark.slow
-async def test_a_lease_expires(agent: InProcessAgent) -> None:
+async def test_a_lapsed_lease_hides_the_instance_until_a_heartbeat(agent: InProcessAgent) -> None:
     assert await register(agent, leaseInfo={"durationInSecs": 1}) == 204
     await until(lambda: answers(agent, ONE, 404))
+
+    async def is_revived() -> bool:
+        return (await agent.http.put(ONE)).is_success and await answers(agent, ONE, 200)
+
+    await until(is_revived)
+
+
+@pytest.mark.slow
+async def test_leases_that_lapse_together_stay_listed(agent: InProcessAgent) -> None:
+    async def are_doubted_and_listed() -> bool:
+        doubts = (await agent.http.get("/v1/lease/doubts")).json()
+        if (await get(agent, "/eureka/apps"))["apps__hashcode"] == "UP_20_":
+            return [each["Overdue"] for each in doubts] == [20]
+        # At first, and again if a busy machine has spread them over more than their lease.
+        lease = {"durationInSecs": 2}
+        await asyncio.gather(
+            *(register(agent, instanceId=str(n), leaseInfo=lease) for n in range(20))
+        )
+        return False
+
+    await until(are_doubted_and_listed)
 
 
 @pytest.mark.slow

@@ -1,0 +1,134 @@
+"""Shows any instance of the catalog as Eureka would."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from registry.values.catalog import CRITICAL, PORT_MAX, InstanceHealth, is_maintenance_id
+from registry.values.leases import LAPSED, lease_check_id, lease_node
+from registry.values.traffic import locality_of
+
+from . import drains, local
+from .instances import PREFIX, RENEWAL_S, DataCenter, Instance, Port, Registration, from_catalog
+
+Document = dict[str, Any]
+
+_AMAZON = "com.netflix.appinfo.AmazonInfo"
+_OWN = "com.netflix.appinfo.MyDataCenterInfo"
+_DEFAULT = "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo"
+
+
+def is_leased(row: InstanceHealth) -> bool:
+    return row.node.node.lower() == lease_node(row.service.name).lower()
+
+
+def registration_of(row: InstanceHealth) -> Registration:
+    """What a Eureka client has registered for this instance, or would have."""
+    service = row.service
+    if is_leased(row):
+        notes = (it.notes for it in row.checks if it.check_id == lease_check_id(service.id))
+        found = from_catalog(service, next(notes, ""))
+    else:
+        found = local.from_catalog(service, row.node.address)
+    if found:
+        return found
+    meta, address = service.meta or {}, service.address or row.node.address
+    is_secure = meta.get("secure") == "true"
+    instance = Instance(
+        instance_id=service.id if is_leased(row) else f"{row.node.node}:{service.id}",
+        host_name=address,
+        ip_addr=address,
+        port=Port(80, is_enabled=False) if is_secure else Port(service.port),
+        secure_port=Port(service.port) if is_secure else Port(443, is_enabled=False),
+        vip_address=service.name.lower(),
+        secure_vip_address=service.name.lower(),
+        metadata={key: value for key, value in meta.items() if not key.startswith(PREFIX)},
+    )
+    return Registration(instance)
+
+
+def document(row: InstanceHealth) -> Document | None:
+    """Return an instance without its `actionType`, or None if its lease has lapsed."""
+    if _has_lapsed(row) and not row.fails_open:
+        return None
+    found = registration_of(row)
+    instance, renewal_s = found.instance, found.instance.lease_info.renewal_interval_in_secs
+    status, override = _statuses(row, instance)
+    return {
+        "instanceId": instance.id,
+        **msgspec.to_builtins(instance),
+        "app": row.service.name.upper(),
+        "status": status,
+        "overriddenStatus": override,
+        "port": _port(instance.port),
+        "securePort": _port(instance.secure_port),
+        "countryId": instance.country_id,
+        "dataCenterInfo": _data_center(instance.data_center_info),
+        "leaseInfo": {
+            "renewalIntervalInSecs": renewal_s if renewal_s > 0 else RENEWAL_S,
+            "durationInSecs": instance.lease_s,
+            "registrationTimestamp": found.updated_ms,
+            "lastRenewalTimestamp": found.updated_ms,
+            "evictionTimestamp": 0,
+            "serviceUpTimestamp": found.up_since_ms,
+        },
+        "metadata": _steering(row, instance) | _pairs(instance.metadata),
+        "isCoordinatingDiscoveryServer": str(instance.is_coordinating_discovery_server).lower(),
+        "lastUpdatedTimestamp": str(found.updated_ms),
+        "lastDirtyTimestamp": str(instance.last_dirty_timestamp or found.updated_ms),
+    }
+
+
+def _has_lapsed(row: InstanceHealth) -> bool:
+    failing = {each.check_id: each.output for each in row.checks if each.status == CRITICAL}
+    if is_leased(row):
+        return failing.get(lease_check_id(row.service.id)) == LAPSED
+    return local.check_id(row.service.id) in failing
+
+
+def _statuses(row: InstanceHealth, instance: Instance) -> tuple[str, str]:
+    """Return the status and the override, which does not hide that an instance cannot serve."""
+    failing = [each for each in row.checks if each.status == CRITICAL]
+    reasons = [each.notes for each in failing if is_maintenance_id(each.check_id)]
+    override: str = instance.overridden_status
+    if reasons or _weight(row) == 0:  # Spring takes the weight 0 for 1
+        override = next(filter(None, map(drains.status_in, reasons)), "OUT_OF_SERVICE")
+    if instance.status != "UP":
+        return instance.status, override
+    if override not in ("UP", "UNKNOWN"):
+        return override, override
+    return "DOWN" if failing and not row.fails_open else "UP", override
+
+
+def _weight(row: InstanceHealth) -> int:
+    return row.service.weights.passing if row.service.weights else 1
+
+
+def _steering(row: InstanceHealth, instance: Instance) -> dict[str, str]:
+    """Spring's load balancer reads the weight and the zone from the metadata."""
+    pairs = {} if _weight(row) == 1 else {"weight": str(_weight(row))}
+    zone = locality_of(row.node, row.service).zone
+    if zone and zone != instance.data_center_info.metadata.get("availability-zone"):
+        pairs["zone"] = zone
+    return pairs
+
+
+def _pairs(metadata: Mapping[str, str]) -> dict[str, str]:
+    """Leave out the keys that clients would take for markup."""
+    return {key: metadata[key] for key in metadata if key not in ("$", "@class", "@enabled")}
+
+
+def _port(port: Port) -> Document:
+    number = port.number if 0 <= port.number <= PORT_MAX else 0  # the catalog takes any number
+    return {"$": number, "@enabled": str(port.is_enabled).lower()}
+
+
+def _data_center(given: DataCenter) -> Document:
+    """A Java client rejects the whole list for a name or class that it does not know."""
+    if given.name == "Amazon":
+        return {"@class": _AMAZON, "name": "Amazon", "metadata": _pairs(given.metadata)}
+    name = "Netflix" if given.name == "Netflix" else "MyOwn"
+    return {"@class": _OWN if given.kind == _OWN else _DEFAULT, "name": name}

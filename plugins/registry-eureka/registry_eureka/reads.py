@@ -1,0 +1,188 @@
+"""Eureka's read operations. They answer from the agent's view of all instances."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+from registry.errors import Unavailable
+from registry.hooks import PluginContext
+from registry.plugin_api import Api
+from registry.values.bounded_dict import BoundedDict
+
+from . import formats
+from .documents import document, registration_of
+from .listing import Entry, Listing, hash_code
+from .settings import Settings
+
+#: For the listings of all tokens. One that is dropped begins anew, as after a restart.
+_BYTES_MAX = 256 << 20
+#: A server reads all rows after any change. So a listing with many rests after an update.
+_ROWS_WITHOUT_REST, _REST_S_PER_ROW = 1000, 0.0005
+#: The pause between two updates for which no client has asked.
+_FOLLOW_PAUSE_S = 5
+#: How long the read of one instance waits for the leader, before the view answers.
+_LEADER_WAIT_S = 1
+
+
+@dataclass(slots=True)
+class _Kept:
+    listing: Listing
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    rests_until_s: float = 0
+
+
+class Listings:
+    """The plugin's state: a listing for each token."""
+
+    def __init__(self, context: PluginContext) -> None:
+        self._context = context
+        self.has_tokens: bool = context.config["acl"]["enabled"]
+        self._kept = BoundedDict[tuple[Settings, str, str], _Kept](_BYTES_MAX)
+        #: Whether the latest read has found the servers away.
+        self.is_outage = False
+
+    async def current(self, api: Api, token: str = "", variant: str = "") -> Listing:
+        """Return the listing, after an update. Reads of one `variant` have the same source."""
+        settings = self._context.settings
+        key = settings, token if self.has_tokens else "", variant
+        if (kept := self._kept.use(key)) is None:
+            kept = _Kept(Listing(settings.covers, settings.delta_retention_s))
+            self._kept.put(key, kept, kept.listing.size)
+        listing = kept.listing
+        if time.monotonic() < kept.rests_until_s:
+            return listing
+        result = await api.health.instances(shared=True).fetch()
+        self.is_outage = not result.known_leader
+        async with kept.lock:
+            if result.value is not listing.rows:
+                for _ in listing.update(result.value, time.monotonic()):
+                    await asyncio.sleep(0)  # heartbeats go on
+                if len(listing.rows) > _ROWS_WITHOUT_REST and not variant:
+                    kept.rests_until_s = time.monotonic() + len(listing.rows) * _REST_S_PER_ROW
+        self._kept.put(key, kept, listing.size)
+        return listing
+
+    async def follow(self) -> None:
+        """Keep the view open, for clients that first come here during an outage."""
+        api, index = self._context.api.using(consistency="cached", token=""), 0
+        while True:
+            with suppress(Unavailable):
+                index = (await api.health.instances(shared=True).fetch(index=index)).index
+                await self.current(api)
+            await asyncio.sleep(_FOLLOW_PAUSE_S)
+
+
+async def applications(request: Request) -> Response:
+    listing = await _listing(request)
+    entries = listing.whole(_address(request), time.monotonic())
+    return await _applications(request, entries, listing.hash_code)
+
+
+async def delta(request: Request) -> Response:
+    listing = await _listing(request)
+    entries = [
+        each
+        for each in listing.delta(_address(request), time.monotonic())
+        # An instance is also removed when the token loses the right to it.
+        if each.action != "DELETED"
+        or request.auth.allows("service", each.document["app"].lower(), "read")
+    ]
+    return await _applications(request, entries, listing.hash_code)
+
+
+async def by_virtual_address(request: Request) -> Response:
+    """The path's parameter has the name of the field."""
+    ((name, wanted),) = request.path_params.items()
+    entries = [
+        each
+        for each in (await _listing(request)).entries.values()
+        if wanted.lower() in map(str.strip, each.document.get(name, "").lower().split(","))
+    ]
+    return await _applications(request, entries, hash_code(entries))
+
+
+async def application(request: Request) -> Response:
+    app, is_json = _readable_app(request).upper(), _wants_json(request)
+    entries = [each for key, each in (await _listing(request)).entries.items() if key[0] == app]
+    if not entries:
+        raise HTTPException(404, "There is no such application")
+    parts = (await _parts(entries, is_json=is_json))[app]
+    return _response(request, "application", formats.application(app, parts, is_json=is_json))
+
+
+async def instance_of_application(request: Request) -> Response:
+    """It asks the leader first, because tools read a status that they have just written."""
+    app, wanted = _readable_app(request), request.path_params["id"]
+    with suppress(Unavailable, TimeoutError):
+        async with asyncio.timeout(0 if request.state.context.state.is_outage else _LEADER_WAIT_S):
+            rows = await request.state.api.using(consistency="default").health.service(app)
+        rows = [each for each in rows if registration_of(each).instance.id == wanted]
+        shown = document(max(rows, key=lambda each: each.service.modify_index)) if rows else None
+        return _instance(request, Entry(shown) if shown else None)
+    return _instance(request, (await _listing(request)).entries.get((app.upper(), wanted)))
+
+
+async def instance(request: Request) -> Response:
+    entries, wanted = (await _listing(request)).entries, request.path_params["id"]
+    return _instance(request, next((entries[key] for key in entries if key[1] == wanted), None))
+
+
+async def _listing(request: Request) -> Listing:
+    listings: Listings = request.state.context.state
+    query = request.query_params
+    variant = query.get("dc", "") + ("?consistent" if "consistent" in query else "")
+    return await listings.current(request.state.api, request.state.api_request.token, variant)
+
+
+def _readable_app(request: Request) -> str:
+    app: str = request.path_params["app"].lower()
+    if not request.state.context.settings.covers(app):
+        raise HTTPException(404, "There is no such application")
+    request.auth.validate("service", app, "read")
+    return app
+
+
+def _address(request: Request) -> str:
+    return request.client.host if request.client else ""
+
+
+def _wants_json(request: Request) -> bool:
+    return "json" in request.headers.get("accept", "")
+
+
+async def _parts(entries: Sequence[Entry], *, is_json: bool) -> dict[str, list[bytes]]:
+    """The encoded instances, by application."""
+    parts: dict[str, list[bytes]] = {}
+    for at, each in enumerate(entries, 1):
+        if at % 256 == 0:
+            await asyncio.sleep(0)
+        parts.setdefault(each.document["app"], []).append(each.encoded(is_json=is_json))
+    return parts
+
+
+async def _applications(request: Request, entries: Sequence[Entry], code: str) -> Response:
+    is_json = _wants_json(request)
+    parts = await _parts(entries, is_json=is_json)
+    return _response(request, "applications", formats.applications(parts, code, is_json=is_json))
+
+
+def _instance(request: Request, entry: Entry | None) -> Response:
+    if entry is None:
+        raise HTTPException(404, "There is no such instance")
+    return _response(request, "instance", entry.encoded(is_json=_wants_json(request)))
+
+
+def _response(request: Request, name: str, part: bytes) -> Response:
+    if _wants_json(request):
+        body, kind = b'{"%b":%b}' % (name.encode(), part), "application/json"
+    else:
+        body, kind = part, "application/xml"
+    return Response(body, media_type=kind, headers={"Vary": "Accept"})

@@ -1,0 +1,213 @@
+"""Eureka's write operations. They keep no state: every call has the token of the client."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from contextlib import suppress
+from math import inf
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+from registry.errors import PermissionDenied, Rejected, ServerTooOld, Unavailable
+from registry.plugin_api import Api
+from registry.values.overrides import Target
+
+from . import drains, formats, local
+from .documents import is_leased, registration_of
+from .instances import Registration, Status, from_catalog, read_instance, to_catalog
+from .settings import SERVERS, Settings
+
+#: How long a heartbeat waits once an outage is known. If Java's client times out instead, it
+#: stretches its interval up to ten times, and so beyond its lease.
+_OUTAGE_WAIT_S = 0.5
+
+_FIT_FOR_DNS = re.compile(r"[a-z0-9-]{1,63}")
+_UNKNOWN = "There is no such instance"
+
+
+async def register(request: Request) -> Response:
+    api, app = _api(request), _app(request)
+    is_json = "json" in request.headers.get("content-type", "")
+    try:
+        body = formats.decode(await request.body(), is_json=is_json)
+        instance = read_instance(body.get("instance") if isinstance(body, dict) else None)
+    except (ValueError, msgspec.ValidationError) as error:
+        raise HTTPException(400, f"Invalid instance: {error}") from error
+    if "/" in instance.id or instance.id in (".", "..") or not instance.id.isprintable():
+        raise HTTPException(400, f"The id {instance.id!r} cannot be one segment of a URL path")
+    instance = replace(instance, instance_id=instance.id)
+    old = await _local(api, app, instance.id) or await _leased(api, app, instance.id)
+    new = old.followed_by(instance) if old else Registration(instance)
+    await _store(api, app, new, old)
+    if old is None and not _FIT_FOR_DNS.fullmatch(app):
+        request.state.context.logger.warning("service name %r may not be found in DNS", app)
+    return Response(status_code=204)
+
+
+async def renew(request: Request) -> Response:
+    """A 404 makes the client register again, and a 503 makes it try its next agent."""
+    api, app, instance_id = _api(request), _app(request), request.path_params["id"]
+    changed_ms = _parameter(request, "lastDirtyTimestamp", int, "0")
+    if found := await _local(api, app, instance_id):
+        await api.agent.update_ttl(local.check_id(local.service_id(app, instance_id)), "passing")
+        with suppress(ServerTooOld, Unavailable):
+            await _store_leased(api, app, found)
+    elif (found := await _renewed(request, app, instance_id)) is None:
+        raise HTTPException(404, _UNKNOWN)
+    known_ms = found.instance.last_dirty_timestamp or inf
+    # Java's client can register its old status with its new timestamp (Netflix/eureka#1174).
+    has_started = found.instance.status == "STARTING" and request.query_params.get("status") == "UP"
+    if changed_ms > known_ms or (changed_ms == known_ms and has_started):
+        raise HTTPException(404, "The registration is out of date")
+    return Response()
+
+
+async def _renewed(request: Request, app: str, instance_id: str) -> Registration | None:
+    listings = request.state.context.state
+    try:
+        async with asyncio.timeout(_OUTAGE_WAIT_S if listings.is_outage else None):
+            lease = await _api(request).leases.renew(app, instance_id)
+    except ServerTooOld:
+        return None
+    except (Unavailable, TimeoutError) as error:
+        raise HTTPException(503, "No server has confirmed the heartbeat") from error
+    listings.is_outage = False
+    return from_catalog(lease.service, lease.notes) if lease else None
+
+
+async def cancel(request: Request) -> Response:
+    api, app, instance_id = _api(request), _app(request), request.path_params["id"]
+    if was_known := bool(await _local(api, app, instance_id)):
+        await api.agent.deregister(local.service_id(app, instance_id))
+    with suppress(ServerTooOld):
+        was_known |= await api.leases.deregister(app, instance_id)
+        # Scripts for Eureka take an instance out of service, restart it, and expect it back.
+        await drains.end_own(api, Target(service=app, service_id=instance_id))
+    if not was_known:
+        raise HTTPException(404, _UNKNOWN)
+    return Response()
+
+
+async def override_status(request: Request) -> Response:
+    api, app, instance_id = _api(request), _app(request), request.path_params["id"]
+    value = _parameter(request, "value", Status, "" if request.method == "PUT" else "UNKNOWN")
+    override = value if request.method == "PUT" and value != "UP" else "UNKNOWN"
+    if old := await _local(api, app, instance_id):
+        instance = replace(old.instance, overridden_status=override)
+    else:
+        old = await _leased(api, app, instance_id)
+        own = Target(service=app, service_id=instance_id)
+        await drains.set_status(api, own if old else await _target(api, own), override)
+        if old is None:
+            return Response()
+        instance = old.instance
+    if value == "UP" and instance.status != "DOWN":  # some programs wait as STARTING for this
+        instance = replace(instance, status="UP")
+    if instance != old.instance:
+        await _store(api, app, replace(old, instance=instance), old)
+    return Response()
+
+
+async def _target(api: Api, shown: Target) -> Target:
+    """Find an instance that was registered in another way, by the id that Eureka's lists show."""
+    for row in await api.health.service(shown.service):
+        if registration_of(row).instance.id == shown.service_id:
+            node = "" if is_leased(row) else row.node.node
+            return Target(service=shown.service, service_id=row.service.id, node=node)
+    raise HTTPException(404, _UNKNOWN)
+
+
+async def update_metadata(request: Request) -> Response:
+    api, app, instance_id = _api(request), _app(request), request.path_params["id"]
+    old = await _local(api, app, instance_id) or await _leased(api, app, instance_id)
+    if old is None:
+        raise HTTPException(404, _UNKNOWN)
+    given = {key: value for key, value in request.query_params.items() if key != "token"}
+    await _store(api, app, old.with_metadata(given), old)
+    return Response()
+
+
+def _app(request: Request) -> str:
+    app: str = request.path_params["app"].lower()
+    if ":" in app:  # it separates the parts of a service's id
+        raise HTTPException(400, "The name of an application cannot contain a colon")
+    if app.upper().lower() != app:  # "ß" would be listed as "SS"
+        raise HTTPException(400, f"The name {app!r} would be another one in upper case")
+    if app == SERVERS:
+        raise HTTPException(403, f"The name {app!r} is reserved for the registry's servers")
+    if not _settings(request).covers(app):
+        raise HTTPException(403, "plugins.settings.eureka.services lacks this application")
+    request.auth.validate("service", app, "write")
+    return app
+
+
+async def _local(api: Api, app: str, instance_id: str) -> Registration | None:
+    with suppress(PermissionDenied):  # another team's service can have any id
+        service = await api.agent.service(local.service_id(app, instance_id))
+        if service and service.name == app:
+            return local.from_catalog(service)
+    return None
+
+
+async def _leased(api: Api, app: str, instance_id: str) -> Registration | None:
+    """Return None also if the lease has lapsed: a write would revive it."""
+    with suppress(ServerTooOld):
+        if (lease := await api.leases.get(app, instance_id)) and not lease.has_lapsed:
+            return from_catalog(lease.service, lease.notes)
+    return None
+
+
+async def _store(api: Api, app: str, new: Registration, old: Registration | None) -> None:
+    if old is None or to_catalog(app, new) != to_catalog(app, old):  # else it is only a renewal
+        now_ms = time.time_ns() // 1_000_000
+        up_since_ms = new.up_since_ms or (now_ms if new.instance.status == "UP" else 0)
+        new = replace(new, updated_ms=now_ms, up_since_ms=up_since_ms)
+    try:
+        try:
+            await _store_leased(api, app, new)
+        except ServerTooOld:
+            definition = local.definition(app, new.instance)
+            await api.agent.register(definition)
+            await api.agent.update_ttl(local.check_id(definition["ID"]), "passing")
+    except PermissionDenied:
+        raise
+    except Rejected as error:
+        raise HTTPException(400, str(error)) from error
+
+
+async def _store_leased(api: Api, app: str, registration: Registration) -> None:
+    instance, (service, notes) = registration.instance, to_catalog(app, registration)
+    if (override := instance.overridden_status) not in ("UP", "UNKNOWN"):
+        await drains.set_status(api, Target(service=app, service_id=instance.id), override)
+    await api.leases.register(
+        service,
+        ttl_s=instance.lease_s,
+        status="passing" if instance.status == "UP" else "critical",
+        notes=notes,
+    )
+    if await _local(api, app, instance.id):
+        await api.agent.deregister(local.service_id(app, instance.id))
+
+
+def _api(request: Request) -> Api:
+    api: Api = request.state.api
+    return api
+
+
+def _settings(request: Request) -> Settings:
+    settings: Settings = request.state.context.settings
+    return settings
+
+
+def _parameter(request: Request, name: str, kind: Any, default: str) -> Any:
+    try:
+        return msgspec.convert(request.query_params.get(name) or default, kind, strict=False)
+    except msgspec.ValidationError as error:
+        raise HTTPException(400, f"Invalid parameter {name}: {error}") from error

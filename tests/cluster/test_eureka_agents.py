@@ -1,0 +1,103 @@
+"""Eureka's API on two client agents, and beside a server that is too old for leases."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from registry.testing.process import AgentProcess, wait_until
+
+pytestmark = pytest.mark.slow
+
+pytest.importorskip("registry_eureka")
+
+OUT = "OUT_OF_SERVICE"
+
+
+@pytest.fixture
+def stack() -> Iterator[ExitStack]:
+    with ExitStack() as opened:
+        yield opened
+
+
+def client_of(server: AgentProcess, name: str) -> AgentProcess:
+    config: dict[str, object] = {
+        "retry_join": [f"127.0.0.1:{server.ports['serf_lan']}"],
+        "plugins": {"settings": {"eureka": {"services": ["*"], "delta_retention_s": 0}}},
+    }
+    return AgentProcess(server.root.with_name(name), arguments=(), config=config, name=name)
+
+
+def send(agent: AgentProcess, method: str, path: str, body: object = None) -> Any:
+    url, headers = f"http://{agent.http_address}/eureka/{path}", {"Accept": "application/json"}
+    # Without `verify=False`, each request would load the system's certificates.
+    response = httpx.request(method, url, json=body, headers=headers, timeout=60, verify=False)
+    return response.raise_for_status()
+
+
+def register(agent: AgentProcess, app: str, name: str) -> None:
+    fields = {"hostName": name, "ipAddr": "192.0.2.1", "vipAddress": app, "metadata": {"a.b": "c"}}
+    lease = {"leaseInfo": {"durationInSecs": 3600}}
+    send(agent, "POST", f"apps/{app}", {"instance": fields | lease})
+
+
+def statuses(agent: AgentProcess, path: str = "apps") -> dict[str, str]:
+    apps = send(agent, "GET", path).json()["applications"]["application"]
+    return {each["instanceId"]: each["status"] for app in apps for each in app["instance"]}
+
+
+def test_instances_belong_to_no_agent(tmp_path: Path, stack: ExitStack) -> None:
+    server = stack.enter_context(AgentProcess(tmp_path / "server"))
+    first, second = (stack.enter_context(client_of(server, name)) for name in "xy")
+    expected = {f"i{number}": "UP" for number in range(300)}
+    for name in expected:
+        register(first, "shop", name)
+    send(second, "PUT", "apps/shop/i0")
+    send(second, "PUT", f"apps/shop/i0/status?value={OUT}")
+    expected["i0"] = OUT
+    wait_until(lambda: statuses(first) == expected, "the drain through the other agent", seconds=90)
+    assert len(send(first, "GET", "apps/delta").content) < 200
+
+    first.stop()
+    first.start()
+    assert statuses(first, "apps/delta") == statuses(first) == expected
+
+    wait_until(lambda: statuses(second) == expected, "the view of the other agent", seconds=90)
+    server.kill()
+    assert statuses(second) == statuses(second, "vips/shop") == expected
+    assert len(send(second, "GET", "apps/shop").json()["application"]["instance"]) == 300
+    assert send(second, "GET", "apps/shop/i0").json()["instance"]["status"] == OUT
+    with pytest.raises(httpx.HTTPStatusError) as refused:
+        send(second, "PUT", "apps/shop/i1")
+    assert refused.value.response.status_code == 503
+
+
+def test_instances_become_leases_when_the_servers_can(tmp_path: Path, stack: ExitStack) -> None:
+    def has_moved() -> bool:
+        with suppress(httpx.HTTPStatusError):
+            send(agent, "PUT", "apps/shop/a")
+        rows = server.client.get("/v1/catalog/service/shop").json()
+        return [(it["ServiceID"], it["ServiceMeta"].get("a.b")) for it in rows] == [("a", "c")]
+
+    server = AgentProcess(tmp_path / "server")
+    held = server.write_config("20-level.json", {"feature_level_max": 3})
+    stack.enter_context(server)
+    agent = stack.enter_context(client_of(server, "x"))
+    for name in "ab":
+        register(agent, "shop", name)
+    send(agent, "PUT", f"apps/shop/a/status?value={OUT}")
+    register(agent, "shop", "a")
+    send(agent, "PUT", "apps/shop/a")
+    send(agent, "DELETE", "apps/shop/b")
+    wait_until(lambda: statuses(agent) == {"a": OUT}, "the instance on its agent")
+
+    server.kill()
+    held.unlink()
+    server.start()
+    wait_until(has_moved, "a lease in place of the agent's service", seconds=90)
+    assert [each["Drained"] for each in server.client.get("/v1/overrides").json()] == [True]
