@@ -2,8 +2,9 @@
 
 The web UI and the command line share these rules. An instance is healthy if no check of it or of
 its node is critical, as in DNS by default. An instance in maintenance, which includes a drained
-one, is not healthy, but it is no failure, whatever its other checks say. A service without a
-healthy instance is critical, whatever the cause.
+one, is not healthy, but it is no failure, whatever its other checks say. The weight 0 counts as
+maintenance unless a check is critical. A service without a healthy instance is critical, whatever
+the cause.
 """
 
 from __future__ import annotations
@@ -141,10 +142,28 @@ def deciding_first(checks: Iterable[CheckState]) -> list[CheckState]:
 
 
 def instance_state(
-    service: str, service_id: str, node: str, address: str, checks: Iterable[CheckState]
+    service: str,
+    service_id: str,
+    node: str,
+    address: str,
+    checks: Iterable[CheckState],
+    *,
+    is_weightless: bool,
 ) -> InstanceState:
-    """`checks` are those of the instance and of its node."""
+    """`checks` are those of the instance and of its node. A check without an id is the weight."""
     checks = deciding_first(checks)
+    if is_weightless and all(each.status in (PASSING, WARNING) for each in checks):
+        checks.insert(
+            0,
+            CheckState(
+                node=node,
+                check_id="",
+                name="Weight",
+                is_of_node=False,
+                status=MAINTENANCE,
+                output="weight 0",
+            ),
+        )
     status, since = (checks[0].status, checks[0].since) if checks else (PASSING, None)
     if status == PASSING:  # it passes since its last check does
         since = max((each.since for each in checks), key=_seconds, default=None)

@@ -26,6 +26,9 @@ from registry.values.catalog import (
 #: The id of a drain's check is this and the id of the instance. Clients take it for maintenance.
 DRAIN_PREFIX: Final = SERVICE_MAINTENANCE_PREFIX + "_drain:"
 
+#: The end of the refusal after which the command line and the web UI ask a person.
+FORCE_HINT: Final = "; repeat it with force"
+
 
 class Target(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The instances that have all of these names, in any case. An empty name matches each."""

@@ -21,6 +21,9 @@ from registry.values.catalog import (
     percent_of,
 )
 
+#: Why DNS leaves out a usable instance. `registry why` does not count that as a failure.
+NOT_PREFERRED = "the service prefers the instances in the zone or region of this agent"
+
 _NOWHERE, _DEFAULT_WEIGHTS = Locality(), Weights()
 
 

@@ -21,6 +21,7 @@ from registry.values.capacity import (
     ServiceState,
 )
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check
+from registry.values.overrides import is_drain_id
 
 #: The color of each status.
 STYLES = {CRITICAL: screen.RED, WARNING: screen.YELLOW, MAINTENANCE: screen.CYAN, PASSING: ""}
@@ -37,6 +38,8 @@ def check_title(check: CheckState) -> str:
 
 
 def check_text(check: CheckState) -> str:
+    if is_drain_id(check.check_id) or not check.check_id:  # the output names the override
+        return screen.excerpt(check.output)
     flapping = " (flapping)" if check.flapping else ""
     return f"{check_title(check)}{flapping}: {screen.excerpt(check.output)}".removesuffix(": ")
 
@@ -101,7 +104,15 @@ def instance_state(entry: Any, histories: Histories) -> InstanceState:
     if port := service.get("Port"):
         address = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
     checks = (check_state(each, histories) for each in entry["Checks"] or ())
-    return capacity.instance_state(service["Service"], service["ID"], node["Node"], address, checks)
+    is_weightless = (service.get("Weights") or {}).get("Passing") == 0
+    return capacity.instance_state(
+        service["Service"],
+        service["ID"],
+        node["Node"],
+        address,
+        checks,
+        is_weightless=is_weightless,
+    )
 
 
 def instance_states(entries: Iterable[Any], histories: Histories) -> list[InstanceState]:

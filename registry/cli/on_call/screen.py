@@ -67,6 +67,19 @@ def say_table(rows: Sequence[tuple[str, Sequence[str]]], indent: str = "") -> No
         say(indent + line, style, len(indent + line) - len(cells[-1]))
 
 
+def say_section(
+    title: str, rows: Sequence[tuple[str, Sequence[str]]], rows_max: int | None = None
+) -> None:
+    """Print a table under its title, unless it is empty."""
+    if not rows:
+        return
+    print()
+    say(f"{title}:", BOLD)
+    say_table(shown := rows[:rows_max], "  ")
+    if more := len(rows) - len(shown):
+        say(f"  and {more} more: -all shows them")
+
+
 def span(seconds: float) -> str:
     """Return a duration in its two largest units, such as "11m5s"."""
     left = max(0, int(seconds))

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
-from registry.cli.on_call import blocked, capacity, leases, screen
+from registry.cli.on_call import blocked, capacity, leases, overrides, screen
 from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
 from registry.cli.on_call.health import exit_status, no_instances_text
@@ -63,6 +63,7 @@ class Report(Triage, frozen=True):
     absent_nodes: list[Absence]
     overdue_leases: list[leases.Doubt]
     not_synced: list[blocked.Blocked]
+    overrides: list[Any]
     comparison: Any
     comparison_error: str
 
@@ -92,8 +93,8 @@ class Report(Triage, frozen=True):
 def status(call: Invocation) -> int:
     """Shows the agent's datacenter on one screen: the leader, the servers and whether their states
     are equal, failing services by their lost capacity, failing nodes, certificates that expire,
-    planned maintenance, and what has recovered in the last hour. Without a leader, it shows stale
-    data and says so. It judges only what the token may read, and names what it has not checked.
+    overrides, maintenance, and what has recovered in the last hour. Without a leader, it shows
+    stale data and says so. It judges only what the token may read, and names what it cannot check.
 
     The exit status is 0 if nothing fails; an instance that is drained or in maintenance is no
     failure. It is 2 for an outage: there is no leader, a service has no healthy instance, or a
@@ -131,6 +132,7 @@ def _read_report(reader: Reader) -> Report:
         absent_nodes=absences,
         overdue_leases=leases.read_doubts(reader),
         not_synced=blocked.read_blocked(reader),
+        overrides=overrides.read_overrides(reader),
         comparison=comparison,
         comparison_error=comparison_error,
     )
@@ -232,11 +234,12 @@ def _print_report(report: Report, rows_max: int | None) -> None:
         (leases.TITLE, [(screen.YELLOW, each.cells()) for each in report.overdue_leases]),
         (blocked.TITLE, [(screen.YELLOW, each.cells()) for each in report.not_synced]),
         ("Certificates", certificates),
+        (overrides.TITLE, list(map(overrides.row, report.overrides))),
         ("Nodes in maintenance", list(map(_node_row, report.nodes_in_maintenance))),
         ("Services in maintenance", list(map(service_row, report.services_in_maintenance))),
         ("Recovered in the last hour", recovered),
     ):
-        _print_section(title, rows, rows_max)
+        screen.say_section(title, rows, rows_max)
 
 
 def _print_servers(servers: Sequence[ServerState]) -> None:
@@ -267,13 +270,3 @@ def _absence_row(absence: Absence) -> _Row:
 def _recovery_row(name: str, check: CheckState) -> _Row:
     downtime = f"was critical for {screen.span(check.downtime_s)} in the last day"
     return "", [name, screen.since(check.since), f"{check.node}: {check_title(check)} {downtime}"]
-
-
-def _print_section(title: str, rows: Sequence[_Row], rows_max: int | None) -> None:
-    if not rows:
-        return
-    print()
-    screen.say(f"{title}:", screen.BOLD)
-    screen.say_table(shown := rows[:rows_max], "  ")
-    if more := len(rows) - len(shown):
-        screen.say(f"  and {more} more: -all shows them")

@@ -9,7 +9,7 @@ from urllib.parse import quote
 import msgspec
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
-from registry.cli.on_call import blocked, capacity, leases, screen
+from registry.cli.on_call import blocked, capacity, leases, overrides, screen
 from registry.cli.on_call.capacity import Histories, check_text
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
@@ -17,6 +17,8 @@ from registry.client import ApiError, key_path
 from registry.values.capacity import MAINTENANCE, Fact, InstanceState
 from registry.values.catalog import PASSING
 from registry.values.goflags import Flag
+from registry.values.overrides import is_drain_id
+from registry.values.traffic import NOT_PREFERRED
 
 
 class Verdict(Fact, frozen=True):
@@ -43,7 +45,8 @@ class Explanation(Fact, frozen=True):
     @property
     def is_lost(self) -> bool:
         """Whether it is left out, and not on purpose."""
-        return not self.is_returned and self.instance.status != MAINTENANCE
+        is_far = self.dns is not None and self.dns.reasons == [NOT_PREFERRED]
+        return not (self.is_returned or is_far or self.instance.status == MAINTENANCE)
 
 
 @command(
@@ -58,8 +61,9 @@ def why(call: Invocation) -> int:
     agent that is asked, so ask the one that the client uses. The health query is judged with your
     token.
 
-    The exit status is 2 if DNS returns no instance, 3 if it leaves out one that is neither drained
-    nor in maintenance, and 1 for an error. If the agent serves no DNS, the health query decides.
+    The exit status is 2 if DNS returns no instance, 3 if it leaves out some, and 1 for an error. A
+    drain, maintenance, the weight 0 and a preferred zone are no cause for 3. If the agent serves no
+    DNS, the health query decides.
 
     $ registry why payments
     $ registry why v2.payments.service.consul
@@ -87,6 +91,7 @@ def why(call: Invocation) -> int:
             raise CommandError(screen.plain(text))
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
         overdue = leases.doubts_of(reader, service, entries)
+        steered = overrides.concerning(overrides.read_overrides(reader, service), entries)
     narrowed = {"tag": tag, "dc": reader.datacenter}
     query = f"{path}?passing" + "".join(
         f"&{key}={quote(value, errors='surrogateescape')}"
@@ -96,9 +101,11 @@ def why(call: Invocation) -> int:
     if call.wants_json:
         about = dns and {key: dns[key] for key in ("Name", "IsServed", "Problems", "Notes")}
         found = {"Service": service, "DNS": about, "Query": query, "Instances": rows}
+        found["Overrides"] = steered
         reader.print_json(found | {"NotSynced": not_synced, "OverdueLeases": overdue})
     else:
         _print(rows, dns, query)
+        screen.say_section(overrides.TITLE, list(map(overrides.row, steered)))
         _print_section(blocked.TITLE, [each.cells() for each in not_synced])
         _print_section(leases.TITLE, [each.cells() for each in overdue])
         reader.warn_of_limits()
@@ -145,9 +152,12 @@ def _rows(entries: Sequence[Any], histories: Histories, tag: str, dns: Any) -> l
 
 def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
     reasons, fails_open = [], entry.get("FailOpen")
-    if instance.status == MAINTENANCE:
-        reasons.append("it is in maintenance")
-    elif instance.status != PASSING and not fails_open:
+    statuses = {each.check_id: each.status for each in instance.checks if each.check_id}
+    if MAINTENANCE in statuses.values():
+        reasons.append(
+            f"it is {'drained' if any(map(is_drain_id, statuses)) else 'in maintenance'}"
+        )
+    elif set(statuses.values()) - {PASSING} and not fails_open:
         reasons.append("a check is not passing")
     if tag and tag.lower() not in map(str.lower, entry["Service"]["Tags"] or ()):
         reasons.append(f'it lacks the tag "{tag}"')

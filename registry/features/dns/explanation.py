@@ -17,6 +17,7 @@ from registry.features.dns.rules import Rules
 from registry.state.catalog.lookup import has_tags
 from registry.values import traffic
 from registry.values.catalog import CRITICAL, InstanceHealth, is_maintenance_id
+from registry.values.overrides import is_drain
 
 _HOST_LABEL = re.compile(r"[A-Za-z0-9.-]+")
 
@@ -88,7 +89,7 @@ class Judge:
         if lookup.port and not records.port_named(instance, lookup.port):
             found.append(f'it has no port named "{lookup.port}"')
         if not found and (instance.node.node, instance.service.id) not in self._weights:
-            found.append("the service prefers the instances in the zone or region of this agent")
+            found.append(traffic.NOT_PREFERRED)
         address = self._address(instance)
         if records.ip_of(address) is None and records.host_name(address) is None:
             found.append(f'its address "{address}" is neither an IP address nor a host name')
@@ -126,6 +127,8 @@ def _health_reason(instance: InstanceHealth) -> str:
     critical = [each for each in instance.checks if each.status == CRITICAL]
     if not critical:
         return "a check is not passing, and dns_config.only_passing is set"
+    if any(map(is_drain, critical)):
+        return "it is drained"
     if planned := [each for each in critical if is_maintenance_id(each.check_id)]:
         return f"{'it' if planned[0].service_id else 'its node'} is in maintenance"
     return f"a check {'' if critical[0].service_id else 'of its node '}is critical"

@@ -40,7 +40,7 @@ from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
 from registry.values.bounds import TimeMs, Unsigned
 from registry.values.catalog import CRITICAL, PASSING, Adjustment, Node, Service, fold
-from registry.values.overrides import Override, Target, adjustment_of, is_drain
+from registry.values.overrides import FORCE_HINT, Override, Target, adjustment_of, is_drain
 from registry.values.traffic import locality_of
 
 #: A refusal names at most this many services.
@@ -61,7 +61,7 @@ class Outcome(msgspec.Struct, frozen=True):
             return None
         rest = len(self.endangered) - _NAMED_MAX
         names = ", ".join(self.endangered[:_NAMED_MAX]) + (f" and {rest} more" if rest > 0 else "")
-        text = f"this would leave no healthy instance of: {names}; repeat it with force"
+        text = f"this would leave no healthy instance of: {names}{FORCE_HINT}"
         return Refused(text, "conflict")
 
 

@@ -252,6 +252,11 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "watch": ("filter key name passingonly prefix service shell state stream tag topic type",
               SERVER_FLAGS),
     "why": ("format tag", SERVER_FLAGS),
+    "drain": ("id node zone reason ttl force", SERVER_FLAGS),
+    "undrain": ("id node zone reason", SERVER_FLAGS),
+    "override list": ("format", SERVER_FLAGS),
+    "override remove": ("id node zone reason", SERVER_FLAGS),
+    "override set": ("id node zone reason ttl force weight add-tag remove-tag meta replace", SERVER_FLAGS),
 }  # fmt: skip
 
 

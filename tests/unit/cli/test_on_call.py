@@ -262,6 +262,7 @@ PARTS = {
     "internal/ui/certificates": "certificates",
     "operator/autopilot/state": "autopilot",
     "operator/log": "the log engine",
+    "overrides": "overrides",
     "status/peers": "servers",
     "timeline/checks": "times and flapping",
 }

@@ -23,6 +23,7 @@ from registry.storage.store import Reader
 from registry.values import capacity
 from registry.values.capacity import CheckState, InstanceState, ServiceState
 from registry.values.catalog import Check, InstanceHealth
+from registry.values.traffic import is_weightless
 
 #: Outputs are cut to this many characters. The pages of a service and a node have all of them.
 OUTPUT_MAX: Final = 512
@@ -59,7 +60,9 @@ class ServiceStates(Listing, tag="service-states", frozen=True, kw_only=True):
         def state(found: InstanceHealth) -> InstanceState:
             service, node = found.service, found.node.node
             checks = of_node(node) + judge(each for each in found.checks if each.service_id)
-            return capacity.instance_state(service.name, service.id, node, "", checks)
+            return capacity.instance_state(
+                service.name, service.id, node, "", checks, is_weightless=is_weightless(service)
+            )
 
         instances: Iterable[InstanceHealth]
         if self.name:
