@@ -37,7 +37,7 @@ from registry.state.catalog.health import (
 )
 from registry.state.catalog.lookup import has_tags
 from registry.values import limits
-from registry.values.catalog import InstanceHealth, Locality
+from registry.values.catalog import InstanceHealth, Locality, fold
 from registry.values.traffic import preferred
 
 routes = Routes(is_namespaced=True)
@@ -101,7 +101,7 @@ async def service(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     return await _instances(request, connect=False)
 
 
-@routes.get("/v1/health/services", SERVICES, *READ, CACHED, TAG, PASSING, FILTER)
+@routes.get("/v1/health/services", SERVICES, *READ, CACHED, TAG, PASSING, PREFER, FILTER)
 async def services(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     """List the instances of many services with their health, ordered by service.
 
@@ -113,6 +113,8 @@ async def services(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     request.declare(subjects.of_instances(*names))
     tags = tuple(TAG.of(request)) or None
     query = AllHealth(names=names, tags=tags, passing_only=bool(PASSING.of(request)))
+    if PREFER.is_in(request):
+        return await _preferred(request, query)
     return await respond(request, query, JsonList(instance_object, InstanceObject))
 
 
@@ -136,7 +138,7 @@ async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list
 
 
 async def _preferred(
-    request: ApiRequest, asked: ServiceHealth
+    request: ApiRequest, asked: ServiceHealth | AllHealth
 ) -> ReadResponse[list[InstanceObject]]:
     """A zone's share needs the unhealthy instances too. So this reads all, from the view of DNS."""
     query = replace(asked, tags=None, passing_only=False)
@@ -147,8 +149,15 @@ async def _preferred(
         return is_tagged and (fits is None or fits(to_builtins(instance_object(row))))
 
     async def render(result: ReadResult) -> ReadResponse[list[InstanceObject]]:
-        rows = [row async for some in in_slices(result.value) for row in some if is_asked(row)]
-        rows = preferred(rows, client, only_passing=asked.passing_only)
+        by_service: dict[str, list[InstanceHealth]] = {}
+        async for some in in_slices(result.value):
+            for row in filter(is_asked, some):
+                name = fold(row.service.name) if isinstance(asked, AllHealth) else asked.name
+                by_service.setdefault(name, []).append(row)
+        rows: list[InstanceHealth] = []
+        async for groups in in_slices(list(by_service.values())):
+            for group in groups:
+                rows += preferred(group, client, only_passing=asked.passing_only)
         return await list_response(query, instance_object, None, replace(result, value=rows))
 
     return await respond(request, query, render)

@@ -42,3 +42,15 @@ async def test_the_answer_does_not_tell_whether_a_hidden_service_exists() -> Non
             assert [each["Service"]["ID"] for each in found.json()] == ["web"]
             assert FILTERED in found.headers
             assert int(found.headers[INDEX]) >= int(later)
+
+
+async def test_each_service_prefers_a_zone_by_itself() -> None:
+    async with guarded_agent() as agent:
+        for name, zone in (("db", "b"), ("web", "a"), ("web", "b")):
+            service = {"Service": name, "Meta": {"registry-prefer-zone": "50%"}}
+            await agent.register(zone, name, Service=service, Locality={"Zone": zone})
+        found = await agent.ok(READ + "service=web&service=db&prefer=a")
+        assert [(it["Service"]["ID"], it["Node"]["Node"]) for it in found] == [
+            ("db", "b"),
+            ("web", "a"),
+        ]
