@@ -239,7 +239,7 @@ def build_server(
             leader.run,
             cluster.bootstrap.run,
             cluster.rejoin.run,
-            *([cluster.warm_up.run] if settings.warms_up else []),
+            *([cluster.warm_up.run, cluster.warm_up.hint_late_agents] if settings.warms_up else []),
             core.feed.run,
             subscriptions.run,
             core.datacenters.run,

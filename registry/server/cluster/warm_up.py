@@ -24,7 +24,7 @@ from dataclasses import dataclass
 
 from registry.calls.syncs import ABSENT_MAX, TEXT_MAX, SyncReportCall, Warm, WarmUpCall, spread_s
 from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
-from registry.membership.agent_tags import PROOF_TAG, RESTART_TAG
+from registry.membership.agent_tags import PROOF_TAG, RESTART_TAG, is_client
 from registry.rpc.stream import Hello
 from registry.runtime.backoff import OUTAGE
 from registry.runtime.tasks import is_set_within, task_group
@@ -54,6 +54,9 @@ ARRIVAL_S = 3.0
 #: Agents of Consul and of 1.0 report nothing. They get this time after a hint by gossip.
 HINTED_S = 4.0
 
+#: Before a repeated hint, the time for an exchange of states. After it, the syncs per second.
+_EXCHANGE_S, _HINTED_PER_S = 1.0, 20
+
 #: Any caller can name a former cluster. So that counts once, and only for this time.
 REBUILD_S = 600.0
 
@@ -66,7 +69,7 @@ _RETRY_S = 0.1
 
 @dataclass(eq=False)
 class WarmUp:
-    """`run` must be running."""
+    """`run` and `hint_late_agents` must be running."""
 
     node_name: str
     consensus: ClusterConsensus
@@ -89,6 +92,9 @@ class WarmUp:
         #: The agents that may return, and those that have blocked services.
         self._absent, self._blocked = set[str](), set[str]()
         self._changed, self._is_due = asyncio.Event(), asyncio.Event()
+        #: The client agents without reports that a blank server has seen, and one that is new.
+        self._hinted, self._late = set[str](), asyncio.Queue[Member](1)
+        self._hints_end_s = self._rebuild_ends_s
 
     def _cluster(self) -> str:
         return cluster_identity(self._machine.reader).id
@@ -121,10 +127,35 @@ class WarmUp:
         self.trust.lost_at_s = time.monotonic()
         self._is_due.set()
 
+    # Agents of Consul and of 1.0 may find a blank server only after the hint of its election
+
+    def _note_late(self, member: Member) -> None:
+        if time.monotonic() >= self._hints_end_s or member.status is not MemberStatus.ALIVE:
+            self._hinted.discard(member.name)
+        elif is_client(member.tags) and not (
+            PROOF_TAG in member.tags or member.name in self._hinted
+        ):
+            self._hinted.add(member.name)
+            with suppress(asyncio.QueueFull):
+                self._late.put_nowait(member)
+
+    async def hint_late_agents(self) -> None:
+        """Repeat that hint. All such agents follow each one, so a large fleet gets few."""
+        while True:
+            member = await self._late.get()
+            if self.consensus.is_leader:
+                # It has the other members, and the clock without which an event looks old.
+                self.gossip.reconnect(member)
+                await asyncio.sleep(_EXCHANGE_S)
+            if self.consensus.is_leader:
+                self.gossip.announce_leader()
+                await asyncio.sleep(HINTED_S + len(self._hinted) / _HINTED_PER_S)
+
     # What ends it
 
     def member_changed(self, member: Member) -> None:
         name = member.name
+        self._note_late(member)
         if member.status is MemberStatus.ALIVE and PROOF_TAG in member.tags:
             if name not in self._reporting:
                 self._reporting.add(name)

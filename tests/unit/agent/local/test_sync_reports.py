@@ -1,13 +1,17 @@
-"""Which absent agents a report names."""
+"""Which absent agents a report names, and when a fleet syncs."""
 
 from __future__ import annotations
 
+import asyncio
+import random
+from collections import Counter
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from registry.agent.local import sync_reports
-from registry.calls.syncs import ABSENT_MAX
+from registry.calls.syncs import ABSENT_MAX, AgentProof, Epoch
 from registry.membership.agent_tags import CLIENT_ROLE, PROOF_TAG, RESTART_TAG
 from registry.values.members import Member, MemberStatus
 
@@ -36,3 +40,29 @@ def test_only_agents_that_may_return_are_named(
             reports.member_changed(Member(f"n{number}", "10.0.0.1", 1, tags, MemberStatus[status]))
     clock.monotonic = lambda: later_s
     assert len(reports.absent()) == count
+
+
+@pytest.mark.parametrize(("agents", "seconds"), [(100, 0), (1000, 5)])
+async def test_only_a_large_fleet_spreads_its_syncs(
+    monkeypatch: pytest.MonkeyPatch, agents: int, seconds: int
+) -> None:
+    """The agents run one after the other, each from the news of a new leader until its sync."""
+    waits_s: list[float] = []
+
+    async def sleep(pause_s: float) -> None:
+        waits_s[-1] += pause_s
+
+    async def ask(call: object) -> Epoch:
+        return Epoch("new leader", 1)
+
+    monkeypatch.setattr(
+        sync_reports, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": sleep})
+    )
+    sync = Mock(blocked=(), blocked_changed=asyncio.Event(), next_full=Mock(side_effect=EOFError))
+    backend, rng = Mock(ask=ask), random.Random(1)
+    for _ in range(agents):
+        waits_s.append(0)
+        with pytest.raises(EOFError):
+            await sync_reports.SyncReports(sync, backend, AgentProof(), lambda: agents, rng).run()
+    assert max(waits_s) <= seconds
+    assert max(Counter(map(int, waits_s)).values()) < 250  # in any one second
