@@ -72,3 +72,5 @@ def test_leases_outlast_the_server_and_its_data(tmp_path: Path) -> None:
         wait_until(lambda: read(client, "lease/doubts"), "a doubt", seconds=60)
         for words in (["status"], ["why", "shop"]):
             assert "many ran out together" in command(client, *words, status=3)
+        for words in (["maint", "-enable", "-service=1"], ["services", "deregister", "-id=1"]):
+            assert "registry drain" in command(client, *words, status=1)

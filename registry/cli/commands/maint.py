@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as
+from registry.cli.on_call.leases import validate_not_leased
 from registry.cli.output import print_json
-from registry.client import key_path
+from registry.client import ApiError, key_path
 from registry.values.catalog import is_maintenance_id
 from registry.values.goflags import Flag, switch
 
@@ -50,7 +51,12 @@ def _switch(call: Invocation, verb: str) -> None:
     if service:
         path = key_path("/v1/agent/service/maintenance", service)
     with fails_as(f"Error {verb}ing {'service' if service else 'node'} maintenance"):
-        call.client.put(path, parameters)
+        try:
+            call.client.put(path, parameters)
+        except ApiError as error:
+            if error.status == 404:
+                validate_not_leased(call, service)
+            raise
     if service:
         print(f'Service maintenance is now {verb}ed for "{service}"')
     else:

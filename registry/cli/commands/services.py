@@ -8,6 +8,7 @@ from typing import Any
 
 from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.commands.plugins import brief_plugin_errors
+from registry.cli.on_call.leases import validate_not_leased
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
 from registry.plugins import Plugins
@@ -70,6 +71,7 @@ def deregister(call: Invocation) -> None:
             continue
         print(f"Deregistered service: {service_id}")
     if unknown:
+        validate_not_leased(call, unknown[0])
         raise CommandError(f"Error! This agent has no service with the ID: {', '.join(unknown)}")
 
 

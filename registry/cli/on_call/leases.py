@@ -1,17 +1,21 @@
-"""The leases that have run out, and that the leader keeps because it doubts so many failures."""
+"""What commands say about leases."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
+from registry.cli.command import CommandError, Invocation
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import Reader
+from registry.errors import RegistryError
 from registry.values.capacity import Fact
 from registry.values.catalog import fold
-from registry.values.leases import lease_node
+from registry.values.leases import lease_check_id, lease_node
 
 TITLE = "Overdue leases that still count"
 
@@ -37,3 +41,15 @@ def doubts_of(reader: Reader, service: str, entries: Sequence[Any]) -> list[Doub
     if all(each["Node"]["Node"] != lease_node(service) for each in entries):
         return []
     return [each for each in read_doubts(reader) if fold(each.service) == fold(service)]
+
+
+def validate_not_leased(call: Invocation, service_id: str) -> None:
+    """For an id that the agent lacks: raise `CommandError` with the remedy if a lease has it."""
+    wanted, found = {"filter": f"CheckID == {json.dumps(lease_check_id(service_id))}"}, None
+    with suppress(RegistryError):
+        found = call.client.get("/v1/health/state/any", wanted).json()
+    if found:
+        raise CommandError(
+            f'No agent holds "{service_id}", which has a lease: take it out with `registry drain`,'
+            " or remove it with PUT /v1/lease/deregister"
+        )
