@@ -39,6 +39,7 @@ from registry.server.long_reads import read_on_snapshot
 from registry.server.writing.large_nodes import GROUP_MAX
 from registry.server.writing.steps import Proceed, Write
 from registry.state.base import ReadOptions, max_index
+from registry.state.catalog.records import renewal_topic
 from registry.state.cluster import cluster_identity
 from registry.state.tables import rows_under
 from registry.state.topics import ALL, Topic
@@ -77,6 +78,8 @@ class LeaseKeeper:
             held = find_lease(reader, command.lease.service.name, command.lease.service.id)
         if held and self._is_running.is_set():  # now, so that no expiry follows it into the log
             self._timers.start(command.key, replace(held, has_lapsed=False))
+        if lease and self._machine.topics.count(topic := renewal_topic(*command.key)):
+            self._machine.topics.publish(frozenset({topic}))
         if lease and is_in_force(reader, lease) and command.key not in self._expiring:
             return Receipt(lease, self._data_id())
         result = await proceed(write)

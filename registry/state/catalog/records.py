@@ -216,6 +216,11 @@ def shows_checks(topics: tuple[Topic, ...]) -> bool:
     return any(topic[0] in kinds or topic == table_topic("checks") for topic in topics)
 
 
+def renewal_topic(name: str, service_id: str) -> Topic:
+    """Published on the leader, by no command, when a leased instance renews."""
+    return ("renewal", fold(name), fold(service_id))
+
+
 #: Published, by no command, when the warm-up of this server's catalog ends.
 WARM_TOPIC: Topic = ("catalog-warm",)
 

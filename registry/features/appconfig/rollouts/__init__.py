@@ -7,6 +7,7 @@
     storage     the rollouts in the state; how one begins and ends
     evidence    records checks and reports, inside `apply`
     attesting   each agent's task that confirms that checks have run; `confirmations` has its calls
+    renewals    the same for leased instances, on the leader
     commands    the leader's decisions, and those of people
     leader      the task that measures time, and proposes the decisions
     judging     asks the judges of plugins, beside that task

@@ -31,6 +31,7 @@ from registry.values.catalog import (
     fold,
     is_maintenance_id,
 )
+from registry.values.leases import lease_node
 from registry.values.members import Member
 from registry.values.traffic import is_weightless, locality_of
 
@@ -128,7 +129,7 @@ def _candidate(
         variant=variant_of(report, target.overridden) if report else None,
         follows=report is not None and report.follows,
         has_checks=has_checks,
-        is_attested=has_checks and has_agent,
+        is_attested=has_checks and (has_agent or service.node == lease_node(service.name)),
         is_flapping=any(past.is_flapping(now_ms) for _, past in histories),
     )
     # A check without any change has never passed.

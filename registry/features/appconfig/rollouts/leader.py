@@ -20,6 +20,7 @@ from registry.features.appconfig.rollouts.commands import (
     PromoteRollout,
     RolloutCommand,
 )
+from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch, Verdict, decide
 from registry.features.appconfig.rollouts.fleet import (
     Candidate,
@@ -30,6 +31,7 @@ from registry.features.appconfig.rollouts.fleet import (
 )
 from registry.features.appconfig.rollouts.judging import Answers, Judges, Question
 from registry.features.appconfig.rollouts.records import BAKING, Gap, Rollout, Trial
+from registry.features.appconfig.rollouts.renewals import Renewals, lease_confirmations
 from registry.features.appconfig.rollouts.storage import (
     TOPIC,
     rollout_topic,
@@ -65,7 +67,7 @@ async def run_rollouts(server: ServerParts) -> None:
 
     async def attend(number: int) -> None:
         judges = Judges(server, number, group)
-        await _Attendant(server, number).run(judges)
+        await _Attendant(server, number).run(judges, group)
         judges.ask(Question())
         attended.remove(number)
 
@@ -82,15 +84,17 @@ class _Look(NamedTuple):
     command: RolloutCommand | None
     topics: tuple[Topic, ...] = ()  # of its fleet
     question: Question = Question()
+    confirmations: Sequence[ConfirmChecks] = ()
 
 
 class _Attendant:
     def __init__(self, server: ServerParts, number: int) -> None:
         self._server, self._number, self._watch = server, number, Stopwatch()
 
-    async def run(self, judges: Judges) -> None:
+    async def run(self, judges: Judges, group: asyncio.TaskGroup) -> None:
         """Run until the rollout has ended. Sleeps until it changes or something is due."""
         machine, topics = self._server.state.machine, tuple[Topic, ...]()
+        renewals = Renewals(machine.topics, group, self._propose)
         while self._number in running_numbers(machine.reader):
             with machine.topics.waiting((rollout_topic(self._number), *topics)) as changed:
                 began_ms = _monotonic_ms()
@@ -101,6 +105,7 @@ class _Attendant:
                 look = partial(self._look, members, answers, began_ms)
                 found = await read_on_snapshot(machine.snapshot(), look)
                 judges.ask(found.question)
+                renewals.expect(found.confirmations)
                 rest_ms = max(_REST_MS_MIN, (_monotonic_ms() - began_ms) * _REST_FACTOR)
                 if found.command is not None:
                     await self._propose(found.command)
@@ -108,6 +113,7 @@ class _Attendant:
                 if found.command is None and found.topics == topics:
                     await self._sleep(changed.event)
                 topics = found.topics
+        renewals.expect(())
         if (release := get_release(machine.reader, self._number)) is not None:
             self._server.recorder.count("release.rollouts", result=release.state)
             logger.info(
@@ -120,7 +126,7 @@ class _Attendant:
         if due_ms is not None and _monotonic_ms() > max(due_ms, began_ms) + _LATE_MS_MAX:
             self._watch = Stopwatch()
 
-    async def _propose(self, command: RolloutCommand) -> None:
+    async def _propose(self, command: RolloutCommand | ConfirmChecks) -> None:
         try:
             await self._server.state.propose(command)
         except (NotLeader, StorageError):
@@ -145,7 +151,9 @@ class _Attendant:
         command = next_command(
             rollout, trials, fleet, answers.judgement(rollout), self._watch, at_ms
         )
-        return _Look(command, topics, Question.of(rollout, self._watch))
+        return _Look(
+            command, topics, Question.of(rollout, self._watch), lease_confirmations(trials)
+        )
 
 
 def next_command(

@@ -54,7 +54,7 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     variant: Variant | None = None  # None if it reports nothing
     follows: bool = False  # whether it reports, and takes a new configuration while it runs
     has_checks: bool = False  # of its own
-    is_attested: bool = False  # whether its agent can confirm that these have run
+    is_attested: bool = False  # whether its agent or its lease can confirm that these have run
     is_flapping: bool = False
 
     @property

@@ -103,6 +103,20 @@ async def test_an_instance_that_dies_after_its_report_is_no_evidence(
         await until(lambda: not have(programs, "new"))
 
 
+async def test_only_a_renewal_is_evidence_of_a_leased_instance(agent: Guarded) -> None:
+    async def is_promoted() -> bool:
+        await agent.ok("PUT lease/renew?service=web")
+        return bool((await agent.ok(f"GET release/rollout/{number}"))["State"] == "promoted")
+
+    async with fleet_of(agent, FILES) as fleet:
+        lease = {"Service": {"Service": "web", "Address": "10.0.0.7"}, "TTL": "1h"}
+        await agent.ok("PUT lease/register", body=lease)
+        ended = await fleet.result(await fleet.apply(FATAL, {"Bake": "1ms", "Timeout": "100ms"}))
+        assert (ended["State"], "within the timeout" in ended["Reason"]) == ("aborted", True)
+        number = await fleet.apply(NEW, GOOD)
+        await until(is_promoted)
+
+
 async def test_instances_that_report_nothing_are_named_and_watched(agent: Guarded) -> None:
     async with fleet_of(agent, FILES) as fleet:
         programs, files = (

@@ -1,0 +1,49 @@
+"""A leased instance has no agent to confirm its check. The leader does that at its next renewal."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, field
+
+from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
+from registry.features.appconfig.rollouts.records import Trial
+from registry.state.catalog.records import renewal_topic
+from registry.state.topics import TopicHub
+from registry.values.leases import lease_node
+
+
+def lease_confirmations(trials: Iterable[Trial]) -> list[ConfirmChecks]:
+    """One for each leased instance that is asked."""
+    return [
+        ConfirmChecks(node=it.node, service=it.service, instances=((it.id, each.asked_index),))
+        for each in trials
+        if each.asked_index and (it := each.instance).node == lease_node(it.service)
+    ]
+
+
+@dataclass(eq=False)
+class Renewals:
+    topics: TopicHub
+    group: asyncio.TaskGroup
+    propose: Callable[[ConfirmChecks], Awaitable[None]]
+    _tasks: dict[ConfirmChecks, asyncio.Task[None]] = field(default_factory=dict)
+
+    def expect(self, confirmations: Iterable[ConfirmChecks]) -> None:
+        """Propose each one when its instance renews, and drop all others."""
+        before = self._tasks
+        self._tasks = {
+            each: before.pop(each)
+            if each in before
+            else self.group.create_task(self._confirm(each))
+            for each in dict.fromkeys(confirmations)
+        }
+        for task in before.values():
+            task.cancel()
+
+    async def _confirm(self, command: ConfirmChecks) -> None:
+        topic = renewal_topic(command.service, command.instances[0][0])
+        while True:  # the proposal may fail
+            with self.topics.waiting((topic,)) as renewed:
+                await renewed.event.wait()
+            await self.propose(command)
