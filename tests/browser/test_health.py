@@ -152,3 +152,12 @@ def test_the_overview_ranks_by_lost_capacity_and_keeps_maintenance_apart(
     services = page.get_by_role("list", name="Services").get_by_role("listitem")
     expect(services.nth(6)).to_contain_text(re.compile(r"Maintenance.*wiki", re.DOTALL))
     expect(services.filter(has_text="Flapping")).to_contain_text("mail")
+
+
+def test_the_node_of_leases_is_no_machine_that_lacks_an_agent(page: Page, site: Site) -> None:
+    body = {"TTL": "1h", "Service": {"Service": "shop", "Address": "10.0.0.7"}}
+    site.agent.client.put("/v1/lease/register", json_body=body)
+    page.goto("nodes")
+    expect(page.get_by_role("link", name="_leases-shop")).to_contain_text("Holds leases")
+    page.goto("services/shop?open=_leases-shop/shop")
+    expect(page.get_by_text("It has a lease")).to_be_visible()

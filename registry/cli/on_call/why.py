@@ -117,10 +117,7 @@ def why(call: Invocation) -> int:
 
 
 def _print_section(title: str, rows: Sequence[list[str]]) -> None:
-    if rows:
-        print()
-        screen.say(f"{title}:", screen.BOLD)
-        screen.say_table([(screen.YELLOW, each) for each in rows], "  ")
+    screen.say_section(title, [(screen.YELLOW, each) for each in rows])
 
 
 def _read_dns(reader: Reader, name: str, tag: str) -> Any:

@@ -11,8 +11,10 @@ from registry.http.api import encode_json
 from registry.http.operations import INDEX_HEADERS, SuccessResponse
 from registry.http.schemas.catalog_objects import (
     CheckObject,
+    LocalityObject,
     NodeServiceObject,
     check_object,
+    locality_object,
     service_object,
 )
 from registry.http.schemas.objects import ApiObject
@@ -29,6 +31,7 @@ class UiNodeObject(ApiObject, frozen=True):
     address: str
     tagged_addresses: dict[str, str] | None
     meta: dict[str, str] | None
+    locality: LocalityObject | msgspec.UnsetType
     services: list[NodeServiceObject]
     checks: list[CheckObject]
 
@@ -59,6 +62,7 @@ def node_object(found: NodeOverview) -> UiNodeObject:
         node.address,
         node.tagged_addresses,
         node.meta,
+        locality_object(node.locality),
         [service_object(service, null_tags=True) for service in found.services],
         [check_object(check, null_tags=True) for check in found.checks],
     )

@@ -256,7 +256,9 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "undrain": ("id node zone reason", SERVER_FLAGS),
     "override list": ("format", SERVER_FLAGS),
     "override remove": ("id node zone reason", SERVER_FLAGS),
-    "override set": ("id node zone reason ttl force weight add-tag remove-tag meta replace", SERVER_FLAGS),
+    "override set": (
+        "id node zone reason ttl force weight add-tag remove-tag meta replace", SERVER_FLAGS
+    ),
 }  # fmt: skip
 
 

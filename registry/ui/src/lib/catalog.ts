@@ -16,6 +16,7 @@ const SERVICE_MAINTENANCE = "_service_maintenance:";
 const SEGMENT = "consul-network-segment";
 const REPORTED_VERSION = "consul-version";
 const SERVER_SERVICE = "consul";
+const LEASE_NODE = "_leases-";
 
 export const isMaintenance = ({ CheckID, Status }: Check): boolean =>
   Status === "critical" && (CheckID === NODE_MAINTENANCE || CheckID.startsWith(SERVICE_MAINTENANCE));
@@ -23,6 +24,12 @@ export const isMaintenance = ({ CheckID, Status }: Check): boolean =>
 /** Maintenance is no failure, whatever the other checks say. */
 export const healthOf = (checks: readonly Check[]): Health =>
   checks.some(isMaintenance) ? "maintenance" : worst(checks.map((each) => each.Status));
+
+/** The weight 0 counts as maintenance unless a check is critical. */
+export function healthOfInstance(service: Service, checks: readonly Check[]): Health {
+  const health = healthOf(checks);
+  return service.Weights.Passing === 0 && health !== "critical" ? "maintenance" : health;
+}
 
 /** Returns the node's gossip check, or undefined if the node has no agent. */
 export const gossip = (checks: readonly Check[]): Check | undefined =>
@@ -50,6 +57,9 @@ export function metaOf(node: Pick<Node, "Meta">): Record<string, string> {
   const entries = Object.entries(node.Meta ?? {});
   return Object.fromEntries(entries.filter(([name, value]) => name !== REPORTED_VERSION && (value || name !== SEGMENT)));
 }
+
+/** Such a node is no machine: it holds the leased instances of one service. */
+export const holdsLeases = (node: string): boolean => node.startsWith(LEASE_NODE);
 
 export const ownChecks = (node: Node): Check[] => node.Checks.filter((each) => !each.ServiceID);
 

@@ -13,6 +13,9 @@
   import Favourite from "../../parts/Favourite.svelte";
   import HealthBadge from "../../parts/HealthBadge.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import OverrideButtons from "../../parts/overrides/OverrideButtons.svelte";
+  import OverrideList from "../../parts/overrides/OverrideList.svelte";
+  import { covering, Overrides, zoneOf } from "../../parts/overrides/overrides.svelte";
   import Panels from "../../parts/Panels.svelte";
   import type { Locks, Session } from "../sessions/session";
   import { followWithTimeline } from "../timeline/feed.svelte";
@@ -27,9 +30,10 @@
   // The component is created again for each node.
   const topic = untrack(() => `node:${name}`);
   const histories = new Histories({ node: untrack(() => name) });
+  const overrides = new Overrides();
   const { found, sessions, locks } = followWithTimeline<{ found: Node; sessions: Session[]; locks: Locks }>(
     { found: topic, sessions: "sessions", locks: "locks" },
-    { onConnect: histories.reload, onChange: (changed) => changed === topic && histories.reload() },
+    { onConnect: reload, onChange: (changed) => changed === topic && reload() },
   );
   const timeline = catalogFeed(() => ({ node: name }));
 
@@ -37,11 +41,19 @@
   const subject = $derived<Subject | null>(
     node ? { node: node.Node, checks: ownChecks(node), services: node.Services.length } : null,
   );
+  const covers = $derived(
+    covering([{ Node: name }, ...(node?.Services ?? []).map((each) => ({ Service: each.Service, ServiceID: each.ID, Node: name, Zone: zoneOf(each) || zoneOf(node!) }))]),
+  );
 
   let task = $state.raw<Task | null>(null);
   const ask = (asked: Task) => (task = asked);
 
   offer(() => (subject ? actionsFor(subject, ask) : []));
+
+  function reload(): void {
+    histories.reload();
+    overrides.reload();
+  }
 </script>
 
 <div class="head">
@@ -54,7 +66,7 @@
     {#if isServer(node)}<span class="faint">{t("server")}</span>{/if}
   {/if}
   <Favourite address={router.to("nodes", name)} title={name} />
-  {#if subject}<div class="row push"><TaskButtons {subject} {ask} /></div>{/if}
+  {#if subject}<div class="row push"><OverrideButtons {overrides} target={{ Node: subject.node }} /><TaskButtons {subject} {ask} /></div>{/if}
 </div>
 {#if node}
   <div class="page">
@@ -63,6 +75,7 @@
         <header><h2>{t("checks")}</h2></header>
         <div class="inside"><CheckList checks={ownChecks(node)} {histories} /></div>
       </section>
+      <OverrideList {overrides} fits={covers} />
       <ServicesHere {node} {histories} />
       <Section feed={timeline} />
     </div>

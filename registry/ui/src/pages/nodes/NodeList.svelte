@@ -16,6 +16,9 @@
   import HealthFilter from "../../parts/HealthFilter.svelte";
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import OverrideButtons from "../../parts/overrides/OverrideButtons.svelte";
+  import OverrideList from "../../parts/overrides/OverrideList.svelte";
+  import { Overrides } from "../../parts/overrides/overrides.svelte";
   import SortButton from "../../parts/SortButton.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import { t } from "./words";
@@ -73,14 +76,18 @@
   });
   const health = $derived(router.place.query.get("health"));
   const shown = $derived(fitting.filter((row) => !health || row.health === health));
+
+  const overrides = new Overrides();
 </script>
 
 <div class="head">
   <h1>{t("title")}</h1>
   <span class="faint">{nodes.ready ? t("count", { n: rows.length }) : ""}</span>
+  <OverrideButtons {overrides} target={{}} />
   <TextFilter label={t("search")} />
 </div>
 <div class="stack">
+  <OverrideList {overrides} fits={(each) => !each.Service} />
   <HealthFilter healths={fitting.map((row) => row.health)} />
   {#if shown.length}
     <div class="card">
@@ -100,7 +107,7 @@
             <span class="name"><strong class="cut">{row.node.Node}</strong>{#if row.isServer}<small>{t("server")}</small>{/if}<Flapping {past} /></span>
             <span class="wide mono cut">{row.node.Address}</span>
             <span class="wide faint small cut">{row.meta}</span>
-            <span class="wide small"><AgentState agent={row.agent} /></span>
+            <span class="wide small"><AgentState node={row.node.Node} agent={row.agent} /></span>
             <span class="number">{#if row.failing}<span class="failing small">{t("failing", { n: row.failing })}</span>{/if}{row.services}</span>
           </a>
         {/snippet}

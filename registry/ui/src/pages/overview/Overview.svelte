@@ -4,6 +4,7 @@
   import { router } from "../../lib/router.svelte";
   import Panels from "../../parts/Panels.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import OverrideList from "../../parts/overrides/OverrideList.svelte";
   import Recent from "../timeline/Recent.svelte";
   import Counts from "./Counts.svelte";
   import Headline from "./Headline.svelte";
@@ -39,6 +40,7 @@
       <div class="stack">{#each lists as list (list.title)}<TroubleList {...list} />{/each}</div>
     {/if}
     <div class="side">
+      <OverrideList overrides={now.overrides} />
       {#if !isEmpty}<Recent />{/if}
       {#if now.servers}<Servers servers={now.servers} log={now.log} differing={now.differing} />{/if}
     </div>

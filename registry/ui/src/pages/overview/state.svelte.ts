@@ -8,6 +8,7 @@ import { leader } from "../../lib/leader.svelte";
 import { askEngine, type LogStatus } from "../../lib/log";
 import { Reloaded } from "../../lib/reloaded.svelte";
 import type { Api } from "../../lib/schema";
+import { Overrides } from "../../parts/overrides/overrides.svelte";
 import { followWithTimeline } from "../timeline/feed.svelte";
 
 export type Summary = Api["TotalsObject"];
@@ -31,6 +32,7 @@ const COMPARISON_MS = 60_000;
 
 export class Now {
   readonly triage = new Reloaded(() => get<Triage>("/v1/internal/ui/health/triage"));
+  readonly overrides = new Overrides();
   areServersHidden = $state(false);
   summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
@@ -91,6 +93,7 @@ export class Now {
   }
 
   async #count(): Promise<void> {
+    this.overrides.reload();
     // Not with the others: they wait for a leader, and an expired certificate may be why there is none.
     get<Expiry[]>("/v1/internal/ui/certificates").then(
       ({ value }) => (this.expiries = value),

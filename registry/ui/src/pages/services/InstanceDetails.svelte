@@ -1,5 +1,6 @@
 <script lang="ts">
   import type { Histories } from "../../lib/capacity";
+  import { isOfServers } from "../../lib/catalog";
   import { router } from "../../lib/router.svelte";
   import CheckList from "../../parts/catalog/CheckList.svelte";
   import Origin from "../../parts/catalog/Origin.svelte";
@@ -8,11 +9,13 @@
   import type { Task } from "../../parts/catalog/repair";
   import TaskButtons from "../../parts/catalog/TaskButtons.svelte";
   import Copy from "../../parts/Copy.svelte";
+  import OverrideButtons from "../../parts/overrides/OverrideButtons.svelte";
+  import type { Overrides } from "../../parts/overrides/overrides.svelte";
   import type { Row } from "./instance";
   import { t } from "./words";
 
   /** The checks, properties, origin and actions of an instance. */
-  const { row, histories, ask }: { row: Row; histories: Histories; ask: (task: Task) => void } = $props();
+  const { row, histories, overrides, ask }: { row: Row; histories: Histories; overrides: Overrides; ask: (task: Task) => void } = $props();
 
   const { Node, Service, Checks } = $derived(row.instance);
   const own = $derived(Checks.filter((each) => each.ServiceID));
@@ -20,6 +23,9 @@
   const node = $derived(Node.Node);
   const weights = $derived(Service.Weights);
   const origins = $derived(originsOf(node));
+  /** An id may be on several nodes, so a new override also names the node. */
+  const byId = $derived({ Service: Service.Service, ServiceID: Service.ID });
+  const target = $derived(overrides.of({ ...byId, Node: node }) ?? overrides.of(byId) ?? { ...byId, Node: node });
 </script>
 
 <div class="details">
@@ -46,6 +52,7 @@
       <h2>{t("why")}</h2>
       {#await origins then found}<Origin {node} checks={Checks} {histories} origin={found[Service.ID]} />{/await}
     </section>
+    {#if !isOfServers(Service)}<div class="row"><OverrideButtons {overrides} {target} /></div>{/if}
     <div class="row"><TaskButtons subject={{ node, service: Service, checks: Checks }} {ask} /></div>
   </div>
 </div>

@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Past } from "../../lib/capacity";
-  import { maintenance, worstFirst } from "../../lib/catalog";
+  import { isMaintenance, maintenance, worstFirst } from "../../lib/catalog";
   import { router } from "../../lib/router.svelte";
   import Availability from "../../parts/catalog/Availability.svelte";
   import Flapping from "../../parts/catalog/Flapping.svelte";
@@ -14,6 +14,7 @@
 
   const { Node, Service, Checks } = $derived(row.instance);
   const paused = $derived(maintenance(Checks, Service.ID) ?? maintenance(Checks));
+  const drain = $derived(Checks.find(isMaintenance));
   const worst = $derived(worstFirst(Checks)[0]);
   const isFailing = $derived(row.health === "critical" || row.health === "warning");
   /** One line: the instance's problem, or else its distinguishing details. */
@@ -22,7 +23,7 @@
       ? `${paused.Name}: ${paused.Notes}`
       : isFailing && worst
         ? `${worst.Name}: ${worst.Output}`
-        : Object.entries(Service.Meta ?? {}).map(([name, value]) => `${name}=${value}`).join(" · "),
+        : (drain?.Notes ?? Object.entries(Service.Meta ?? {}).map(([name, value]) => `${name}=${value}`).join(" · ")),
   );
 </script>
 

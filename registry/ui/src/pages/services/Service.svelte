@@ -4,7 +4,7 @@
   import { Histories } from "../../lib/capacity";
   import { agent } from "../../lib/agent.svelte";
   import { get } from "../../lib/api";
-  import type { Instance } from "../../lib/catalog";
+  import { isOfServers, type Instance } from "../../lib/catalog";
   import { copy } from "../../lib/clipboard";
   import { textFilter } from "../../lib/filter";
   import { HEALTHS, worst } from "../../lib/health";
@@ -27,6 +27,9 @@
   import Icon from "../../parts/Icon.svelte";
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import OverrideButtons from "../../parts/overrides/OverrideButtons.svelte";
+  import OverrideList from "../../parts/overrides/OverrideList.svelte";
+  import { covering, Overrides, zoneOf } from "../../parts/overrides/overrides.svelte";
   import Panels from "../../parts/Panels.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import { followWithTimeline } from "../timeline/feed.svelte";
@@ -43,7 +46,8 @@
   // The component is created again for each service.
   const topic = untrack(() => `service:${name}`);
   const histories = new Histories({ service: untrack(() => name) });
-  const { service } = followWithTimeline<{ service: Instance[] }>({ service: topic }, { onConnect: histories.reload, onChange: mark });
+  const overrides = new Overrides(untrack(() => name));
+  const { service } = followWithTimeline<{ service: Instance[] }>({ service: topic }, { onConnect: reload, onChange: mark });
   const timeline = catalogFeed(() => ({ service: name }));
 
   let hasApplication = $state(false);
@@ -57,6 +61,7 @@
       .sort((a, b) => HEALTHS.indexOf(a.health) - HEALTHS.indexOf(b.health) || collator.compare(a.id, b.id)),
   );
   const first = $derived(rows[0]?.instance.Service);
+  const covers = $derived(covering(rows.map(({ instance: { Node, Service } }) => ({ Node: Node.Node, Zone: zoneOf(Service) || zoneOf(Node) }))));
   const past = $derived(pastOfAll(rows, histories));
   const healthy = $derived(rows.filter((row) => row.health !== "critical" && row.health !== "maintenance").length);
   const fitting = $derived.by(() => {
@@ -86,8 +91,13 @@
     ),
   ]);
 
-  function mark(_topic: string, _key: string, value: unknown): void {
+  function reload(): void {
     histories.reload();
+    overrides.reload();
+  }
+
+  function mark(_topic: string, _key: string, value: unknown): void {
+    reload();
     const instances = (value as Instance[] | null) ?? [];
     marks.look(new Map(instances.map((each) => [idOf(each), lastChange(each)])));
   }
@@ -103,10 +113,12 @@
   <Kind kind={first?.Kind} proxied={first?.Proxy?.DestinationServiceName as string | undefined} />
   <Favourite address={router.to("services", name)} title={name} />
   {#if hasApplication}<a class="button bare" href={router.to("applications", name)}><Icon name="applications" size={16} />{t("configuration")}</a>{/if}
+  {#if first && !isOfServers(first)}<OverrideButtons {overrides} target={{ Service: first.Service }} />{/if}
   <Reach service={name} />
 </div>
 <div class="stack">
   <Denied />
+  <OverrideList {overrides} fits={(each) => each.Service !== "" || covers(each)} />
   {#if rows.length}
     <p class="row facts">
       <strong>{catalogText("capacity", { healthy, n: rows.length })}</strong>
@@ -128,7 +140,7 @@
           {#snippet row(row)}
             <InstanceLine {row} past={histories.ofInstance(row.instance.Checks)} isOpen={open.includes(row.id)} isChanged={marks.has(row.id)} toggle={() => toggle(row.id)} />
           {/snippet}
-          {#snippet inside(row)}<InstanceDetails {row} {histories} {ask} />{/snippet}
+          {#snippet inside(row)}<InstanceDetails {row} {histories} {overrides} {ask} />{/snippet}
         </LongList>
       </div>
     {:else}

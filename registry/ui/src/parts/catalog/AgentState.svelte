@@ -1,17 +1,17 @@
 <script lang="ts">
-  import type { Agent } from "../../lib/catalog";
+  import { holdsLeases, type Agent } from "../../lib/catalog";
   import { words } from "../../lib/words";
 
   /** Whether gossip sees the agent of a node. */
-  const { agent }: { agent: Agent } = $props();
+  const { node, agent }: { node: string; agent: Agent } = $props();
 
   const t = words(
-    { alive: "Alive", silent: "No answer", none: "No agent" },
-    { alive: "在线", silent: "无响应", none: "无代理" },
+    { alive: "Alive", silent: "No answer", none: "No agent", leases: "Holds leases" },
+    { alive: "在线", silent: "无响应", none: "无代理", leases: "存放租约" },
   );
 </script>
 
-<span class={agent}><i aria-hidden="true"></i>{t(agent)}</span>
+<span class={agent}><i aria-hidden="true"></i>{t(agent === "none" && holdsLeases(node) ? "leases" : agent)}</span>
 
 <style>
   span { display: inline-flex; align-items: center; gap: 0.4rem; color: var(--faint); white-space: nowrap; }

@@ -12,11 +12,15 @@
   const source = $derived(origin?.Source === "http" && origin.Detail ? "httpFrom" : origin?.Source);
 </script>
 
-{#if source}<p>{t(source, { node, detail: origin?.Detail ?? "" })}</p>{/if}
-<p class={agent}>
-  {t(agent, { node })}
-  {#if agent === "silent"}<span class="faint"><Since past={histories.ofCheck(gossip(checks))} /></span>{/if}
-</p>
+{#if checks.some((each) => each.Type === "lease")}
+  <p>{t("lease")}</p>
+{:else}
+  {#if source}<p>{t(source, { node, detail: origin?.Detail ?? "" })}</p>{/if}
+  <p class={agent}>
+    {t(agent, { node })}
+    {#if agent === "silent"}<span class="faint"><Since past={histories.ofCheck(gossip(checks))} /></span>{/if}
+  </p>
+{/if}
 
 <style>
   p { overflow-wrap: anywhere; }

@@ -1,0 +1,109 @@
+"""Users drain instances and set overrides, and see those of others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import pytest
+from playwright.sync_api import Locator, Page, expect
+
+from browser.test_pages import PHONE, WIDE, assert_accessible
+from registry.testing.agent_thread import AgentThread, agent_thread
+
+PATH = "/v1/overrides"
+
+
+@pytest.fixture
+def site() -> Iterator[AgentThread]:
+    with agent_thread(arguments=("-dev", "-ui")) as agent:
+        for zone in "ab":
+            body = {
+                "Node": f"node-{zone}",
+                "Address": "10.0.0.1",
+                "Locality": {"Region": "r", "Zone": zone},
+                "Service": {"Service": "web", "ID": f"web-{zone}", "Port": 80},
+            }
+            agent.client.put("/v1/catalog/register", json_body=body)
+        yield agent
+
+
+@pytest.fixture
+def page(site: AgentThread, open_window: Callable[..., Page]) -> Page:
+    return open_window(site, viewport=WIDE)
+
+
+def listed(page: Page) -> Locator:
+    return page.get_by_role("region", name="Overrides").get_by_role("listitem")
+
+
+def press(where: Page | Locator, name: str) -> None:
+    where.get_by_role("button", name=name, exact=True).click()
+
+
+def test_an_instance_is_drained_and_keeps_its_other_settings(
+    page: Page, site: AgentThread, take_picture: Callable[[Page, str], None]
+) -> None:
+    target = {"Service": "web", "ServiceID": "web-a"}
+    site.client.put(PATH, json_body=target | {"Weight": 5, "Meta": {"note": "two\nlines"}})
+    page.goto("services/web?open=node-a/web-a")
+    expect(listed(page)).to_contain_text("Weight 5")
+    press(page.locator(".details"), "Drain")
+    page.get_by_label("Reason").fill("<b>heap dump")
+    page.get_by_label("Ends after").fill("1h")
+    page.get_by_label("Add tags").fill("canary")
+    press(page, "Save")
+    expect(listed(page)).to_contain_text("<b>heap dump · until")
+    expect(page.get_by_text("1 of 2 healthy")).to_be_visible()
+    take_picture(page, "overrides")
+    assert_accessible(page, {})
+
+    press(listed(page), "Undrain")
+    press(page, "Save")
+    expect(page.get_by_text("2 of 2 healthy")).to_be_visible()
+    (left,) = site.client.get(PATH).json()
+    assert (left["Weight"], left["AddTags"], left["Meta"]) == (
+        5,
+        ["canary"],
+        {"note": "two\nlines"},
+    )
+
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    press(listed(page), "Override")
+    expect(page.get_by_role("spinbutton")).to_have_value("5")
+    site.client.put(PATH, json_body=target | {"Weight": 0})
+    press(page, "Remove override")
+    expect(page.get_by_role("dialog")).to_contain_text("has another override by now")
+    press(page, "Cancel")
+    expect(page.get_by_text("1 of 2 healthy")).to_be_visible()
+    press(listed(page), "Override")
+    press(page, "Remove override")
+    expect(listed(page)).to_have_count(0)
+
+
+def test_the_last_zone_is_drained_only_after_a_question(
+    page: Page, site: AgentThread, problems: list[str], take_picture: Callable[[Page, str], None]
+) -> None:
+    site.client.put(PATH, json_body={"Zone": "a", "Drained": True, "Reason": "power"})
+    page.goto("overview")
+    expect(listed(page)).to_contain_text("Zone a Drained")
+    expect(page.get_by_role("heading", level=1)).to_have_text("All is well")
+    take_picture(page, "overrides-overview")
+
+    page.set_viewport_size(PHONE)
+    page.emulate_media(color_scheme="dark")
+    page.goto("nodes")
+    press(page, "Drain")
+    page.get_by_role("dialog").get_by_label("Zone").fill("b")
+    press(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("no healthy instance of web")
+    assert len(site.client.get(PATH).json()) == 1
+    take_picture(page, "overrides-question")
+    assert_accessible(page, {})
+    press(page, "Save anyway")
+    expect(listed(page)).to_have_count(2)
+
+    page.goto("nodes/node-b")
+    expect(listed(page)).to_contain_text("Zone b")
+    page.goto("overview")
+    expect(page.get_by_role("region", name="Most urgent")).to_contain_text("web 0 of 2 healthy")
+    problems[:] = [each for each in problems if "status of 409" not in each]
