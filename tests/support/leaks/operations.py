@@ -111,6 +111,8 @@ _CATALOG = [
     *_gets(INSTANCE, "catalog/service/<service> health/service/<service>", shows="<instance>"),
     *_gets(INSTANCE, "health/checks/<service> health/state/any", shows="<check>"),
     *_gets(INSTANCE, "stream?topic=checks stream?topic=service:<service>", shows="<check>"),
+    *_gets(INSTANCE, "health/services?service=<service> health/services", shows="<check>"),
+    *_gets(INSTANCE, "stream?topic=instances", shows="<check>"),
     *_gets(INSTANCE, "internal/ui/origins?node=<node>", shows="<instance>"),
     *_gets(
         f"{NODE} service:<proxy>:read",
@@ -420,6 +422,7 @@ READ_TRICKS = [
     ),
     *_gets(NODE, "catalog/node/<node_id> catalog/node/<NODE> health/node/<NODE>", shows="<node>"),
     *_gets(INSTANCE, "catalog/service/<SERVICE> health/service/<SERVICE>", shows="<instance>"),
+    *_gets(INSTANCE, "health/services?service=<SERVICE> health/services?tag=<tag>", shows="<node>"),
     *_gets(
         NODE, "catalog/nodes?near=<node> catalog/services?node-meta=m:<node_meta>", shows="<node>"
     ),
