@@ -38,7 +38,7 @@ LONG = "60s"
 
 @pytest.fixture(scope="module", params=["registry", pytest.param("consul", marks=pytest.mark.slow)])
 def agent(request: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
-    config = {"session_ttl_min": "1s"}
+    config = {"session_ttl_min": "1s", "node_meta": {"zone": "a"}}
     if request.param == "consul":
         running: Any = ConsulAgent(tmp_path_factory.mktemp("consul"), config=config)
     else:
@@ -239,6 +239,19 @@ async def test_discovery_keeps_an_instance_that_fails_open(
         register(agent, name, "one", status, Meta={"registry-fail-open": "50%"})
     found = await registry.discover(name).pick()
     assert (found.status, found.fails_open) == ("critical", True)
+
+
+@pytest.mark.parametrize("agent", ["registry"], indirect=True)
+def test_discovery_prefers_the_zone_of_the_agent(agent: Client, name: str) -> None:
+    for zone in "ab":
+        meta = {"registry-prefer-zone": "50%", "zone": zone}
+        register(agent, name, zone, "passing", Tags=[zone], Meta=meta)
+    with SyncRegistry(agent.settings.address) as registry:
+        assert registry.discover(name, tag="b").pick().id == "b"
+        found = registry.discover(name)
+        assert [each.id for each in found.instances()] == ["a"]
+        agent.put("/v1/overrides", json_body={"Service": name, "ServiceID": "a", "Weight": 0})
+        wait_until(lambda: [each.id for each in found.instances()] == ["b"], "the other zone")
 
 
 async def test_discovery_says_when_it_is_not_current(

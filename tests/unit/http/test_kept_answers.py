@@ -51,6 +51,7 @@ BLOCKING = "stale&index=1&wait=1ms"
 QUESTIONS = [
     Question("health/service/web?", "cached"),
     Question("health/service/db?passing", BLOCKING),
+    Question("health/service/web?prefer", BLOCKING),
     Question("health/service/db?", "index=1&wait=1ms", is_current=True),
     Question("health/services?service=web&service=db&passing", "cached"),
     Question("catalog/services?", "cached"),

@@ -1,0 +1,175 @@
+"""Unmodified nginx, HAProxy and Spring move their traffic as traffic.md says."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from registry.testing.ports import free_ports
+from registry.testing.process import AgentProcess, wait_until
+from support.platforms.client_packages import need
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses"),
+]
+
+#: By instance. Its first letter is its zone.
+ADDRESSES = {"a1": "127.0.0.2", "a2": "127.0.0.3", "b1": "127.0.0.4"}
+
+NGINX_PROXY = """
+resolver 127.0.0.1:{dns} valid=1s ipv6=off;
+server {{
+    listen 127.0.0.1:{port};
+    location / {{ set $web web.service.consul; proxy_pass http://$web:{web}; }}
+}}
+"""
+
+HAPROXY = """
+global
+    maxconn 64
+resolvers registry
+    nameserver agent 127.0.0.1:{dns}
+    accepted_payload_size 4096
+listen web
+    mode http
+    bind 127.0.0.1:{port}
+    timeout connect 30s
+    timeout client 30s
+    timeout server 30s
+    retries 0
+    server-template web 4 _web._tcp.service.consul resolvers registry init-addr none
+"""
+
+
+@contextmanager
+def running(*words: str | Path) -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen(words, stdin=subprocess.DEVNULL) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def nginx(directory: Path, http: str) -> list[str | Path]:
+    directory.mkdir()
+    main = "daemon off; master_process off; pid nginx.pid; events {}"
+    (directory / "nginx.conf").write_text(f"{main} http {{ access_log off; {http} }}")
+    return [need("nginx"), "-e", "stderr", "-p", directory, "-c", "nginx.conf"]
+
+
+@dataclass
+class Site:
+    """An agent in zone a. The same programs are the instances of `web` and of `api`."""
+
+    agent: AgentProcess
+    port: int
+    zone_a: subprocess.Popen[bytes]
+
+    def override(self, **body: Any) -> None:
+        self.agent.client.put("/v1/overrides", json_body=body)
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    monkeypatch.setenv("PATH", "/usr/sbin", prepend=os.pathsep)
+    [port] = free_ports(1)
+    a1, a2, b1 = (
+        f"server {{ listen {at}:{port}; return 200 {name}; }}" for name, at in ADDRESSES.items()
+    )
+    services = [
+        {
+            "name": service,
+            "id": f"{service}-{name}",
+            "address": address,
+            "port": port,
+            "locality": {"zone": name[0]},
+            "meta": {"registry-prefer-zone": "50%"},
+            "check": {"tcp": f"{address}:{port}", "interval": "1s"},
+        }
+        for service in ("web", "api")
+        for name, address in ADDRESSES.items()
+    ]
+    config = {"locality": {"zone": "a"}, "services": services}
+    with (
+        running(*nginx(tmp_path / "a", a1 + a2)) as zone_a,
+        running(*nginx(tmp_path / "b", b1)),
+        AgentProcess(tmp_path / "agent", arguments=("-dev",), config=config) as agent,
+    ):
+        yield Site(agent, port, zone_a)
+
+
+def wait_for_traffic(url: str, *instances: str) -> None:
+    """Wait until exactly these instances answer 20 requests in a row."""
+    seen: list[str] = []
+
+    def has_moved() -> bool:
+        try:
+            seen.append(client.get(url).text)
+        except httpx.TransportError as error:
+            seen.append(repr(error))
+        return len(seen) >= 20 and set(seen[-20:]) == set(instances)
+
+    with httpx.Client(trust_env=False, timeout=60) as client:
+        wait_until(has_moved, lambda: f"{instances} at {url}: {seen[-20:]}", seconds=180)
+
+
+def test_proxies_by_dns(site: Site, tmp_path: Path) -> None:
+    ports, dns = free_ports(2), site.agent.ports["dns"]
+    by_address = NGINX_PROXY.format(dns=dns, port=ports[0], web=site.port)
+    (tmp_path / "haproxy.cfg").write_text(HAPROXY.format(dns=dns, port=ports[1]))
+
+    def both_use(*instances: str) -> None:
+        for port in ports:
+            wait_for_traffic(f"http://127.0.0.1:{port}", *instances)
+
+    with (
+        running(*nginx(tmp_path / "proxy", by_address)),
+        running(need("haproxy"), "-db", "-f", tmp_path / "haproxy.cfg"),
+    ):
+        both_use("a1", "a2")
+        site.override(Service="web", ServiceID="web-a1", Weight=60_000)
+        both_use("a1")
+        site.override(Service="web", ServiceID="web-a1", Drained=True)
+        both_use("a2")
+        site.zone_a.kill()
+        both_use("b1")
+
+
+def test_spring_cloud_load_balancer(site: Site, spring_application: Path) -> None:
+    [port] = free_ports(1)
+    settings = {
+        "consul.host": "127.0.0.1",
+        "consul.port": site.agent.ports["http"],
+        "consul.config.enabled": "false",
+        "consul.discovery.register": "false",
+        "consul.discovery.query-passing": "true",
+        "loadbalancer.cache.ttl": "1s",
+        "loadbalancer.zone": "a",
+        "loadbalancer.clients.web.configurations": "zone-preference",
+        "loadbalancer.clients.api.configurations": "weighted",
+    }
+    options = [f"--spring.cloud.{name}={value}" for name, value in settings.items()]
+    options += ["--spring.application.name=shop", "--greeting=hello"]
+    options += ["--server.address=127.0.0.1", f"--server.port={port}"]
+    java = need("java"), "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"
+    web, api = (f"http://127.0.0.1:{port}/call/{name}" for name in ("web", "api"))
+    site.override(Zone="a", Meta={"zone": "a"})
+    with running(*java, "-jar", spring_application, *options):
+        wait_for_traffic(api, "a1", "a2", "b1")
+        site.override(Service="api", ServiceID="api-b1", Weight=1000)
+        wait_for_traffic(api, "b1")
+        wait_for_traffic(web, "a1", "a2")
+        site.override(Service="web", ServiceID="web-a1", Drained=True)
+        wait_for_traffic(web, "a2")
+        site.zone_a.kill()
+        wait_for_traffic(web, "b1")
