@@ -1,7 +1,6 @@
 """Rules of the replicated state, of reads, and of the leader's tasks."""
 
 from mutations.rule import Rule, Seed
-from registry.features.dns.records import is_critical
 from registry.features.mesh import entries
 from registry.server.digests import findings
 from registry.server.expiry import SessionExpiry, SessionTimers
@@ -15,6 +14,7 @@ from registry.state.catalog.queries import NodeServices
 from registry.state.digest import StateDigest
 from registry.state.machine import StateMachine
 from registry.state.txn import Txn
+from registry.values.traffic import is_healthy
 
 _CALM = "--servers 1 --engine raft --faults transfer"
 _LEADER = "server/test_leader.py::"
@@ -81,7 +81,7 @@ STATE_RULES = {
     ),
     "dns-health": Rule(
         "DNS returns instances that are critical in the catalog",
-        [(is_critical, "check.status == CRITICAL", "False")],
+        [(is_healthy, "check.status == CRITICAL", "False")],
         Seed(9, f"--seconds 1 {_CALM}"),
     ),
     "renewal": Rule(
