@@ -55,12 +55,12 @@ class AgentExtension:
     state_gauges: Sequence[MeasureState] = ()
     #: Creates `api.configurations` for a plugin, or for the client of its route.
     configurations: Callable[[Actor], Configurations] | None = None
+    #: The same for `api.overrides`.
+    overrides: Callable[[Actor], Overrides] | None = None
     #: The same for `api.timeline`.
     timeline: Callable[[Actor], Timeline] | None = None
     #: Each returns warnings for a client that has written these checks, which have definitions.
     check_warnings: Sequence[Callable[[AgentFacade, Sequence[Check]], Awaitable[list[str]]]] = ()
-    #: The same for `api.overrides`.
-    overrides: Callable[[Actor], Overrides] | None = None
     #: The same for `api.leases`.
     leases: Callable[[Actor], Leases] | None = None
     #: All metrics that the feature can record, for the reference in the manual.

@@ -102,7 +102,8 @@ def put_override(tx: Transaction, stored: StoredOverride) -> None:
     if not new.is_empty:
         OVERRIDES.put(tx, stored, *key)
         if new.expires_ms:
-            _EXPIRIES.put(tx, expiry := Expiry(new.expires_ms, new.target), *_expiry_key(expiry))
+            expiry = Expiry(new.expires_ms, new.target)
+            _EXPIRIES.put(tx, expiry, *_expiry_key(expiry))
     tx.mark_changed(INDEX, TOPIC)
 
 

@@ -25,6 +25,7 @@ from registry.features.console.state.agent_actions import (
 )
 from registry.features.kv.versions.recording import PIECE, SetVersioning, TidyVersions
 from registry.features.mesh.entries import SetConfigEntry
+from registry.features.overrides.state import SetOverride
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery, Template
 from registry.features.queries.state import CreateQuery, ExecuteQuery, ListQueries
 from registry.raft.messages import Entry, EntryKind
@@ -64,6 +65,7 @@ from registry.values.acl import AclRole, Token
 from registry.values.catalog import Check, CheckSpec, Service
 from registry.values.coordinates import Coordinate
 from registry.values.levels import NO_NEED, Need, Since
+from registry.values.overrides import Override, Target
 from support.agents.state import Replica
 from support.inputs.random_commands import RandomCommands
 from support.inputs.releases import release_of, report_of
@@ -141,6 +143,7 @@ def full() -> Replica:
         ReportSources(node="n", services={"web-1": RegistrationSource(FILE, "web.json")}),
         UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=Coordinate()),)),
         CreateAuthority(authority=AgentAuthority(certificate="c", key="k")),
+        SetOverride(override=Override(target=Target("web"), drained=True), force=True, ttl_ms=1),
         SetUpAcl(),
         StoreReplicas(replicas=Replicas(tokens=(Token(accessor_id="a", auth_method="m"),))),
         SetRole(role=AclRole(name="r")),
