@@ -4,7 +4,7 @@ Rendezvous hashing gives each check its own order of the probers, so few checks 
 comes or goes. The first one runs the check. While it finds a failure, the next one runs it too, and
 the better result counts: a prober that has lost its network denies no healthy service.
 
-Time is counted in ticks of one heartbeat. A leader that stalls has no ticks, and drops no prober.
+Time is counted in ticks of one second. A leader that stalls has no ticks, and drops no prober.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from registry.features.external_checks.calls import (
 from registry.features.external_checks.definitions import host_of
 from registry.values import limits
 from registry.values.catalog import CRITICAL, Check, ip_of
+from registry.values.durations import SECOND
 
 #: The probers that must find a failure, if so many can run the check.
 WITNESSES = 2
@@ -36,6 +37,8 @@ SILENT_TICKS = 10
 SETTLE_TICKS = 10
 #: A check goes to one more prober after this time without a first result.
 OVERDUE_TICKS = 60
+#: The least `DeregisterCriticalServiceAfter`, as on an agent.
+REAP_TICKS_MIN = 60
 #: Each prober costs the leader a call for each tick, and a hash for each check.
 PROBERS_MAX = 64
 
@@ -76,6 +79,7 @@ class Dispatcher:
         """`epoch` must differ from that of each other dispatcher."""
         self._epoch, self._numbers, self._now = epoch, itertools.count(), 0
         self._waiting_since: dict[Key, int] = {}
+        self._reap_at: dict[Key, int] = {}
         self.probers: dict[str, _Prober] = {}
         self.entries: dict[Key, _Entry] = {}
         self.changed: dict[Key, None] = {}
@@ -92,6 +96,7 @@ class Dispatcher:
 
     def remove(self, key: Key) -> None:
         self._waiting_since.pop(key, None)
+        self._reap_at.pop(key, None)
         if entry := self.entries.pop(key, None):
             _keep_runs(entry, {})
 
@@ -128,12 +133,26 @@ class Dispatcher:
                 self.changed |= {run.key: None for run in prober.runs.values()}
         began = self._now - OVERDUE_TICKS
         self.changed |= {key: None for key, at in self._waiting_since.items() if at == began}
+        self.changed |= {key: None for key, at in self._reap_at.items() if at == self._now}
 
     def decide(self, key: Key) -> Result | None:
         """Give a check to its probers. Returns the result that counts, or None if none does yet."""
         if (entry := self.entries.get(key)) is None:
             return None
         self._assign(key, entry)
+        result = self._verdict(key, entry)
+        after_ns = entry.check.definition.deregister_critical_service_after_ns
+        if result and result.outcome == CRITICAL and after_ns > 0 and entry.check.service_id:
+            self._reap_at.setdefault(key, self._now + max(after_ns // SECOND, REAP_TICKS_MIN))
+        else:
+            self._reap_at.pop(key, None)
+        return result
+
+    def must_reap(self, key: Key) -> bool:
+        """Whether probers have found a failure for all of `DeregisterCriticalServiceAfter`."""
+        return key in self._reap_at and self._reap_at[key] <= self._now
+
+    def _verdict(self, key: Key, entry: _Entry) -> Result | None:
         results = {prober: run.result for prober, run in entry.runs.items() if run.result}
         if is_waiting := len(results) < len(entry.runs):
             self._waiting_since.setdefault(key, self._now)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import AsyncIterator, Iterable
-from typing import TypeVar
+from collections.abc import AsyncIterator, Awaitable, Iterable
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -23,10 +23,14 @@ from registry.features.external_checks.definitions import definition_error, has_
 from registry.features.external_checks.dispatcher import Dispatcher, Key
 from registry.runtime.tasks import task_group
 from registry.server.extensions import ServerParts
+from registry.server.writing.steps import Proceed, Write
+from registry.state.base import Command
+from registry.state.catalog.commands import Register
 from registry.state.catalog.credentials import with_credentials
 from registry.state.catalog.records import (
     CHECKS,
     DEFINED_CHECK,
+    NODES,
     checks_of_instance,
     get_check,
     get_node,
@@ -34,11 +38,12 @@ from registry.state.catalog.records import (
     node_level_checks,
     service_topic,
 )
+from registry.state.tables import Table
 from registry.state.topics import ALL, Topic, table_topic
-from registry.state.txn import CheckOperation, Txn
+from registry.state.txn import CheckOperation, ServiceOperation, Txn
 from registry.storage.store import Reader, prefix_stop
 from registry.values import limits
-from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Service, fold
+from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service, fold
 
 logger = logging.getLogger("registry.server.leader")
 
@@ -53,6 +58,9 @@ ARRIVAL_S = 3.0
 
 #: The default name under which consul-esm registers itself.
 ESM_SERVICE = "consul-esm"
+#: The check that it writes for a node that asks for pings.
+_PING_ID = "externalNodeHealth"
+_NO_PING = "only consul-esm sends pings: replace the metadata external-probe by a TCP check"
 _ESM_TOPIC = service_topic(ESM_SERVICE)
 _TOPICS = frozenset((ALL, _ESM_TOPIC, table_topic("checks"), table_topic("nodes")))
 
@@ -80,6 +88,12 @@ class ExternalChecks:
         if self._leadership is None:
             raise NotLeader(self._server.consensus.leader_id)
         return self._leadership
+
+    def keep_statuses(self, write: Write, proceed: Proceed) -> Awaitable[Any]:
+        """A step of writes: a repeated registration does not replace what the probers found."""
+        if self._leadership and (command := self._leadership.with_statuses(write.command)):
+            write = replace(write, command=command)
+        return proceed(write)
 
     async def heartbeat(self, call: HeartbeatCall) -> Work:
         return self._current().heartbeat(call)
@@ -113,6 +127,7 @@ class _Leadership:
         if ALL in topics or (_ESM_TOPIC in topics and self._has_esm != _has_esm(self._reader)):
             self._has_esm, nodes = _has_esm(self._reader), list(self._defined)
         keys += [(node, each) for node in nodes for each in self._defined.get(node, ())]
+        keys += [(node, fold(_PING_ID)) for node in nodes]
         self._stale |= dict.fromkeys(sorted(keys))
         self._wake()
 
@@ -122,6 +137,31 @@ class _Leadership:
         self._has_probers.set()
         self._wake()
         return work
+
+    def with_statuses(self, command: Command) -> Command | None:
+        if not self._dispatcher.entries:
+            return None
+        if isinstance(command, Register):
+            checks = (self._with_status(command.node, each) for each in command.checks)
+            return replace(command, checks=tuple(checks))
+        assert isinstance(command, Txn)
+        operations = (
+            replace(each, check=self._with_status(each.check.node, each.check))
+            if isinstance(each, CheckOperation)
+            else each
+            for each in command.operations
+        )
+        return replace(command, operations=tuple(operations))
+
+    def _with_status(self, node: str, given: Check) -> Check:
+        key = fold(node), fold(given.check_id or given.name)
+        entry = self._dispatcher.entries.get(key)
+        if entry is None or entry.obstacle or not (stored := get_check(self._reader, *key)):
+            return given
+        is_run = not self._dispatcher.describe(key).problem
+        if is_run and given.definition in (stored.definition, entry.check.definition):
+            return replace(given, status=stored.status, output=stored.output)
+        return given
 
     def _wake(self) -> None:
         if self._must_scan or self._stale or self._dispatcher.changed:
@@ -164,11 +204,18 @@ class _Leadership:
             self._read(key)
 
     async def _scan(self) -> None:
-        start, stop = CHECKS.prefix, prefix_stop(CHECKS.prefix)
+        async for check in self._rows(CHECKS):
+            if has_kind(check.definition):
+                self._stale[fold(check.node), fold(check.check_id)] = None
+        async for node in self._rows(NODES):
+            if _has_flag(node, "external-probe"):
+                self._stale[fold(node.node), fold(_PING_ID)] = None
+
+    async def _rows(self, table: Table[T]) -> AsyncIterator[T]:
+        start, stop = table.prefix, prefix_stop(table.prefix)
         while rows := list(self._reader.scan(start, stop, limit=SCAN_STEP)):
             for _, raw in rows:
-                if has_kind((check := CHECKS.decode(raw)).definition):
-                    self._stale[fold(check.node), fold(check.check_id)] = None
+                yield table.decode(raw)
             start = rows[-1][0] + b"\0"
             await asyncio.sleep(0)
 
@@ -176,13 +223,18 @@ class _Leadership:
         """Tell the dispatcher what the catalog has under this key."""
         reader, (name, check_id) = self._reader, key
         node, check = get_node(reader, name), get_check(reader, name, check_id)
-        if node is None or check is None or not has_kind(check.definition):
+        is_ping = check_id == fold(_PING_ID) and _has_flag(node, "external-probe")
+        if node and is_ping:
+            check = Check(node=node.node, check_id=_PING_ID)
+        elif check is None or not has_kind(check.definition):
             self._forget(key)
             return
         self._defined.setdefault(name, {})[check_id] = None
-        is_of_esm = self._has_esm and (node.meta or {}).get("external-node") == "true"
-        if is_of_esm and (check.definition.http or check.definition.tcp):
+        is_of_esm = self._has_esm and _has_flag(node, "external-node")
+        if is_of_esm and (is_ping or check.definition.http or check.definition.tcp):
             self._dispatcher.remove(key)
+        elif is_ping:
+            self._dispatcher.put(key, check, _NO_PING)
         elif get_check(reader, name, SERF_CHECK_ID):
             self._dispatcher.put(key, check, "its node has an agent: register the check there")
         else:
@@ -197,15 +249,12 @@ class _Leadership:
             self._defined.pop(key[0], None)
 
     async def _decide(self, key: Key) -> None:
-        result = self._dispatcher.decide(key)
-        if result is None or not _is_news(result, check := self._dispatcher.entries[key].check):
+        if (result := self._dispatcher.decide(key)) is None:
             return
-        tags = None if check.service_id else check.service_tags  # the catalog copies them again
-        check = replace(check, status=result.outcome, output=result.output, service_tags=tags)
-        # If the check has changed meanwhile, the write fails, and the check is read again anyway.
-        write = CheckOperation(verb="cas", check=check)
+        check, must_reap = self._dispatcher.entries[key].check, self._dispatcher.must_reap(key)
         try:
-            await self._server.state.propose(Txn(operations=(write,)))
+            if must_reap or _is_news(result, check):
+                await self._server.state.propose(_write_of(check, result, must_reap=must_reap))
         except Rejected as error:  # a restored row may be out of today's bounds
             self._dispatcher.put(key, check, f"its status cannot be written: {error}")
         except Unavailable as error:
@@ -239,6 +288,7 @@ class _Leadership:
         keys: dict[Key, None] = {}
         async for each in _in_steps(instances):
             if (node := fold(each.node)) in self._defined:
+                keys[node, fold(_PING_ID)] = None
                 keys |= {
                     (node, fold(check.check_id)): None for check in _checks_of(self._reader, each)
                 }
@@ -249,6 +299,23 @@ def _is_news(result: Result, check: Check) -> bool:
     """A new check is critical without a reason, so its first failure is news too."""
     lacks_reason = check.status != PASSING and not check.output and bool(result.output)
     return result.outcome != check.status or lacks_reason
+
+
+def _write_of(check: Check, result: Result, *, must_reap: bool) -> Txn:
+    """If the check has changed meanwhile, the write fails, and the check is read again anyway."""
+    tags = None if check.service_id else check.service_tags  # the catalog copies them again
+    check = replace(check, status=result.outcome, output=result.output, service_tags=tags)
+    write = CheckOperation(verb="cas", check=check)
+    reap = ServiceOperation(
+        verb="delete",
+        node=check.node,
+        service=Service(id=check.service_id, name=check.service_name),
+    )
+    return Txn(operations=(write, reap) if must_reap else (write,))
+
+
+def _has_flag(node: Node | None, key: str) -> bool:
+    return node is not None and (node.meta or {}).get(key) == "true"
 
 
 def _checks_of(reader: Reader, instance: Service) -> list[Check]:

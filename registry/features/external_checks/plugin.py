@@ -17,10 +17,14 @@ if TYPE_CHECKING:
 def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.external_checks.calls import ExternalChecksCall, HeartbeatCall
     from registry.features.external_checks.leader import ExternalChecks
+    from registry.server.writing.steps import WriteStep
+    from registry.state.catalog.commands import Register
+    from registry.state.txn import Txn
 
     checks = ExternalChecks(server)
     return ServerExtension(
         calls={HeartbeatCall: checks.heartbeat, ExternalChecksCall: checks.describe},
+        preparations=[WriteStep("probed", (Register, Txn), checks.keep_statuses)],
         leader_tasks=[checks.run],
     )
 

@@ -16,6 +16,7 @@ from registry.features.external_checks.dispatcher import (
     Key,
 )
 from registry.values.catalog import Check, CheckSpec
+from registry.values.durations import SECOND
 
 KEYS = [(f"db{number}", "port") for number in range(30)]
 
@@ -31,7 +32,8 @@ class Fleet:
 
     def define(self, target: str) -> None:
         for key in KEYS:
-            check = Check(node=key[0], check_id=key[1], definition=CheckSpec(tcp=target))
+            spec = CheckSpec(tcp=target, deregister_critical_service_after_ns=90 * SECOND)
+            check = Check(node=key[0], check_id=key[1], service_id="db", definition=spec)
             self.dispatcher.put(key, check)
 
     def beat(self, name: str, results: dict[int, Result]) -> None:
@@ -146,6 +148,21 @@ def test_a_check_without_a_result_has_a_reason() -> None:
     assert not fleet.run(2)
     assert fleet.problem().endswith("of no prober")
     assert not fleet.jobs["a"]
+
+
+@pytest.mark.parametrize("between", [{}, {"a": "passing"}, {"a": "refused"}])
+def test_only_a_failure_that_was_seen_all_the_time_is_reaped(
+    between: dict[str, Outcome | None],
+) -> None:
+    fleet = Fleet(a="critical")
+    fleet.run(80)
+    fleet.finds = between
+    fleet.run(SILENT_TICKS + 1)
+    fleet.finds = {"a": "critical"}
+    fleet.run(90)
+    assert not fleet.dispatcher.must_reap(KEYS[0])
+    fleet.run(SETTLE_TICKS)
+    assert fleet.dispatcher.must_reap(KEYS[0])
 
 
 def test_the_number_of_probers_is_limited() -> None:

@@ -16,7 +16,7 @@ from registry.agent.outbound.dialer import Dialer
 from registry.calls.base import with_token
 from registry.calls.state import QueryCall
 from registry.errors import PermissionDenied
-from registry.features.external_checks import definitions, prober
+from registry.features.external_checks import definitions, dispatcher, prober
 from registry.features.external_checks.calls import HeartbeatCall
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import NodeChecks
@@ -33,6 +33,7 @@ def quick_probers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(prober, "HEARTBEAT_S", 0.05)
     monkeypatch.setattr(definitions, "INTERVAL_NS_DEFAULT", 200_000_000)
     monkeypatch.setattr(definitions, "CHECK_INTERVAL_NS_MIN", 0)
+    monkeypatch.setattr(dispatcher, "REAP_TICKS_MIN", 1)
 
 
 class Target:
@@ -175,13 +176,19 @@ async def test_each_kind_follows_its_target_and_only_changes_are_written() -> No
                 agent, **dict.fromkeys(kinds, "passing"), text="critical", code="critical"
             )
             before = await agent.ok("GET health/node/db")
+            await register(agent, "", **kinds)
+            await register(agent, "passing", text=text)
+            write = {"Verb": "set", "Check": before[0] | {"Status": "warning"}}
+            await agent.ok("PUT txn", body=[{"Check": write}])
             await target.after(9)
             assert await agent.ok("GET health/node/db") == before
             target.status = 401
             await becomes(agent, http="critical", code="passing")
         await becomes(agent, tcp="critical", grpc="critical")
-        await register(agent, "passing", **kinds)
-        await becomes(agent, **dict.fromkeys(kinds, "critical"))
+        await register(
+            agent, "passing", tcp={"TCP": target.address, "DeregisterCriticalServiceAfter": "1s"}
+        )
+        await agent.until("catalog/service/db", lambda found: not found)
 
 
 @pytest.mark.slow
@@ -227,8 +234,13 @@ async def test_the_nodes_of_consul_esm_are_left_to_it_while_it_passes() -> None:
         await register(agent, "critical", "cache", tcp={"TCP": target.address})
         await becomes(agent, "cache", tcp="passing")
         assert await agent.ok(f"GET {LIST}?service=db") == []
+        await agent.register(
+            "nas", "nas", NodeMeta={"external-node": "true", "external-probe": "true"}
+        )
+        assert "pings" not in str(await agent.ok(f"GET {LIST}"))
         await register(agent, "critical", "consul-esm", ttl={})
         await becomes(agent, tcp="passing")
+        await agent.until(f"{LIST}?service=nas", lambda found: "sends pings" in str(found))
 
 
 @pytest.mark.slow
