@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.cli.on_call import screen
 from registry.cli.on_call.reading import Reader
 from registry.values.capacity import Fact
+
+TITLE = "External checks"
 
 
 class ExternalCheck(Fact, frozen=True):
@@ -18,14 +19,14 @@ class ExternalCheck(Fact, frozen=True):
     problem: str
     probers: dict[str, str]
 
-    def row(self) -> tuple[str, list[str]]:
+    def cells(self) -> list[str]:
         if self.problem:
-            return screen.YELLOW, [self.node, self.check_id, f"not run: {self.problem}"]
+            return [self.node, self.check_id, f"not run: {self.problem}"]
         found = ", ".join(f"{outcome} from {name}" for name, outcome in self.probers.items())
-        return "", [self.node, self.check_id, found or "run by a prober"]
+        return [self.node, self.check_id, found or "run by a prober"]
 
 
-def read_external_checks(reader: Reader, service: str = "") -> list[ExternalCheck]:
+def read_checks(reader: Reader, service: str = "") -> list[ExternalCheck]:
     """Return all of one service, or else those that are not run."""
     path, parameters = "/v1/internal/ui/external-checks", {"service": service or None}
     found = reader.part("external checks", path, parameters, needs_leader=True)

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
-from registry.cli.on_call import blocked, capacity, leases, overrides, screen
+from registry.cli.on_call import blocked, capacity, external_checks, leases, overrides, screen
 from registry.cli.on_call.capacity import Histories, check_text, check_title, service_row
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
 from registry.cli.on_call.health import exit_status, no_instances_text
@@ -62,6 +62,7 @@ class Report(Triage, frozen=True):
     certificates: list[Certificate]
     absent_nodes: list[Absence]
     overdue_leases: list[leases.Doubt]
+    checks_not_run: list[external_checks.ExternalCheck]
     not_synced: list[blocked.Blocked]
     overrides: list[Any]
     comparison: Any
@@ -77,7 +78,7 @@ class Report(Triage, frozen=True):
         if of_services or self.problems or self.failing_nodes or self.certificates or differs:
             return DEGRADED
         is_doubted = any(each.reason in ("no-gossip", "doubted") for each in self.absent_nodes)
-        if is_doubted or self.overdue_leases:
+        if is_doubted or self.overdue_leases or self.checks_not_run:
             return DEGRADED
         if any(each.kind != "node" or each.cause == "rejected" for each in self.not_synced):
             return DEGRADED
@@ -131,6 +132,7 @@ def _read_report(reader: Reader) -> Report:
         certificates=_read_certificates(reader),
         absent_nodes=absences,
         overdue_leases=leases.read_doubts(reader),
+        checks_not_run=external_checks.read_checks(reader),
         not_synced=blocked.read_blocked(reader),
         overrides=overrides.read_overrides(reader),
         comparison=comparison,
@@ -232,6 +234,7 @@ def _print_report(report: Report, rows_max: int | None) -> None:
         ("Failing nodes", list(map(_node_row, report.failing_nodes))),
         ("Absent nodes that count as healthy", list(map(_absence_row, report.absent_nodes))),
         (leases.TITLE, [(screen.YELLOW, each.cells()) for each in report.overdue_leases]),
+        (external_checks.TITLE, [(screen.YELLOW, each.cells()) for each in report.checks_not_run]),
         (blocked.TITLE, [(screen.YELLOW, each.cells()) for each in report.not_synced]),
         ("Certificates", certificates),
         (overrides.TITLE, list(map(overrides.row, report.overrides))),

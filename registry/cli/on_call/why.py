@@ -9,7 +9,7 @@ from urllib.parse import quote
 import msgspec
 
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
-from registry.cli.on_call import blocked, capacity, leases, overrides, screen
+from registry.cli.on_call import blocked, capacity, external_checks, leases, overrides, screen
 from registry.cli.on_call.capacity import Histories, check_text
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
@@ -89,6 +89,7 @@ def why(call: Invocation) -> int:
             if reader.has_failed:
                 reader.warn_of_limits()
             raise CommandError(screen.plain(text))
+        external = external_checks.read_checks(reader, service)
         rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
         overdue = leases.doubts_of(reader, service, entries)
         steered = overrides.concerning(overrides.read_overrides(reader, service), entries)
@@ -102,18 +103,20 @@ def why(call: Invocation) -> int:
         about = dns and {key: dns[key] for key in ("Name", "IsServed", "Problems", "Notes")}
         found = {"Service": service, "DNS": about, "Query": query, "Instances": rows}
         found["Overrides"] = steered
-        reader.print_json(found | {"NotSynced": not_synced, "OverdueLeases": overdue})
+        reader.print_json(
+            found | {"NotSynced": not_synced, "OverdueLeases": overdue, "ExternalChecks": external}
+        )
     else:
         _print(rows, dns, query)
         screen.say_section(overrides.TITLE, list(map(overrides.row, steered)))
         _print_section(blocked.TITLE, [each.cells() for each in not_synced])
         _print_section(leases.TITLE, [each.cells() for each in overdue])
+        _print_section(external_checks.TITLE, [each.cells() for each in external])
         reader.warn_of_limits()
     if not any(each.is_returned for each in rows):
         return OUTAGE
-    return reader.exit_status(
-        DEGRADED if not_synced or overdue or any(it.is_lost for it in rows) else 0
-    )
+    is_unsure = not_synced or overdue or any(each.problem for each in external)
+    return reader.exit_status(DEGRADED if is_unsure or any(it.is_lost for it in rows) else 0)
 
 
 def _print_section(title: str, rows: Sequence[list[str]]) -> None:
