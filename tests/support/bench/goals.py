@@ -50,6 +50,7 @@ GOALS = {
     **{f"dns_{kind}_{size}": Goal(2) for kind in ("a", "srv") for size in (3, 30, 300)},
     "session_renew": Goal(1),
     "client_renew": Goal(1),
+    "external_checks_2000": Goal(None),
     "lease_10000": Goal(None),
     "release_5000": Goal(None, within_s=2),
     **dict.fromkeys(["get_200k", "get_https", "acl_get"], _LEVEL),

@@ -145,6 +145,7 @@ SCENES = [
     Scene("Blocking reads, on one server", scenes.one_server, _WATCHES),
     Scene("The config server, through a client agent", scenes.cluster, _CONFIG),
     Scene("Leases, through a client agent", scenes.cluster, {"lease_10000": leases.renew(10_000)}),
+    Scene("External checks", scenes.three_servers, {"external_checks_2000": checks.external(2000)}),
     Scene("50,000 instances, on one server", scenes.one_server, _LARGE_CATALOG),
 ]
 

@@ -13,10 +13,12 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from support.bench.agents import Agent, Config, poll
+from support.bench.agents import MASTER, Agent, Config, Refused, poll
 from support.bench.generator import Outcome
 from support.bench.results import Figures
+from support.bench.rows.quiet_leader import with_quiet_leader
 from support.bench.rows.row import Row
+from support.bench.scenes import start_client
 from support.bench.sides import Side
 
 #: Seconds. In equal parts, they make 0.45 runs a second for each check.
@@ -67,6 +69,55 @@ def ttl_updates() -> Row:
     return Row(measure)
 
 
+def external(count: int, every_s: int = 10) -> Row:
+    """Let two probers run HTTP checks. A peer without probers runs them as checks of two agents."""
+
+    def measure(side: Side) -> Figures:
+        target = _Target(side, "http", [every_s] * count)
+        checks = [target.definition(n) | {"interval": f"{every_s}s"} for n in range(count)]
+
+        def passing() -> int:
+            found = side.back.get("/v1/health/state/passing")
+            return sum(each["CheckID"] != "serfHealth" for each in found)
+
+        def one_interval() -> Figures:
+            with side.profiled():
+                line = _exchange(process, [each.pid for each in side.fleet.agents])
+            return side.figures(msgspec.json.decode(line, type=Outcome))
+
+        with target.listening(every_s) as process:
+            has_probers = _start_external(side, checks)
+            poll("the first results", lambda: passing() == count, 120, 1)
+            time.sleep(_SETTLE_S)
+            figures = with_quiet_leader(side, one_interval) if has_probers else one_interval()
+            if passing() != count or (figures.rate or 0) < 0.9 * count / every_s:
+                raise RuntimeError("healthy targets are not passing, or are not probed")
+            return figures
+
+    return Row(measure, is_repeatable=False)
+
+
+def _start_external(side: Side, checks: list[Config]) -> bool:
+    """Start two agents for these checks, which begin as critical. Returns True for probers."""
+    try:
+        side.back.get("/v1/internal/ui/external-checks")
+    except Refused:
+        own = [each | {"name": f"c{n}", "token": MASTER} for n, each in enumerate(checks)]
+        for half in (own[::2], own[1::2]):
+            start_client(side, checks=half)
+        return False
+    for _ in range(2):
+        start_client(side, external_check_cidrs=["127.0.0.0/8"]).ready()
+    check = {"Name": "up", "ServiceID": "db", "Definition": checks[0] | {"http": "<<i|l>>"}}
+    service = {"ID": "db", "Service": "app<<i%100>>"}
+    body = json.dumps(
+        {"Node": "db<<i>>", "Address": "10.0.0.7", "Service": service, "Check": check}
+    )
+    urls = [each["http"] for each in checks]
+    side.prepare(path="/v1/catalog/register", body=body, list=urls, count=len(urls))
+    return True
+
+
 class _Target:
     """What the checks probe: the load generator in the mode of `load/target.go`."""
 
@@ -85,14 +136,14 @@ class _Target:
         return {"args": [self._bash, "-c", f"echo $EPOCHREALTIME >> {self._marks}/{number}"]}
 
     @contextmanager
-    def listening(self) -> Iterator[subprocess.Popen[str]]:
+    def listening(self, seconds: float = 0) -> Iterator[subprocess.Popen[str]]:
         job = {
             "mode": "target",
             "method": self._kind,
             "addr": self._ip,
             "dir": str(self._marks),
             "intervals": self._intervals,
-            "seconds": self._bench.seconds * 2.5,
+            "seconds": seconds or self._bench.seconds * 2.5,
         }
         pipe = subprocess.PIPE
         with subprocess.Popen(
