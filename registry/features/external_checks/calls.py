@@ -62,7 +62,7 @@ class HeartbeatCall(LeaderCall[Work], frozen=True, array_like=True):
     node: str = ""
     cidrs: tuple[str, ...] = ()
     cursor: str = ""
-    results: dict[int, Result] = msgspec.field(default_factory=dict)
+    results: tuple[tuple[int, Result], ...] = ()  # the keys of a map in a call must be texts
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Jobs have credentials. So a prefix, the default policy and observe mode do not count."""

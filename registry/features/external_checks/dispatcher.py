@@ -106,7 +106,7 @@ class Dispatcher:
         if prober is None or prober.cursor != call.cursor:  # a restart, or a lost answer
             prober = self._join(call, 0 if is_alone else SETTLE_TICKS)
         prober.heard_at, prober.cursor = self._now, f"{self._epoch}/{next(self._numbers)}"
-        for number, result in call.results.items():
+        for number, result in call.results:
             if run := prober.runs.get(number):
                 run.result, self.changed[run.key] = result, None
         numbers = list(itertools.islice(prober.unsent, BATCH_MAX))

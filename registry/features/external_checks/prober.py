@@ -88,7 +88,7 @@ class _Prober:
             node=agent.node_name,
             cidrs=agent.config.external_check_cidrs,
             cursor=self._cursor,
-            results=results,
+            results=tuple(results.items()),
         )
         work = await agent.backend.acting_as(agent.tokens.agent).ask(call)
         if work.is_reset:

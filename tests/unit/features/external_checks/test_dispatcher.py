@@ -37,7 +37,9 @@ class Fleet:
             self.dispatcher.put(key, check)
 
     def beat(self, name: str, results: dict[int, Result]) -> None:
-        call = HeartbeatCall(0, name, ("10.0.0.0/8",), self.cursors.get(name, ""), results)
+        call = HeartbeatCall(
+            0, name, ("10.0.0.0/8",), self.cursors.get(name, ""), (*results.items(),)
+        )
         work = self.dispatcher.heartbeat(call)
         kept = {} if work.is_reset else self.jobs[name]
         self.cursors[name] = work.cursor

@@ -17,7 +17,7 @@ from registry.calls.base import with_token
 from registry.calls.state import QueryCall
 from registry.errors import PermissionDenied
 from registry.features.external_checks import definitions, dispatcher, prober
-from registry.features.external_checks.calls import HeartbeatCall
+from registry.features.external_checks.calls import BATCH_MAX, OUTPUT_MAX, HeartbeatCall, Result
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import NodeChecks
 from support.access.guarded import ACL, AS_ROOT, ROOT, Guarded, guarded_agent
@@ -109,8 +109,9 @@ async def becomes(agent: Guarded, name: str = "db", /, **statuses: str) -> None:
     )
 
 
+@pytest.mark.slow
 async def test_a_definition_that_is_not_run_is_named(capsys: pytest.CaptureFixture[str]) -> None:
-    async with guarded_agent() as agent:
+    async with guarded_agent(tokens={"agent": ROOT, "dns": ROOT}) as agent:
         script, tcp = await register(
             agent,
             "passing",
@@ -129,7 +130,7 @@ async def test_a_definition_that_is_not_run_is_named(capsys: pytest.CaptureFixtu
         answer = await agent.send("PUT txn", body=[{"Check": {"Verb": "set", "Check": check}}])
         assert answer.headers["X-Registry-Warning"].startswith(r'check "\xe9\r\n" is not run')
         for command in (["status"], ["why", "db"]):
-            assert await agent.run_command(ROOT, *command) != 0
+            assert await agent.run_command(ROOT, *command) == 3
             assert "not run: there is no prober" in capsys.readouterr().out
         assert await agent.ok(f"GET {LIST}", await agent.token(service=":read")) == []
         of_nodes = await agent.token(node=":read")
@@ -154,7 +155,9 @@ async def test_an_ordinary_agent_gets_no_job_and_no_credentials(acl: dict[str, s
         assert "of-the-database" not in rows
         if not acl:
             token = await agent.token(node="=n1:write", service="=_external-checks:write")
-            assert (await HeartbeatCall(node="n1").send(with_token(rpc, token))).is_reset
+            results = enumerate([Result("passing", "\U0001f600" * OUTPUT_MAX)] * BATCH_MAX)
+            largest = HeartbeatCall(node="n1", results=tuple(results))
+            assert (await largest.send(with_token(rpc, token))).is_reset
             with pytest.raises(PermissionDenied):
                 await HeartbeatCall(node="n2").send(with_token(rpc, token))
 
