@@ -243,6 +243,7 @@ def _neutral(reply: HttpReply, row: AccessRow, sites: list[Site]) -> dict[str, s
     """The parts of an answer without the names in the request and the rule that decided."""
     parts = {**reply.headers, "status": str(reply.status), "body": reply.text}
     names = (site[kind] for site in sites for kind in sorted(_named(row)))
-    ignored = "|".join([*names, r'"Rule":.*', r'"LastContact":\d+'])
+    trials = (rf"^release {site['trial']} " for site in sites if "<trial>" in row.line)
+    ignored = "|".join([*names, *trials, r'"Rule":.*', r'"LastContact":\d+'])
     pattern = re.compile(ignored, re.IGNORECASE)
     return {name: pattern.sub("…", text) for name, text in parts.items() if name not in _VARYING}
