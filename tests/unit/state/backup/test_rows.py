@@ -24,6 +24,7 @@ from registry.features.console.state.agent_actions import (
     RequestAction,
 )
 from registry.features.kv.versions.recording import PIECE, SetVersioning, TidyVersions
+from registry.features.leases.state import RegisterLease
 from registry.features.mesh.entries import SetConfigEntry
 from registry.features.overrides.state import SetOverride
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery, Template
@@ -64,6 +65,7 @@ from registry.storage.store import Batch
 from registry.values.acl import AclRole, Token
 from registry.values.catalog import Check, CheckSpec, Service
 from registry.values.coordinates import Coordinate
+from registry.values.leases import Lease
 from registry.values.levels import NO_NEED, Need, Since
 from registry.values.overrides import Override, Target
 from support.agents.state import Replica
@@ -105,6 +107,7 @@ def full() -> Replica:
         SetVersioning(bytes_max=40_000),
         *(Register(node="n", skip_node_update=True, checks=(each,)) for each in flaps * 6),
         CreateIdentity(),
+        RegisterLease(lease=Lease(service=Service(name="shop", address=ADDRESS), ttl_ms=1000)),
         SessionDestroy(id=many),
         SessionDestroy(id=sessions[1].id),
         KvSet(key=b"a/b", value=b"1"),
