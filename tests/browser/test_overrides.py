@@ -29,7 +29,7 @@ def site() -> Iterator[AgentThread]:
 
 @pytest.fixture
 def page(site: AgentThread, open_window: Callable[..., Page]) -> Page:
-    return open_window(site, viewport=WIDE)
+    return open_window(site, viewport=WIDE, reduced_motion="reduce")
 
 
 def listed(page: Page) -> Locator:
@@ -92,6 +92,7 @@ def test_the_last_zone_is_drained_only_after_a_question(
     page.set_viewport_size(PHONE)
     page.emulate_media(color_scheme="dark")
     page.goto("nodes")
+    expect(page.get_by_role("link", name="node-a").locator(".number")).to_have_text("1")
     press(page, "Drain")
     page.get_by_role("dialog").get_by_label("Zone").fill("b")
     press(page, "Save")

@@ -223,7 +223,7 @@ def test_an_unknown_kind_is_shown_by_its_fields(page: Page) -> None:
     ids=["too low a level", "disabled"],
 )
 def test_the_page_says_why_there_is_no_timeline(
-    config: dict[str, object], text: str, open_window: Callable[..., Page]
+    config: dict[str, object], text: str, open_window: Callable[..., Page], problems: list[str]
 ) -> None:
     with agent_thread(config=config, arguments=("-dev", "-ui")) as agent:
         page = open_window(agent)
@@ -232,6 +232,8 @@ def test_the_page_says_why_there_is_no_timeline(
         visit(page, "services/consul")
         expect(page.get_by_role("list", name="Instances")).to_be_visible()
         page.close()
+    # The low level has no overrides either, and browsers log the refusal.
+    problems[:] = [it for it in problems if not ("status of 409" in it and "/v1/overrides" in it)]
 
 
 @pytest.mark.slow

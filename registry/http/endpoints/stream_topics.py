@@ -33,7 +33,7 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
 from registry.state.locks import HeldLocks
 from registry.state.sessions import SessionList, SessionsOfNode
-from registry.values.catalog import SERVERS_SERVICE_ID
+from registry.values.catalog import SERVERS_SERVICE_ID, is_maintenance_id
 
 #: Key and value of an item, both as JSON.
 Item = tuple[bytes, bytes]
@@ -77,6 +77,7 @@ def _show_node_summaries(rows: Iterable[Any]) -> Iterator[Item]:
     """Yield nodes with their own checks and only the counts of services, for long lists."""
     for row in rows:
         failing = {check.service_id for check in row.checks if check.status != "passing"}
+        failing -= {check.service_id for check in row.checks if is_maintenance_id(check.check_id)}
         summary = {
             "Node": row.node.node,
             "Address": row.node.address,

@@ -37,7 +37,8 @@
           {#if past.Changes}<span>{t("statusChanges", { n: past.Changes })}</span>{/if}
         </p>
       {/if}
-      {#if check.Notes}<p class="faint">{check.Notes}</p>{/if}
+      <!-- The notes of a lease may be kilobytes of data for a plugin. -->
+      {#if check.Notes}<p class={["faint", check.Type === "lease" && "cut"]} title={check.Notes}>{check.Notes}</p>{/if}
       {#if check.Output}
         <div class="output">
           <pre>{check.Output}</pre>

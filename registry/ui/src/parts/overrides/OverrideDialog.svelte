@@ -64,7 +64,7 @@
     <div class="two">
       <label class="field">{catalogText("reason")}<input bind:value={draft.Reason} placeholder={catalogText("reasonHint")} /></label>
       <label class="field">
-        {t("ttl")}<input bind:value={ttl} placeholder={old.ExpiresAt ? t("until", { time: moment(Date.parse(old.ExpiresAt)) }) : t("never")} />
+        {t("ttl")}<input bind:value={ttl} placeholder={old.ExpiresAt ? t("until", { time: moment(Date.parse(old.ExpiresAt)) }) + t("orNever") : t("never")} />
       </label>
     </div>
     <fieldset class="two" disabled={Boolean(old.ModifyIndex)}>
