@@ -48,6 +48,7 @@ from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service
 logger = logging.getLogger("registry.server.leader")
 
 T = TypeVar("T")
+Row = TypeVar("Row", Check, Node)
 
 #: The checks in one step of the event loop, and the writes in flight.
 STEP = 64
@@ -211,7 +212,7 @@ class _Leadership:
             if _has_flag(node, "external-probe"):
                 self._stale[fold(node.node), fold(_PING_ID)] = None
 
-    async def _rows(self, table: Table[T]) -> AsyncIterator[T]:
+    async def _rows(self, table: Table[Row]) -> AsyncIterator[Row]:
         start, stop = table.prefix, prefix_stop(table.prefix)
         while rows := list(self._reader.scan(start, stop, limit=SCAN_STEP)):
             for _, raw in rows:

@@ -114,6 +114,7 @@ def test_rows_are_chosen_by_patterns(capsys: pytest.CaptureFixture[str]) -> None
         "session_renew",
         "release_5000",
         "lease_10000",
+        "external_checks_2000",
     ]
 
 
