@@ -145,6 +145,8 @@ class Warm(msgspec.Struct, frozen=True, array_like=True):
     index: int = 0
     #: For how long the leader still takes too high an index for one of a lost state.
     resets_s: float = 0.0
+    #: The leader still waits for the agents after a loss. The follower must ask again.
+    has_loss: bool = False
 
 
 class WarmUpCall(LeaderCall[Warm], frozen=True, array_like=True):
@@ -156,6 +158,8 @@ class WarmUpCall(LeaderCall[Warm], frozen=True, array_like=True):
 
     #: The cluster of an agent that has called the asking server, if that was not its own.
     former_cluster: str = ""
+    #: A follower that has restarted since a loss does not know of it, and would give up too soon.
+    knows_loss: bool = False
 
     @property
     def takes_s(self) -> float:

@@ -3,12 +3,14 @@
 from mutations.rule import Rule, Seed
 from registry.agent.checks.alias import AliasRunner
 from registry.agent.client_backend import ClientBackend
+from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.check_states import _extend_ttl
 from registry.agent.local.sync_reports import SyncReports
 from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
+from registry.agent.views.own_node import OwnNode
 from registry.agent.views.remote import RemoteViews
 from registry.features.dns.messages import encode_reply
 from registry.features.queries.lookup import find_instances
@@ -20,6 +22,7 @@ from registry.state.catalog.fail_open import _last_good, mark_failing_open
 
 _REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
+_OWN = "agent/views/test_own_node.py"
 _LIVENESS = "server/cluster/test_liveness.py"
 
 
@@ -39,6 +42,11 @@ DISCOVERY_RULES = {
         "an agent that never returns keeps its services",
         [(Liveness.member_changed, "now + grace_s", "now + 1000")],
         _fault("scaled_in"),
+    ),
+    "restart-tag": Rule(
+        "the news of a leave overtakes the request for a grace",
+        [(Pools.announce_restart, "servers[:ANNOUNCE_SERVERS_MAX]", "()")],
+        _fault("graceful_restarts"),
     ),
     "absent-ping": Rule(
         "a node fails although its agent answers the servers",
@@ -90,6 +98,16 @@ DISCOVERY_RULES = {
         [(WarmUp.agent_called, "not hello.server_id", "False")],
         _fault("emptied_servers", servers=1),
     ),
+    "warm-up-syncs": Rule(
+        "a warm-up ends before the agents have synced",
+        [(WarmUp._lead, "not any(self._unsynced())", "True")],
+        _fault("older_snapshot"),
+    ),
+    "warm-up-absent": Rule(
+        "blank servers deny the services of an agent that restarts",
+        [(WarmUp._lead, "any(self._unsynced())", "self._awaited")],
+        _fault("emptied_in_restart", servers=1),
+    ),
     "warm-up-reads": Rule(
         "reads do not wait for the end of a warm-up",
         [(Reads._answer, "self.may_lack_records(query)", "False")],
@@ -119,6 +137,21 @@ DISCOVERY_RULES = {
         "a dead instance stays once the token of its registration is deleted",
         [(AntiEntropy._withdraw_failed, "each.status == CRITICAL", "False")],
         _fault("deleted_token"),
+    ),
+    "leftovers": Rule(
+        "a restore brings back a service for good if the agent token cannot read it",
+        [(AntiEntropy._mark_leftovers, "self._local.mark_removed(service_id, name)", "pass")],
+        "../cluster/test_lost_records.py::test_a_dead_service_leaves_without_any_token",
+    ),
+    "own-instances": Rule(
+        "in an outage, an agent does not list its own new instance",
+        [(OwnNode._updated, "updated.append(each)", "pass")],
+        f"{_OWN}::test_a_service_that_the_servers_refused_is_not_added",
+    ),
+    "own-checks": Rule(
+        "in an outage, an agent lists its own dead instance",
+        [(OwnNode._updated, "_continued(row, latest, passing_percent)", "row")],
+        f"{_OWN}::test_a_failed_instance_stays_only_to_fail_open",
     ),
     "stale-watch-moves": Rule(
         "a stale watch sleeps on a server that is cut off",
@@ -152,8 +185,18 @@ DISCOVERY_RULES = {
     ),
     "follower-reset": Rule(
         "a stale watch sleeps on the index of a lost state at a follower that was down",
-        [(WarmUp._warm_up, "if warm.resets_s:", "if False:")],
-        Seed(438, "--fleet discovery"),
+        [(WarmUp._warm_up, "warm.resets_s", "0")],
+        _fault("emptied_in_restart"),
+    ),
+    "follower-loss": Rule(
+        "a follower that restarts after a loss ends its warm-up before the leader",
+        [(WarmUp._warm_up, "warm.has_loss", "False")],
+        _fault("emptied_in_restart"),
+    ),
+    "late-reset": Rule(
+        "a watch sleeps on the index of a lost state at an agent that was down for long",
+        [(WarmUp._resets_s, "REBUILT_RESET_S", "RESET_S")],
+        _fault("missed_emptying"),
     ),
     "alias-in-outage": Rule(
         "an outage of the servers fails an alias check",

@@ -61,7 +61,8 @@ _EXCHANGE_S, _HINTED_PER_S = 1.0, 20
 REBUILD_S = 600.0
 
 #: For this time after indexes may have fallen, a watch with a former index is answered early.
-RESET_S = 60.0
+#: After a rebuild they surely have, and an agent that was down may bring such a watch much later.
+RESET_S, REBUILT_RESET_S = 60.0, 86_400.0
 
 #: The pause before a follower looks again whether it has the leader's entries.
 _RETRY_S = 0.1
@@ -196,8 +197,18 @@ class WarmUp:
     async def answer(self, call: WarmUpCall) -> Warm:
         await self.state.admit(ReadOptions())
         self._note_cluster(call.former_cluster)
-        await self.trust.is_warm.wait()
-        return Warm(self._machine.index, max(0.0, self.trust.resets_until_s - time.monotonic()))
+        has_loss = self.trust.lost_at_s is not None and not call.knows_loss
+        if not has_loss:
+            await self.trust.is_warm.wait()
+        return Warm(self._machine.index, self._resets_s(), has_loss)
+
+    def _resets_s(self) -> float:
+        if self._is_rebuilt() and not self._has_restored:
+            return REBUILT_RESET_S
+        return max(0.0, self.trust.resets_until_s - time.monotonic())
+
+    def _reset_for(self, seconds: float) -> None:
+        self.trust.resets_until_s = time.monotonic() + max(seconds, self._resets_s())
 
     async def run(self) -> None:
         self._is_due.set()
@@ -231,15 +242,15 @@ class WarmUp:
             names = set[str]().union(*self._unsynced())
             logger.warning(text, len(names), min(names, default=""))
         may_be_old_copy = self.consensus.is_leader and not self._was_blank
-        if (self._is_rebuilt() or may_be_old_copy) and not self._has_restored:
-            self.trust.resets_until_s = time.monotonic() + RESET_S
+        self._reset_for(RESET_S if may_be_old_copy and not self._has_restored else 0)
         self._former_cluster, self._has_restored = "", False
         self.trust.lost_at_s = None
         self.trust.is_warm.set()
         self._machine.topics.publish(frozenset({WARM_TOPIC}))
 
     async def _warm_up(self) -> None:
-        call = WarmUpCall(former_cluster=self._former_cluster)
+        knows_loss = self.trust.lost_at_s is not None
+        call = WarmUpCall(former_cluster=self._former_cluster, knows_loss=knows_loss)
         for retries in itertools.count():
             try:
                 warm = await self.forwarding.to_leader(call, self._lead, token=self.token)
@@ -250,8 +261,9 @@ class WarmUp:
                 raise
             except RegistryError:
                 await asyncio.sleep(OUTAGE.pause_s(retries))
-        if warm.resets_s:  # this server may have been down when the loss was noticed
-            self.trust.resets_until_s = time.monotonic() + warm.resets_s
+        self._reset_for(warm.resets_s)  # this server may have been down when the loss was noticed
+        if warm.has_loss:
+            self._begin()
         while self._machine.index < warm.index:
             self._changed.clear()
             await is_set_within(self._changed, _RETRY_S)  # not every entry has a topic

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
 from simulation.cluster.agent import Agent
 from simulation.cluster.engine import Mishap
@@ -17,8 +17,9 @@ from simulation.world.network import LinkFault
 
 SiteFault = Callable[[Site], Coroutine[None, None, None]]
 
-#: The manual's times: the default `restart_grace`, and how long the servers doubt themselves.
-_GRACE_S, _DOUBT_S = 30, 20
+#: The manual's times: the default `restart_grace`, how long the servers doubt themselves, and how
+#: long they wait for the agents after a loss.
+_GRACE_S, _DOUBT_S, _WARM_UP_S = 30, 20, 15
 
 #: Long enough that a change at the start of a fault must show before its end.
 _LONG_S = CHANGE_S + 3
@@ -93,18 +94,51 @@ async def restart_in_outage(site: Site) -> None:
         server.start()
 
 
-async def emptied_servers(site: Site) -> None:
-    """All servers return with empty disks. On Raft, they know nothing then."""
+async def _empty_servers(site: Site, downtime: Awaitable[None]) -> None:
     for server in site.servers:
         server.crash(loses_power=False)
         wipe(server)
-    await site.linger()
+    await downtime
     site.has_queries = False
     if len(site.servers) == 1:
         site.blank_at_s = site.scheduler.now_s
     for server in site.servers:
         server.start()
+
+
+async def emptied_servers(site: Site) -> None:
+    """All servers return with empty disks. On Raft, they know nothing then."""
+    await _empty_servers(site, site.linger())
     await site.define_queries()
+
+
+async def emptied_in_restart(site: Site) -> None:
+    """The emptied servers must wait for an agent that restarts. A follower restarts meanwhile."""
+
+    async def restart_follower() -> None:
+        await site.define_queries()
+        for server in [each for each in site.servers if each is not site.leader()][1:2]:
+            server.crash(loses_power=False)
+            server.start()
+
+    (agent,) = site.some_clients(1)
+    _spare(site, [agent], _GRACE_S)
+    await _terminate(site, agent)
+    await _empty_servers(site, asyncio.sleep(0))
+    site.tester.call_later(_WARM_UP_S - 3, agent.start)
+    await asyncio.gather(restart_follower(), asyncio.sleep(_WARM_UP_S))
+    _spare(site, [agent], 0)
+
+
+async def missed_emptying(site: Site) -> None:
+    """An agent returns long after the servers were emptied. Its watches have the former indexes."""
+    (agent,) = site.some_clients(1)
+    agent.crash(loses_power=False)
+    await emptied_servers(site)
+    for _ in range(4):
+        site.change_a_program()
+    await asyncio.sleep(85)
+    agent.start()
 
 
 async def older_snapshot(site: Site) -> None:
@@ -196,6 +230,8 @@ DISCOVERY_FAULTS: dict[SiteFault, int] = {
     half_lost: 1,
     restart_in_outage: 2,
     emptied_servers: 2,
+    emptied_in_restart: 1,
+    missed_emptying: 1,
     older_snapshot: 2,
     blocked_gossip: 1,
     lost_witness: 1,
