@@ -10,7 +10,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from simulation.cluster.agent import Agent
 from simulation.cluster.engine import Mishap
 from simulation.discovery.oracle import CHANGE_S
-from simulation.discovery.site import FAILS_OPEN, SERVICES, Site
+from simulation.discovery.programs import FAILS_OPEN, SERVICES, Local
+from simulation.discovery.site import Site
 from simulation.faults.disks import wipe
 from simulation.faults.links import CUT
 from simulation.world.network import LinkFault
@@ -99,7 +100,7 @@ async def _empty_servers(site: Site, downtime: Awaitable[None]) -> None:
         server.crash(loses_power=False)
         wipe(server)
     await downtime
-    site.has_queries = False
+    site.operator.lose_all()
     if len(site.servers) == 1:
         site.blank_at_s = site.scheduler.now_s
     for server in site.servers:
@@ -109,14 +110,14 @@ async def _empty_servers(site: Site, downtime: Awaitable[None]) -> None:
 async def emptied_servers(site: Site) -> None:
     """All servers return with empty disks. On Raft, they know nothing then."""
     await _empty_servers(site, site.linger())
-    await site.define_queries()
+    await site.operator.define_all()
 
 
 async def emptied_in_restart(site: Site) -> None:
     """The emptied servers must wait for an agent that restarts. A follower restarts meanwhile."""
 
     async def restart_follower() -> None:
-        await site.define_queries()
+        await site.operator.define_all()
         for server in [each for each in site.servers if each is not site.leader()][1:2]:
             server.crash(loses_power=False)
             server.start()
@@ -223,7 +224,49 @@ async def lost_database(site: Site) -> None:
         program.lacks_database = False
 
 
-#: Each fault with its relative frequency.
+async def redeployed(site: Site) -> None:
+    """The programs with an override deregister and register again, perhaps in an outage."""
+    away = site.rng.choice(([], site.servers))
+    for server in away:
+        server.crash(loses_power=False)
+    await site.linger()
+    for program in site.operator.overrides:
+        if isinstance(program, Local):
+            await site.http(program.agent, "PUT", f"/v1/agent/service/deregister/{program.id}")
+            await asyncio.sleep(1)
+            body = json.dumps(program.definition())
+            await site.http(program.agent, "PUT", "/v1/agent/service/register", body)
+    await site.linger()
+    for server in away:
+        server.start()
+
+
+async def blind_prober(site: Site) -> None:
+    """A prober reaches the servers, but not the external program."""
+    if all(each.is_serving for each in site.probers):
+        link = site.rng.choice(site.probers), site.tester.host
+        with site.network.disturbed([link], LinkFault(loss=1, port=site.external[0].port)):
+            await asyncio.sleep(_LONG_S)
+
+
+async def lost_prober(site: Site) -> None:
+    """The external program dies together with a prober."""
+    if (agent := site.rng.choice(site.probers)).is_running:
+        site.clients.remove(agent)
+        agent.crash(loses_power=True)
+    site.set_killed(site.external[0], True)
+
+
+async def lost_holders(site: Site) -> None:
+    """All leased programs are really gone. The servers doubt that for two minutes."""
+    for program in site.leased:
+        site.set_killed(program, True)
+
+
+#: These set the state back, or read the overrides. The operator does not work during them.
+EXCLUSIVE = emptied_servers, emptied_in_restart, missed_emptying, older_snapshot, redeployed
+
+#: Each fault with its relative frequency. One with 0 must be named in `--faults`.
 DISCOVERY_FAULTS: dict[SiteFault, int] = {
     graceful_restarts: 3,
     scaled_in: 1,
@@ -240,4 +283,8 @@ DISCOVERY_FAULTS: dict[SiteFault, int] = {
     lonely_server: 2,
     deleted_token: 4,
     lost_database: 1,
+    redeployed: 2,
+    blind_prober: 1,
+    lost_prober: 1,
+    lost_holders: 0,
 }

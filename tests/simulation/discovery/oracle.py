@@ -15,7 +15,17 @@ from enum import Enum
 
 from simulation.checks.availability import is_sound
 from simulation.cluster.agent import Agent
-from simulation.discovery.site import CHECK_INTERVAL_S, FAILS_OPEN, Program, Site
+from simulation.discovery.programs import (
+    CHECK_INTERVAL_S,
+    FAILS_OPEN,
+    TTL_S,
+    External,
+    Leased,
+    Local,
+    Program,
+    Traffic,
+)
+from simulation.discovery.site import Site
 
 #: A program has started or died beside a running agent.
 CHANGE_S = CHECK_INTERVAL_S + 15
@@ -29,6 +39,15 @@ ORPHAN_S = 135
 #: An agent is back, which the servers may have taken for dead.
 RETURN_S = 30
 
+#: A leased program has died. A new leader adds 10 s, and the clocks drift.
+LAPSE_S = TTL_S + 15
+
+#: The same, if at least `_MANY` leases were late together.
+DOUBTED_S, _MANY = LAPSE_S + 130, 3
+
+#: An external program has died, or was registered. Its first prober may be lost.
+PROBED_S = CHANGE_S + 15
+
 _FIRST_CALL_S = 3
 
 
@@ -38,9 +57,12 @@ class State(Enum):
     DEAD = "does not work"
     LOST = "is lost with its agent"
     UNSEEN = "has an agent that is down or cut off"
+    STEERED = "is drained or has no weight"
+    CHANGING = "is being changed by the operator"
 
 
-_BOUNDS_S = {State.LOST: LOSS_S, State.UNSEEN: math.inf}
+_DEAD = State.DEAD, State.LOST
+_BOUNDS_S = {State.LOST: LOSS_S, State.UNSEEN: math.inf, State.CHANGING: math.inf}
 
 
 @dataclass(eq=False)
@@ -55,7 +77,15 @@ class Duty:
     is_return: bool = False
 
     def __post_init__(self) -> None:
-        self.is_gone = self.state in (State.DEAD, State.LOST)
+        self.is_gone = self.state in (*_DEAD, State.STEERED)
+
+
+def _bound_s(program: Program, state: State) -> float:
+    if isinstance(program, External) and state in (State.WORKS, State.DEAD):
+        return PROBED_S
+    if isinstance(program, Leased) and state is State.DEAD:
+        return LAPSE_S
+    return _BOUNDS_S.get(state, CHANGE_S)
 
 
 def is_up(agent: Agent) -> bool:
@@ -72,6 +102,8 @@ class Oracle:
         self._processes: dict[Agent, object] = {}
         self._settled: set[object] = set()  # processes and disks that had a leader for a while
         self._started_s: dict[Agent | None, float] = {}
+        #: When each leased program last sent a renewal that no fault of its agent has stopped.
+        self._heard_s = dict.fromkeys(site.leased, -math.inf)
         self._leadership: object = None
         self._looked_s = 0.0
 
@@ -87,22 +119,49 @@ class Oracle:
         self._processes = {each: each.process for each in agents}
         self._started_s |= dict.fromkeys(down, now_s)
         self._follow_connections(down)
+        self._follow_renewals(down)
+        site.operator.look()
         has_lost_state = site.state_lost_at_s >= self._looked_s
-        for program in site.programs:
+        are_many_late = sum(now_s > it.renewed_s + TTL_S * 0.4 for it in site.leased) >= _MANY
+        for program in site.instances:
             program.update_port()
-            old, state = self.duties.get(program), self._state(program, program.agent in down)
-            if old is None or state is not old.state or (has_lost_state and old.is_gone):
-                self.duties[program] = self._new_duty(old, state)
+            old, state = self.duties.get(program), self._state(program, down)
+            if old is None or state is not old.state or (has_lost_state and state in _DEAD):
+                self.duties[program] = self._new_duty(program, old, state)
                 site.note("duties", f"{program} {state.value}")
             elif state is State.LOST and self._started_s.get(site.leader(), 0) >= old.since_s:
                 old.bound_s = ORPHAN_S
+            elif state is State.DEAD and isinstance(program, Leased) and are_many_late:
+                old.bound_s = DOUBTED_S
         self._looked_s = now_s
 
     def waited_s(self, program: Program, asked: Agent) -> float:
         """For how long nothing has kept the news of this program from that agent."""
-        duty, connected_s = self.duties[program], self._connected_s
-        reported_s = 0 if duty.state is State.LOST else connected_s.get(program.agent, math.inf)
-        return self._looked_s - max(duty.since_s, reported_s, connected_s.get(asked, math.inf))
+        connected_s = self._connected_s.get(asked, math.inf)
+        since_s = max(self.duties[program].since_s, self._reported_s(program), connected_s)
+        return self._looked_s - since_s
+
+    def will_bind(self, program: Program) -> bool:
+        """Whether the answers about a program must come true once the faults have ended."""
+        duty = self.duties[program]
+        if duty.state is State.CHANGING:
+            return False
+        if isinstance(program, External):
+            return any(each.is_serving for each in self._site.probers)
+        return duty.is_gone or not isinstance(program, Local) or program.agent.is_serving
+
+    def _reported_s(self, program: Program) -> float:
+        """Since when the leader can learn the program's state."""
+        state, connected_s = self.duties[program].state, self._connected_s
+        if state in (State.LOST, State.STEERED):
+            return 0
+        if isinstance(program, Local):
+            return connected_s.get(program.agent, math.inf)
+        if isinstance(program, Leased):
+            known_s = (connected_s.get(each, math.inf) for each in program.tried_s)
+            return 0 if state is State.DEAD else min(known_s, default=math.inf)
+        probers = self._site.probers
+        return max((connected_s[each] for each in probers if each in connected_s), default=math.inf)
 
     def may_fail(self, agent: Agent) -> bool:
         """A server that has just started has no views while it waits for the agents' syncs.
@@ -118,18 +177,43 @@ class Oracle:
         site = self._site
         return site.scheduler.now_s < site.blank_at_s + _FIRST_CALL_S and agent in site.servers
 
-    def _state(self, program: Program, is_down: bool) -> State:
-        site, agent = self._site, program.agent
+    def _state(self, program: Program, down: set[Agent]) -> State:
+        if program.traffic is Traffic.OFF:
+            return State.STEERED
         if not program.runs or (program.lacks_database and program.service != FAILS_OPEN):
-            return State.LOST if is_down else State.DEAD
-        is_spared = site.scheduler.now_s < site.spared_until_s.get(agent, 0)
-        if not is_spared and (is_down or self._is_cut_off(agent)):
+            return (
+                State.LOST if isinstance(program, Local) and program.agent in down else State.DEAD
+            )
+        if program.traffic is Traffic.CHANGING:
+            return State.CHANGING
+        if self._is_unseen(program, down):
             return State.UNSEEN
         return State.FAILS_OPEN if program.lacks_database else State.WORKS
 
-    def _new_duty(self, old: Duty | None, state: State) -> Duty:
+    def _is_unseen(self, program: Program, down: set[Agent]) -> bool:
+        if isinstance(program, Leased):
+            return self._site.scheduler.now_s > self._heard_s[program] + TTL_S * 0.9
+        if isinstance(program, Local) and not self._is_spared(program.agent):
+            return program.agent in down or self._is_cut_off(program.agent)
+        return False
+
+    def _is_spared(self, agent: Agent) -> bool:
+        return self._site.scheduler.now_s < self._site.spared_until_s.get(agent, 0)
+
+    def _follow_renewals(self, down: set[Agent]) -> None:
+        are_all_spared = all(map(self._is_spared, self._site.clients))
+        for program, heard_s in self._heard_s.items():
+            sent_s = [
+                at_s
+                for agent, at_s in program.tried_s.items()
+                if at_s >= self._looked_s
+                and (are_all_spared or not (agent in down or self._is_cut_off(agent)))
+            ]
+            self._heard_s[program] = max(heard_s, program.renewed_s, *sent_s)
+
+    def _new_duty(self, program: Program, old: Duty | None, state: State) -> Duty:
         site = self._site
-        duty = Duty(state, site.scheduler.now_s, _BOUNDS_S.get(state, CHANGE_S))
+        duty = Duty(state, site.scheduler.now_s, _bound_s(program, state))
         if old is None:
             return duty
         if state is State.FAILS_OPEN and any(
@@ -137,10 +221,10 @@ class Oracle:
         ):
             duty.bound_s = LOSS_S  # until then, that instance counts for the healthy share
         elif duty.is_gone:
-            if old.is_gone and site.state_lost_at_s < self._looked_s:
+            if state in _DEAD and old.state in _DEAD and site.state_lost_at_s < self._looked_s:
                 duty.binds = old.binds
-        elif state is not State.UNSEEN and old.state in (State.UNSEEN, State.LOST):
-            duty.bound_s, duty.is_return = RETURN_S, True
+        elif old.state not in (State.WORKS, State.FAILS_OPEN, State.DEAD):
+            duty.bound_s, duty.is_return = max(duty.bound_s, RETURN_S), True
         return duty
 
     def _are_linked(self, one: Agent, other: Agent) -> bool:

@@ -10,18 +10,21 @@ from simulation.checks.availability import Availability
 from simulation.checks.logs import Logs
 from simulation.checks.recovery import Recovery
 from simulation.discovery.callers import Caller
-from simulation.discovery.faults import DISCOVERY_FAULTS, SiteFault, deleted_token
-from simulation.discovery.oracle import RETURN_S, Oracle
-from simulation.discovery.site import SERVICES, Site
+from simulation.discovery.faults import DISCOVERY_FAULTS, EXCLUSIVE, SiteFault, deleted_token
+from simulation.discovery.oracle import PROBED_S, Oracle
+from simulation.discovery.programs import SERVICES
+from simulation.discovery.site import Site
 from simulation.faults import FAULTS, engines
 from simulation.faults.differences import planted_difference
 from simulation.faults.disks import empty_moved_copies
 from simulation.faults.drills import DRILLS
 from simulation.faults.forgeries import forged_gossip
+from simulation.faults.hosts import wall_clock_jump
 from simulation.faults.starts import guarded_start, plain_start
 from simulation.world.scheduler import Scheduler
 
 _LOOK_S = 1
+_SETTLE_S = PROBED_S + 5
 
 #: Probes take half of the CPU time. With a third of them, this verdict comes about as soon.
 _RARE_PROBES = {
@@ -69,13 +72,16 @@ class DiscoveryRun:
     async def start(self) -> None:
         """Ends the scheduler's run when all answers are bound to list all programs."""
         site = self.site
-        for program in site.programs:
+        for program in site.instances:
             program.update_port()
         await (guarded_start if self._is_guarded else plain_start)(site)
         await Recovery(site).verify()
-        await site.define_queries()
+        await self._age()
+        for leased in site.leased:
+            site.tester.spawn(leased.keep_renewing())
+        await site.operator.begin(expires_in_s=_SETTLE_S + self._rng.uniform(3, 15))
         site.tester.spawn(self._keep_looking())
-        await asyncio.sleep(RETURN_S + 5)
+        await asyncio.sleep(_SETTLE_S)
         await site.within(0, "start", self._difference)
         site.scheduler.has_ended = True
 
@@ -85,7 +91,9 @@ class DiscoveryRun:
             await asyncio.sleep(rng.uniform(0.1, rng.choice((1, 8))))
             site.note(f"fault {fault.__name__}")
             site.tester.call_later(rng.uniform(0, 4), site.change_a_program)
-            await fault(site)
+            if rng.random() < 0.3:
+                site.tester.call_later(rng.uniform(0, 4), site.change_one_without_agent)
+            await self._with_operator(fault)
             site.note("faults ended", fault.__name__)
         (aftermath_s,) = rng.choices(list(_AFTERMATH_S), list(_AFTERMATH_S.values()))
         site.tester.call_later(rng.uniform(0, aftermath_s - 6), site.change_a_program)
@@ -93,6 +101,28 @@ class DiscoveryRun:
         empty_moved_copies(site)
         await site.within(_RECOVERY_S, "recovery", self._difference)
         site.scheduler.has_ended = True
+
+    async def _age(self) -> None:
+        """Raise the index, so that emptied servers do not reach the same one by chance."""
+        for _ in self.site.agents:
+            await asyncio.gather(*(self.site.put(f"/v1/kv/age/{at}") for at in range(12)))
+
+    async def _with_operator(self, fault: SiteFault) -> None:
+        """Run a fault. In half of them the operator sets or ends an override."""
+        site, rng = self.site, self._rng
+
+        async def steer() -> None:
+            if rng.random() < 0.5:
+                await asyncio.sleep(rng.uniform(0, 2))
+                await site.operator.change_an_override()
+
+        if fault is wall_clock_jump:
+            site.operator.distrust_expiries()
+        if fault in (*EXCLUSIVE, *DRILLS):
+            await steer()
+            await fault(site)
+        else:
+            await asyncio.gather(fault(site), steer())
 
     def _faults(self) -> list[SiteFault]:
         """The named faults in their order, or else by chance: one, two, or a drill."""
