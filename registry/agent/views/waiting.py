@@ -22,6 +22,10 @@ from registry.state.kv import KvEntry
 #: The pause after a view has woken a read without an answer for it.
 _ROUND_PAUSE_S: Final = 0.02
 
+#: A current view has this time to reach the index of a cached read. Then a server takes over, since
+#: only that knows whether the index is of a lost state.
+_LAG_S: Final = 2.0
+
 
 async def wait_while_current(
     agent: AgentFacade, query: Query, options: ReadOptions
@@ -58,10 +62,13 @@ async def wait_at_any_age(views: Views, view: View, options: ReadOptions) -> Vie
     wait = _Wait(options)
     first_index = view.result.index  # a lower one is that of another state
     while first_index <= view.result.index <= options.min_index and not wait.is_over:
-        if not view.use(view.result):
+        is_behind = view.result.index < options.min_index and not view.age_s
+        if not view.use(view.result) or (is_behind and wait.waited_s() >= _LAG_S):
             return wait.rest()
         corrections = view.corrections
-        await wait.for_change(view)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LAG_S if is_behind else None):
+                await wait.for_change(view)
         wait.is_over |= view.corrections != corrections
         view = await views.open(view.query, view.token)
     return view if view.meets(Demand.of(options, is_cached=True)) else wait.rest()
@@ -85,7 +92,8 @@ class _Wait:
     def __init__(self, options: ReadOptions) -> None:
         self._options = options
         self._now_s = asyncio.get_running_loop().time
-        self._deadline_s = self._now_s() + options.wait_ms / 1000
+        self._began_s = self._now_s()
+        self._deadline_s = self._began_s + options.wait_ms / 1000
         self.is_over = not (options.min_index and options.wait_ms)
 
     async def for_change(self, view: View) -> None:
@@ -96,6 +104,9 @@ class _Wait:
                 if view.result.index <= self._options.min_index:
                     await asyncio.sleep(_ROUND_PAUSE_S)
         self.is_over = limit.expired()
+
+    def waited_s(self) -> float:
+        return self._now_s() - self._began_s
 
     def rest(self) -> ReadOptions:
         left_ms = math.ceil((self._deadline_s - self._now_s()) * 1000)
