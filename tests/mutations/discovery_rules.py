@@ -12,6 +12,7 @@ from registry.agent.views.local import LocalViews
 from registry.agent.views.outage import OutageViews
 from registry.agent.views.own_node import OwnNode
 from registry.agent.views.remote import RemoteViews
+from registry.agent.views.waiting import wait_at_any_age
 from registry.features.dns.messages import encode_reply
 from registry.features.queries.lookup import find_instances
 from registry.server.cluster.liveness import Liveness
@@ -26,7 +27,7 @@ _OWN = "agent/views/test_own_node.py"
 _LIVENESS = "server/cluster/test_liveness.py"
 
 
-def _fault(name: str, servers: int = 3) -> Seed:
+def with_fault(name: str, servers: int = 3) -> Seed:
     return Seed(
         0, f"--fleet discovery --clients 8 --servers {servers} --engine raft --faults {name}"
     )
@@ -36,22 +37,22 @@ DISCOVERY_RULES = {
     "restart-grace": Rule(
         "the restart of an agent deletes its services",
         [(Liveness.member_changed, "restart_grace_s(member.tags)", "0")],
-        _fault("graceful_restarts"),
+        with_fault("graceful_restarts"),
     ),
     "restart-grace-end": Rule(
         "an agent that never returns keeps its services",
         [(Liveness.member_changed, "now + grace_s", "now + 1000")],
-        _fault("scaled_in"),
+        with_fault("scaled_in"),
     ),
     "restart-tag": Rule(
         "the news of a leave overtakes the request for a grace",
         [(Pools.announce_restart, "servers[:ANNOUNCE_SERVERS_MAX]", "()")],
-        _fault("graceful_restarts"),
+        with_fault("graceful_restarts"),
     ),
     "absent-ping": Rule(
         "a node fails although its agent answers the servers",
         [(Liveness.review, "each.answered(now)", "pass")],
-        _fault("blocked_gossip"),
+        with_fault("blocked_gossip"),
     ),
     "false-return": Rule(
         "an outdated report of gossip revives a dead node",
@@ -61,17 +62,17 @@ DISCOVERY_RULES = {
     "doubt-many": Rule(
         "the servers believe at once that half of the nodes have failed",
         [(Liveness._doubt_if_many, "each.since_s + DOUBT_S", "0")],
-        _fault("short_split"),
+        with_fault("short_split"),
     ),
     "doubt-end": Rule(
         "the servers never believe that half of the nodes have failed",
         [(Liveness._doubt_if_many, "each.since_s + DOUBT_S", "each.since_s + 1000")],
-        _fault("half_lost"),
+        with_fault("half_lost"),
     ),
     "doubt-cut-off": Rule(
         "servers that hear no client take all of them for dead",
         [(Liveness._doubt_if_cut_off, " + CUT_OFF_S", "")],
-        _fault("long_split"),
+        with_fault("long_split"),
     ),
     "doubt-lost-server": Rule(
         "the clients of a lost server fail before they have found another",
@@ -86,37 +87,37 @@ DISCOVERY_RULES = {
     "sync-at-once": Rule(
         "after a restore, an agent waits for its next periodic sync",
         [(SyncReports.run, "await self.sync.next_full(at_once=concerns_all)", "pass")],
-        _fault("older_snapshot"),
+        with_fault("older_snapshot"),
     ),
     "warm-up-restore": Rule(
         "a restored catalog is served before the agents have synced",
         [(WarmUp.state_changed, "ALL in topics", "False")],
-        _fault("older_snapshot"),
+        with_fault("older_snapshot"),
     ),
     "warm-up-blank": Rule(
         "a blank server answers the agents of its former cluster before they have synced",
         [(WarmUp.agent_called, "not hello.server_id", "False")],
-        _fault("emptied_servers", servers=1),
+        with_fault("emptied_servers", servers=1),
     ),
     "warm-up-syncs": Rule(
         "a warm-up ends before the agents have synced",
         [(WarmUp._lead, "not any(self._unsynced())", "True")],
-        _fault("older_snapshot"),
+        with_fault("older_snapshot"),
     ),
     "warm-up-absent": Rule(
         "blank servers deny the services of an agent that restarts",
         [(WarmUp._lead, "any(self._unsynced())", "self._awaited")],
-        _fault("emptied_in_restart", servers=1),
+        with_fault("emptied_in_restart", servers=1),
     ),
     "warm-up-reads": Rule(
         "reads do not wait for the end of a warm-up",
         [(Reads._answer, "self.may_lack_records(query)", "False")],
-        _fault("older_snapshot"),
+        with_fault("older_snapshot"),
     ),
     "warm-up-views": Rule(
         "views are updated during a warm-up",
         [(_Subscription._updates_of, "self._hub.is_held(view)", "False")],
-        _fault("older_snapshot"),
+        with_fault("older_snapshot"),
     ),
     "warm-up-server-views": Rule(
         "the DNS of a server stands still during a warm-up",
@@ -126,7 +127,12 @@ DISCOVERY_RULES = {
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",
         [(Reads.read, "self._resets_indexes()", "False")],
-        _fault("emptied_servers"),
+        with_fault("emptied_servers"),
+    ),
+    "lost-cached-index": Rule(
+        "a cached watch sleeps on the index of a lost state at an agent that has restarted",
+        [(wait_at_any_age, "wait.waited_s() >= _LAG_S", "False")],
+        with_fault("missed_emptying"),
     ),
     "lost-position": Rule(
         "a view waits at a follower for the index of a former cluster",
@@ -136,7 +142,7 @@ DISCOVERY_RULES = {
     "own-bad-news": Rule(
         "a dead instance stays once the token of its registration is deleted",
         [(AntiEntropy._withdraw_failed, "each.status == CRITICAL", "False")],
-        _fault("deleted_token"),
+        with_fault("deleted_token"),
     ),
     "leftovers": Rule(
         "a restore brings back a service for good if the agent token cannot read it",
@@ -145,7 +151,7 @@ DISCOVERY_RULES = {
     ),
     "own-instances": Rule(
         "in an outage, an agent does not list its own new instance",
-        [(OwnNode._updated, "updated.append(each)", "pass")],
+        [(OwnNode._updated, "elif not is_blocked and", "elif False and")],
         f"{_OWN}::test_a_service_that_the_servers_refused_is_not_added",
     ),
     "own-checks": Rule(
@@ -156,27 +162,27 @@ DISCOVERY_RULES = {
     "stale-watch-moves": Rule(
         "a stale watch sleeps on a server that is cut off",
         [(ClientBackend.move_stale_waits, "server != self.servers.current", "False")],
-        _fault("lonely_server"),
+        with_fault("lonely_server"),
     ),
     "stored-views": Rule(
         "an agent that restarts in an outage has lost its views",
         [(OutageViews._known, "return known if known and", "return known if False and")],
-        _fault("restart_in_outage"),
+        with_fault("restart_in_outage"),
     ),
     "stored-contact": Rule(
         "a server that restarts in an outage does not serve its state",
         [(LastContact.load, "stored.contact_at_s", "None")],
-        _fault("restart_in_outage"),
+        with_fault("restart_in_outage"),
     ),
     "query-views": Rule(
         "the name of a prepared query does not resolve in an outage",
         [(find_instances, 'is_cached=options.mode == "stale"', "is_cached=False")],
-        _fault("restart_in_outage"),
+        with_fault("restart_in_outage"),
     ),
     "fail-open": Rule(
         "a service that asks to fail open has no instance",
         [(mark_failing_open, "if not asking:", "if True:")],
-        _fault("lost_database"),
+        with_fault("lost_database"),
     ),
     "fail-open-history": Rule(
         "a service stops failing open when the servers lose the history of its checks",
@@ -186,17 +192,17 @@ DISCOVERY_RULES = {
     "follower-reset": Rule(
         "a stale watch sleeps on the index of a lost state at a follower that was down",
         [(WarmUp._warm_up, "warm.resets_s", "0")],
-        _fault("emptied_in_restart"),
+        with_fault("emptied_in_restart"),
     ),
     "follower-loss": Rule(
         "a follower that restarts after a loss ends its warm-up before the leader",
         [(WarmUp._warm_up, "warm.has_loss", "False")],
-        _fault("emptied_in_restart"),
+        with_fault("emptied_in_restart"),
     ),
     "late-reset": Rule(
         "a watch sleeps on the index of a lost state at an agent that was down for long",
         [(WarmUp._resets_s, "REBUILT_RESET_S", "RESET_S")],
-        _fault("missed_emptying"),
+        with_fault("missed_emptying"),
     ),
     "alias-in-outage": Rule(
         "an outage of the servers fails an alias check",

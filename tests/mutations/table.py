@@ -8,6 +8,7 @@ from mutations.raft_rules import RAFT_RULES
 from mutations.release_rules import RELEASE_RULES
 from mutations.restore_rules import RESTORE_RULES
 from mutations.state_rules import STATE_RULES
+from mutations.traffic_rules import TRAFFIC_RULES
 from mutations.view_rules import VIEW_RULES
 from mutations.write_rules import WRITE_RULES
 
@@ -19,6 +20,7 @@ RULES = (
     | RESTORE_RULES
     | STATE_RULES
     | DISCOVERY_RULES
+    | TRAFFIC_RULES
     | VIEW_RULES
     | RELEASE_RULES
     | WRITE_RULES

@@ -1,0 +1,111 @@
+"""The guards of overrides, weights, zones, leases and external checks."""
+
+from mutations.discovery_rules import with_fault
+from mutations.rule import Rule
+from registry.agent.views.own_node import OwnNode
+from registry.features.external_checks.dispatcher import Dispatcher
+from registry.features.leases.leader import LeaseKeeper
+from registry.features.leases.relay import RestoreLeases
+from registry.features.leases.timers import LeaseTimers
+from registry.features.overrides.leader import expire
+from registry.features.overrides.state import _moved
+from registry.state.catalog.commands import _is_reserved
+from registry.values.traffic import is_usable, nearest
+
+_KEEPER = "features/leases/test_lease_keeper.py"
+_WHOLE_TTL = f"{_KEEPER}::test_a_leader_that_may_have_missed_renewals_gives_a_whole_ttl"
+_DISPATCHER = "features/external_checks/test_dispatcher.py"
+_OVERRIDES = "features/overrides/test_overrides_state.py"
+
+TRAFFIC_RULES = {
+    "override-outlives": Rule(
+        "a drained program gets traffic when it registers again",
+        [(_moved, "yield new", "pass")],
+        with_fault("redeployed"),
+    ),
+    "override-in-outage": Rule(
+        "in an outage, an agent lists its own drained instance",
+        [(OwnNode._updated, "self.local.adjustments.get(each.service.id)", "None")],
+        with_fault("restart_in_outage"),
+    ),
+    "weight-in-outage": Rule(
+        "in an outage, an agent gives its own instance the registered weight",
+        [(OwnNode._updated, "adjustment_of(row.service)", "None")],
+        with_fault("restart_in_outage"),
+    ),
+    "override-expiry": Rule(
+        "an override never expires",
+        [(expire, "due.at_ms - now_ms()", "60_000")],
+        with_fault("transfer"),
+    ),
+    "drain-reserved": Rule(
+        "the sync of a Consul agent lifts a drain",
+        [(_is_reserved, "is_drain_id(check_id)", "False")],
+        f"{_OVERRIDES}::test_other_writes_lift_nothing_and_raise_no_index",
+    ),
+    "no-weight": Rule(
+        "an instance with the weight 0 gets traffic",
+        [(is_usable, " and not is_weightless(instance.service)", "")],
+        with_fault("transfer"),
+    ),
+    "zone-spill": Rule(
+        "the loss of a zone empties the answers in it",
+        [(nearest, "if healthy and ", "if ")],
+        "values/test_traffic.py::test_preferred",
+    ),
+    "lease-renewal": Rule(
+        "a lease lapses although it is renewed",
+        [(LeaseKeeper.renew, "if held and", "if False and")],
+        with_fault("transfer"),
+    ),
+    "lease-doubt": Rule(
+        "servers that hear no renewal let all leases lapse",
+        [(LeaseTimers.advance, "self._are_many_late(key[0])", "False")],
+        with_fault("long_split"),
+    ),
+    "lease-doubt-end": Rule(
+        "the servers never believe that all leases have lapsed",
+        [(LeaseTimers.advance, "now + DOUBT_S", "now + 1000")],
+        with_fault("lost_holders"),
+    ),
+    "lease-takeover": Rule(
+        "a new leader never ends the lease of a program that has died",
+        [(LeaseKeeper._start_all, "self._follow(key, RECONNECT_S)", "pass")],
+        with_fault("crash_all"),
+    ),
+    "lease-reconnect": Rule(
+        "a new leader gives the agents no time to bring renewals",
+        [(LeaseKeeper._start_all, "RECONNECT_S", "0")],
+        _WHOLE_TTL,
+    ),
+    "lease-stall": Rule(
+        "a leader that stood still lets leases lapse",
+        [(LeaseKeeper._has_heard_all, "self._timers.has_stalled", "False")],
+        _WHOLE_TTL,
+    ),
+    "lease-race": Rule(
+        "a renewal succeeds while the expiry of its lease is in the log",
+        [(LeaseKeeper.renew, "command.key not in self._expiring", "True")],
+        f"{_KEEPER}::test_a_renewal_follows_a_proposed_expiry_and_a_failed_expiry_is_retried",
+    ),
+    "lease-restore": Rule(
+        "blank servers deny a leased instance until its next renewal",
+        [(RestoreLeases.after_sync, "await agent.part(LeaseRelay).restore(agent)", "pass")],
+        with_fault("emptied_servers"),
+    ),
+    "probe-witness": Rule(
+        "one prober that has lost its network denies a healthy instance",
+        [(Dispatcher.decide, "len(found) == WITNESSES", "True")],
+        with_fault("blind_prober"),
+    ),
+    "probe-moves": Rule(
+        "the checks of a lost prober stand still",
+        [(Dispatcher.tick, "SILENT_TICKS", "1000")],
+        with_fault("lost_prober"),
+    ),
+    "probe-settles": Rule(
+        "the first prober that finds a new leader decides alone",
+        [(Dispatcher.decide, "prober.settled_at > self._now", "False")],
+        f"{_DISPATCHER}::test_the_first_prober_that_finds_a_new_leader_denies_nothing_at_once",
+    ),
+}
