@@ -43,6 +43,10 @@ _RECOVERY_S = 180
 _DRILLS = [each for each in DRILLS if each not in (forged_gossip, planted_difference)]
 
 
+def _followed(agent_number: int) -> str:
+    return SERVICES[(agent_number + 1) // 2 % len(SERVICES)]
+
+
 class DiscoveryRun:
     def __init__(
         self,
@@ -65,8 +69,7 @@ class DiscoveryRun:
         )
         self._oracle = Oracle(site)
         self._callers = [
-            Caller(site, self._oracle, agent, SERVICES[at // 2 % len(SERVICES)])
-            for at, agent in enumerate(site.agents, 1)
+            Caller(site, self._oracle, agent, _followed(at)) for at, agent in enumerate(site.agents)
         ]
 
     async def start(self) -> None:
@@ -79,7 +82,9 @@ class DiscoveryRun:
         await self._age()
         for leased in site.leased:
             site.tester.spawn(leased.keep_renewing())
-        await site.operator.begin(expires_in_s=_SETTLE_S + self._rng.uniform(3, 15))
+        # In an outage, an agent answers for its own program from what it knows itself.
+        asked_at_home = [each for each in site.programs if each.service == _followed(each.number)]
+        await site.operator.begin(asked_at_home, expires_in_s=_SETTLE_S + self._rng.uniform(3, 15))
         site.tester.spawn(self._keep_looking())
         await asyncio.sleep(_SETTLE_S)
         await site.within(0, "start", self._difference)

@@ -7,7 +7,7 @@ import math
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from simulation.discovery.programs import FAILS_OPEN, SERVICES, Local, Program, Traffic
+from simulation.discovery.programs import SERVICES, Local, Program, Traffic
 
 if TYPE_CHECKING:
     from simulation.discovery.site import Site
@@ -27,14 +27,13 @@ class Operator:
         #: The programs that have had the other kind, and its end by the wall clock.
         self._expiries_s: dict[Program, float] = {}
 
-    async def begin(self, expires_in_s: float) -> None:
-        """Make one override of each kind. The service that fails open gets a drain."""
+    async def begin(self, among: list[Local], expires_in_s: float) -> None:
+        """Make one lasting override of each kind `among` these programs, and one that expires."""
         site, rng = self._site, self._rng
         await self.define_all()
-        drained = rng.choice([each for each in site.programs if each.service == FAILS_OPEN])
-        weightless, expiring = rng.sample([it for it in site.programs if it is not drained], 2)
-        await self._steer(drained, _DRAIN)
-        await self._steer(weightless, _NO_WEIGHT)
+        for program, effect in zip(rng.sample(among, 2), (_DRAIN, _NO_WEIGHT), strict=True):
+            await self._steer(program, effect)
+        expiring = rng.choice([each for each in site.programs if each not in self.overrides])
         at_s = self._expiries_s[expiring] = round(site.tester.host.wall() + expires_in_s)
         await self._put(
             expiring, _DRAIN | {"ExpiresAt": datetime.fromtimestamp(at_s, UTC).isoformat()}
