@@ -15,6 +15,7 @@ from registry.agent.views.remote import RemoteViews
 from registry.agent.views.waiting import wait_at_any_age
 from registry.features.dns.messages import encode_reply
 from registry.features.queries.lookup import find_instances
+from registry.server.acl.authorizer import ResolvedToken
 from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.warm_up import WarmUp
 from registry.server.reading.reads import Reads
@@ -123,6 +124,11 @@ DISCOVERY_RULES = {
         "the DNS of a server stands still during a warm-up",
         [(LocalViews._load, "self._is_held(last, permissions)", "False")],
         f"{_LOCAL}::test_a_view_keeps_its_instances_while_the_catalog_warms_up",
+    ),
+    "warm-up-token": Rule(
+        "views stop answering when blank servers create their token again",
+        [(ResolvedToken.fingerprint, "encode(grant)", "encode(self.grant)")],
+        with_fault("guarded_start emptied_in_restart"),
     ),
     "lost-index": Rule(
         "a watch sleeps on the index of a state that is lost",

@@ -47,8 +47,12 @@ class ResolvedToken:
         return self.ends_s - time.time() if self.ends_s else math.inf
 
     def fingerprint(self) -> str:
-        """Hexadecimal digits that change with the grant, and are the same on all servers."""
-        return f"{zlib.crc32(msgspec.msgpack.encode(self.grant)):08x}"
+        """Hexadecimal digits that change with the permissions, and are the same on all servers.
+
+        The accessor does not count: blank servers create a configured token with a new one.
+        """
+        grant = self.grant and msgspec.structs.replace(self.grant, accessor="")
+        return f"{zlib.crc32(msgspec.msgpack.encode(grant)):08x}"
 
 
 _UNKNOWN: Final = ResolvedToken(NO_PERMISSIONS)
