@@ -101,6 +101,7 @@ async def _empty_servers(site: Site, downtime: Awaitable[None]) -> None:
         wipe(server)
     await downtime
     site.operator.lose_all()
+    await asyncio.sleep(1)  # the oracle looks once in this time
     if len(site.servers) == 1:
         site.blank_at_s = site.scheduler.now_s
     for server in site.servers:
