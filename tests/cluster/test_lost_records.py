@@ -195,8 +195,9 @@ def test_a_dead_service_leaves_without_any_token(tmp_path: Path) -> None:
         wait_for_passing(server, "fails", "foreign", "stays")
 
         # The catalog refuses a new name. The instance still fails and leaves under its old one.
+        in_file["id"] = "renamed"
         renamed = in_file | {"name": "new", "token": "deleted", "check": {"ttl": "1h"}}
-        for given, listed in ((in_file, ["goes"]), (renamed, [])):
+        for given, listed in ((in_file, ["renamed"]), (renamed, [])):
             agent.write_config("web.json", {"service": given})
             agent.client.put("/v1/agent/reload")
             wait_for_passing(server, "fails", "foreign", "stays", *listed)
