@@ -145,6 +145,10 @@ CAMPAIGNS = {
         "2,000 simulated clusters on an engine; each ends with a disaster, such as a lost tail",
         _engine_simulation,
     ),
+    "eureka": Campaign(
+        "Spring's clients list the same with two agents as with two Eureka peers, through faults",
+        _tests("tests/clients/test_eureka_peers.py -s"),
+    ),
     "rollouts": Campaign(
         "2,200 simulated fleets get good, fatal and withdrawn releases while servers fail",
         _rollouts,
