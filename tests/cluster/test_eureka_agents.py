@@ -51,6 +51,11 @@ def statuses(agent: AgentProcess, path: str = "apps") -> dict[str, str]:
     return {each["instanceId"]: each["status"] for app in apps for each in app["instance"]}
 
 
+def has_view(agent: AgentProcess) -> bool:
+    gauges = agent.client.get("/v1/agent/metrics").json()["Gauges"]
+    return any(each["Value"] for each in gauges if each["Name"] == "consul.views.count")
+
+
 def test_instances_belong_to_no_agent(tmp_path: Path, stack: ExitStack) -> None:
     server = stack.enter_context(AgentProcess(tmp_path / "server"))
     first, second = (stack.enter_context(client_of(server, name)) for name in "xy")
@@ -67,7 +72,8 @@ def test_instances_belong_to_no_agent(tmp_path: Path, stack: ExitStack) -> None:
     first.start()
     assert statuses(first, "apps/delta") == statuses(first) == expected
 
-    wait_until(lambda: statuses(second) == expected, "the view of the other agent", seconds=90)
+    second = stack.enter_context(client_of(server, "z"))  # first asked during the outage
+    wait_until(lambda: has_view(second), "a view without a request", seconds=90)
     server.kill()
     assert statuses(second) == statuses(second, "vips/shop") == expected
     assert len(send(second, "GET", "apps/shop").json()["application"]["instance"]) == 300

@@ -49,10 +49,10 @@ class Listings:
         #: Whether the latest read has found the servers away.
         self.is_outage = False
 
-    async def current(self, api: Api, token: str = "", variant: str = "") -> Listing:
-        """Return the listing, after an update. Reads of one `variant` have the same source."""
+    async def current(self, api: Api, token: str = "", source: str = "") -> Listing:
+        """Return the listing, after an update. `source` is the datacenter if no view answers."""
         settings = self._context.settings
-        key = settings, token if self.has_tokens else "", variant
+        key = settings, token if self.has_tokens else "", source
         if (kept := self._kept.use(key)) is None:
             kept = _Kept(Listing(settings.covers, settings.delta_retention_s))
             self._kept.put(key, kept, kept.listing.size)
@@ -65,7 +65,7 @@ class Listings:
             if result.value is not listing.rows:
                 for _ in listing.update(result.value, time.monotonic()):
                     await asyncio.sleep(0)  # heartbeats go on
-                if len(listing.rows) > _ROWS_WITHOUT_REST and not variant:
+                if len(listing.rows) > _ROWS_WITHOUT_REST and not source:
                     kept.rests_until_s = time.monotonic() + len(listing.rows) * _REST_S_PER_ROW
         self._kept.put(key, kept, listing.size)
         return listing
@@ -137,9 +137,10 @@ async def instance(request: Request) -> Response:
 
 async def _listing(request: Request) -> Listing:
     listings: Listings = request.state.context.state
-    query = request.query_params
-    variant = query.get("dc", "") + ("?consistent" if "consistent" in query else "")
-    return await listings.current(request.state.api, request.state.api_request.token, variant)
+    asked = request.state.api_request
+    is_usual = asked.is_cached and asked.agent.datacenter == request.state.context.datacenter
+    source = "" if is_usual else asked.agent.datacenter
+    return await listings.current(request.state.api, asked.token, source)
 
 
 def _readable_app(request: Request) -> str:
