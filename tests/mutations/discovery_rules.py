@@ -6,6 +6,7 @@ from registry.agent.client_backend import ClientBackend
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.check_states import _extend_ttl
+from registry.agent.local.state import LocalState
 from registry.agent.local.sync_reports import SyncReports
 from registry.agent.views.last_contact import LastContact
 from registry.agent.views.local import LocalViews
@@ -25,13 +26,13 @@ from registry.state.catalog.fail_open import _last_good, mark_failing_open
 _REMOTE = "agent/views/test_remote_views.py"
 _LOCAL = "agent/views/test_local_views.py"
 _OWN = "agent/views/test_own_node.py"
+_WITHOUT_TOKEN = "../cluster/test_lost_records.py::test_a_dead_service_leaves_without_any_token"
 _LIVENESS = "server/cluster/test_liveness.py"
 
 
-def with_fault(name: str, servers: int = 3) -> Seed:
-    return Seed(
-        0, f"--fleet discovery --clients 8 --servers {servers} --engine raft --faults {name}"
-    )
+def with_fault(name: str, servers: int = 3, clients: int = 8, seed: int = 0) -> Seed:
+    size = f"--clients {clients} --servers {servers}"
+    return Seed(seed, f"--fleet discovery {size} --engine raft --faults {name}")
 
 
 DISCOVERY_RULES = {
@@ -48,7 +49,7 @@ DISCOVERY_RULES = {
     "restart-tag": Rule(
         "the news of a leave overtakes the request for a grace",
         [(Pools.announce_restart, "servers[:ANNOUNCE_SERVERS_MAX]", "()")],
-        with_fault("graceful_restarts"),
+        with_fault("graceful_restarts", clients=20),
     ),
     "absent-ping": Rule(
         "a node fails although its agent answers the servers",
@@ -138,7 +139,7 @@ DISCOVERY_RULES = {
     "lost-cached-index": Rule(
         "a cached watch sleeps on the index of a lost state at an agent that has restarted",
         [(wait_at_any_age, "wait.waited_s() >= _LAG_S", "False")],
-        with_fault("missed_emptying"),
+        with_fault("missed_emptying", seed=1),
     ),
     "lost-position": Rule(
         "a view waits at a follower for the index of a former cluster",
@@ -153,7 +154,12 @@ DISCOVERY_RULES = {
     "leftovers": Rule(
         "a restore brings back a service for good if the agent token cannot read it",
         [(AntiEntropy._mark_leftovers, "self._local.mark_removed(service_id, name)", "pass")],
-        "../cluster/test_lost_records.py::test_a_dead_service_leaves_without_any_token",
+        _WITHOUT_TOKEN,
+    ),
+    "refused-rename": Rule(
+        "a dead instance stays under its former name if the servers refuse the new one",
+        [(LocalState._put_service, "before.definition.name)", "definition.name)")],
+        _WITHOUT_TOKEN,
     ),
     "own-instances": Rule(
         "in an outage, an agent does not list its own new instance",
@@ -208,7 +214,7 @@ DISCOVERY_RULES = {
     "late-reset": Rule(
         "a watch sleeps on the index of a lost state at an agent that was down for long",
         [(WarmUp._resets_s, "REBUILT_RESET_S", "RESET_S")],
-        with_fault("missed_emptying"),
+        with_fault("missed_emptying", seed=1),
     ),
     "alias-in-outage": Rule(
         "an outage of the servers fails an alias check",

@@ -2,6 +2,7 @@
 
 from mutations.discovery_rules import with_fault
 from mutations.rule import Rule
+from registry.agent.outbound.dialer import Dialer
 from registry.agent.views.own_node import OwnNode
 from registry.features.external_checks.dispatcher import Dispatcher
 from registry.features.leases.leader import LeaseKeeper
@@ -10,7 +11,7 @@ from registry.features.leases.timers import LeaseTimers
 from registry.features.overrides.leader import expire
 from registry.features.overrides.state import _moved
 from registry.state.catalog.commands import _is_reserved
-from registry.values.traffic import is_usable, nearest
+from registry.values.traffic import is_weightless, nearest
 
 _KEEPER = "features/leases/test_lease_keeper.py"
 _WHOLE_TTL = f"{_KEEPER}::test_a_leader_that_may_have_missed_renewals_gives_a_whole_ttl"
@@ -36,7 +37,7 @@ TRAFFIC_RULES = {
     "override-expiry": Rule(
         "an override never expires",
         [(expire, "due.at_ms - now_ms()", "60_000")],
-        with_fault("transfer"),
+        with_fault("transfer", seed=2),
     ),
     "drain-reserved": Rule(
         "the sync of a Consul agent lifts a drain",
@@ -45,7 +46,7 @@ TRAFFIC_RULES = {
     ),
     "no-weight": Rule(
         "an instance with the weight 0 gets traffic",
-        [(is_usable, " and not is_weightless(instance.service)", "")],
+        [(is_weightless, "return ", "return False and ")],
         with_fault("transfer"),
     ),
     "zone-spill": Rule(
@@ -56,7 +57,7 @@ TRAFFIC_RULES = {
     "lease-renewal": Rule(
         "a lease lapses although it is renewed",
         [(LeaseKeeper.renew, "if held and", "if False and")],
-        with_fault("transfer"),
+        f"{_KEEPER}::test_a_lease_is_renewed_without_the_log_and_then_lapses_returns_and_goes",
     ),
     "lease-doubt": Rule(
         "servers that hear no renewal let all leases lapse",
@@ -91,12 +92,17 @@ TRAFFIC_RULES = {
     "lease-restore": Rule(
         "blank servers deny a leased instance until its next renewal",
         [(RestoreLeases.after_sync, "await agent.part(LeaseRelay).restore(agent)", "pass")],
-        with_fault("emptied_servers"),
+        with_fault("emptied_servers", seed=6),
     ),
     "probe-witness": Rule(
         "one prober that has lost its network denies a healthy instance",
         [(Dispatcher.decide, "len(found) == WITNESSES", "True")],
         with_fault("blind_prober"),
+    ),
+    "probe-networks": Rule(
+        "a probe reaches an address that the operator has not listed",
+        [(Dialer.resolve, "self.networks.among(addresses)", "addresses")],
+        "features/external_checks/test_probers.py::test_no_probe_leaves_the_listed_networks",
     ),
     "probe-moves": Rule(
         "the checks of a lost prober stand still",

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from mutations.discovery_rules import DISCOVERY_RULES
 from mutations.rule import Seed
+from mutations.table import RULES
 
 #: Each of these must happen in the short form. Rarer events depend too much on chance.
 EVENTS = [
@@ -120,10 +120,17 @@ def test_discovery_is_right_at_20_agents_and_a_forked_seed_replays() -> None:
     [
         *("restart-grace", "absent-ping", "doubt-end", "warm-up-views"),
         *("warm-up-blank", "own-bad-news", "stored-views", "fail-open"),
+        *(
+            "follower-loss",
+            "warm-up-token",
+            "lost-cached-index",
+            "override-outlives",
+            "lease-doubt",
+        ),
     ],
 )
 def test_discovery_is_wrong_only_without_its_guard(guard: str) -> None:
-    catcher = DISCOVERY_RULES[guard].catcher
+    catcher = RULES[guard].catcher
     assert isinstance(catcher, Seed)
     output = simulate(catcher.options, "--seeds", "0-39", "--without", guard, status=1)
     (seed,) = re.findall(r"seed (\d+) FAILED (?:missing instance|dead instance|no answer)", output)
