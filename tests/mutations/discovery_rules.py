@@ -30,8 +30,8 @@ _WITHOUT_TOKEN = "../cluster/test_lost_records.py::test_a_dead_service_leaves_wi
 _LIVENESS = "server/cluster/test_liveness.py"
 
 
-def with_fault(name: str, servers: int = 3, clients: int = 8, seed: int = 0) -> Seed:
-    size = f"--clients {clients} --servers {servers}"
+def with_fault(name: str, servers: int = 3, seed: int = 0) -> Seed:
+    size = f"--clients 8 --servers {servers}"
     return Seed(seed, f"--fleet discovery {size} --engine raft --faults {name}")
 
 
@@ -49,7 +49,7 @@ DISCOVERY_RULES = {
     "restart-tag": Rule(
         "the news of a leave overtakes the request for a grace",
         [(Pools.announce_restart, "servers[:ANNOUNCE_SERVERS_MAX]", "()")],
-        with_fault("graceful_restarts", clients=20),
+        Seed(0, "--fleet discovery --faults graceful_restarts"),
     ),
     "absent-ping": Rule(
         "a node fails although its agent answers the servers",

@@ -96,7 +96,7 @@ TRAFFIC_RULES = {
     ),
     "probe-witness": Rule(
         "one prober that has lost its network denies a healthy instance",
-        [(Dispatcher.decide, "len(found) == WITNESSES", "True")],
+        [(Dispatcher._verdict, "len(found) == WITNESSES", "True")],
         with_fault("blind_prober"),
     ),
     "probe-networks": Rule(
@@ -111,7 +111,7 @@ TRAFFIC_RULES = {
     ),
     "probe-settles": Rule(
         "the first prober that finds a new leader decides alone",
-        [(Dispatcher.decide, "prober.settled_at > self._now", "False")],
+        [(Dispatcher._verdict, "prober.settled_at > self._now", "False")],
         f"{_DISPATCHER}::test_the_first_prober_that_finds_a_new_leader_denies_nothing_at_once",
     ),
 }
