@@ -163,6 +163,7 @@ class AntiEntropy:
         self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
         self._failures, self._logged_failure = 0, ""
+        self._unanswered = 0  # syncs that no server has answered
         #: What the servers have denied since the last full sync began: ("service", id) and so on.
         self._denied: dict[tuple[str, str], BlockedRecord] = {}
         #: The first of them at the end of the last sync.
@@ -249,7 +250,7 @@ class AntiEntropy:
                 self._set_outdated(False)
             except RegistryError as error:
                 self._failures += 1
-                self._log_failure(error)
+                self._note_failure(error)
                 is_outage = isinstance(error, Unavailable)
                 is_outdated = self._is_outdated or self._has_bad_news()
                 self._set_outdated(is_outage and is_outdated)  # other errors may never end
@@ -306,10 +307,11 @@ class AntiEntropy:
         except TimeoutError:
             self.trigger_full_soon()  # the outcome of a write may be unknown
         except RegistryError as error:
-            self._log_failure(error)
+            self._note_failure(error)
 
-    def _log_failure(self, error: RegistryError) -> None:
+    def _note_failure(self, error: RegistryError) -> None:
         """Log each reason once, until a sync succeeds."""
+        self._unanswered += isinstance(error, Unavailable)
         if self._logged_failure != str(error):
             self._logged_failure = str(error)
             logger.warning("failed to sync, will try again: error=%s", error)
@@ -318,13 +320,15 @@ class AntiEntropy:
         """Write all marked records. Raises the first `RegistryError` after trying the others.
 
         Does nothing if another sync has written this `version` of the local state. So callers
-        that wait together share one sync.
+        that wait together share one sync. In an outage they share its failure: else each would
+        wait for the servers in turn.
 
         An error can mean that the catalog differs from what we assume, for example because another
         client removed the service of a check. The next full sync therefore runs at once.
         """
+        unanswered = self._unanswered
         async with self._syncing:
-            if self._is_stopped:
+            if self._is_stopped or (version is not None and self._unanswered != unanswered):
                 return
             try:
                 if version is None or version > self._synced_version:

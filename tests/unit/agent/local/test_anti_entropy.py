@@ -422,6 +422,23 @@ async def test_registering_without_a_leader_succeeds(
     assert list(await catalog.services()) == ["web"]
 
 
+async def test_callers_that_wait_together_share_one_failure(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    held = []
+
+    async def hold(command: Command) -> None:
+        held.append(command)
+        await asyncio.sleep(0)  # the other callers arrive
+        raise NoLeader
+
+    await sync.sync_full()
+    await local.add_service(service("web"))
+    monkeypatch.setattr(catalog, "write", hold)
+    await asyncio.gather(*(sync.flush() for _ in range(5)))
+    assert len(held) == 1
+
+
 async def test_repeated_registrations_are_logged_once(
     local: LocalState, sync: AntiEntropy, catalog: Catalog, caplog: pytest.LogCaptureFixture
 ) -> None:
