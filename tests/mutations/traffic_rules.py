@@ -61,13 +61,18 @@ TRAFFIC_RULES = {
     ),
     "lease-doubt": Rule(
         "servers that hear no renewal let all leases lapse",
-        [(LeaseTimers.advance, "self._are_many_late(key[0])", "False")],
+        [(LeaseTimers.advance, "not (had_reason or timer.had_reason)", "True")],
         with_fault("long_split"),
     ),
     "lease-doubt-end": Rule(
         "the servers never believe that all leases have lapsed",
         [(LeaseTimers.advance, "now + DOUBT_S", "now + 1000")],
         with_fault("lost_holders"),
+    ),
+    "lease-lost-server": Rule(
+        "a lease lapses while its agents change from a lost server to another",
+        [(LeaseTimers.advance, "if has_lost_server", "if False")],
+        f"{_KEEPER}::test_the_agents_of_a_lost_server_get_time_once",
     ),
     "lease-takeover": Rule(
         "a new leader never ends the lease of a program that has died",
@@ -97,7 +102,7 @@ TRAFFIC_RULES = {
     "probe-witness": Rule(
         "one prober that has lost its network denies a healthy instance",
         [(Dispatcher._verdict, "len(found) == WITNESSES", "True")],
-        with_fault("blind_prober"),
+        with_fault("blind_prober", seed=1),
     ),
     "probe-networks": Rule(
         "a probe reaches an address that the operator has not listed",

@@ -30,9 +30,10 @@ from registry.features.leases.state import (
     is_in_force,
     key_of,
 )
-from registry.features.leases.timers import LeaseTimers
+from registry.features.leases.timers import MOVE_S, LeaseTimers
 from registry.runtime.tasks import is_set_within
-from registry.server.cluster.liveness import RECONNECT_S
+from registry.server.cluster.liveness import LOST_S, RECONNECT_S
+from registry.server.consensus import ClusterConsensus
 from registry.server.expiry import RETRY_SECONDS
 from registry.server.host import ReplicatedState
 from registry.server.long_reads import read_on_snapshot
@@ -52,10 +53,10 @@ _START_S: Final = 3.0
 
 
 class LeaseKeeper:
-    """`run` is a leader task. `may_judge` is set while renewals can reach this server."""
+    """`run` is a leader task."""
 
-    def __init__(self, state: ReplicatedState, may_judge: asyncio.Event, clock: Clock) -> None:
-        self._state, self._machine, self._may_judge = state, state.machine, may_judge
+    def __init__(self, state: ReplicatedState, consensus: ClusterConsensus, clock: Clock) -> None:
+        self._state, self._machine, self._consensus = state, state.machine, consensus
         self._clock, self._timers = clock, LeaseTimers(clock)
         self._is_running = asyncio.Event()
         self._since_s, self._first_index = 0.0, 0
@@ -106,7 +107,7 @@ class LeaseKeeper:
         self._is_running.set()
         try:
             while True:
-                await self._may_judge.wait()
+                await self._consensus.may_judge.wait()
                 generation = self._machine.generation
                 await self._start_all()
                 while await self._timers.wake.wait() and self._has_heard_all(generation):
@@ -118,7 +119,7 @@ class LeaseKeeper:
 
     def _has_heard_all(self, generation: int) -> bool:
         is_same_state = generation == self._machine.generation
-        return is_same_state and self._may_judge.is_set() and not self._timers.has_stalled
+        return is_same_state and self._consensus.may_judge.is_set() and not self._timers.has_stalled
 
     async def _start_all(self) -> None:
         self._timers.clear()
@@ -144,10 +145,12 @@ class LeaseKeeper:
 
     async def _judge(self, due: list[Key]) -> None:
         lapsed, removed = [], []
+        followers = self._consensus.followers().values()
+        has_lost_server = any(LOST_S <= each.silence_ms / 1000 < MOVE_S for each in followers)
         for key in due:
             if self._timers.has_lapsed(key) or not is_in_catalog(self._machine.reader, key):
                 removed.append(key)
-            elif not self._timers.advance(key):
+            elif not self._timers.advance(key, has_lost_server=has_lost_server):
                 lapsed.append(key)
         if lapsed or removed:
             await self._expire(ExpireLeases(lapsed=tuple(lapsed), removed=tuple(removed)))

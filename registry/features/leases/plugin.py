@@ -34,7 +34,7 @@ def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.leases.state import RENEWAL
     from registry.server.writing.steps import WriteStep
 
-    keeper = LeaseKeeper(server.state, server.consensus.may_judge, LoopClock())
+    keeper = LeaseKeeper(server.state, server.consensus, LoopClock())
     return ServerExtension(
         calls={DoubtsCall: keeper.doubts, HistoryCall: keeper.history},
         preparations=[WriteStep(RENEWAL.name, RENEWAL.commands, keeper.renew)],

@@ -30,6 +30,9 @@ from registry.values.leases import Lease
 MANY_MIN: Final = 3
 DOUBT_S: Final = 120.0
 
+#: The time in which the agents of a lost server change to another. Their renewals fail until then.
+MOVE_S: Final = 20.0
+
 
 class Phase(enum.Enum):
     RENEWED = enum.auto()
@@ -110,13 +113,17 @@ class LeaseTimers:
     def has_lapsed(self, key: Key) -> bool:
         return self._timers[key].phase is Phase.LAPSED
 
-    def advance(self, key: Key) -> bool:
+    def advance(self, key: Key, *, has_lost_server: bool) -> bool:
         """Move a due lease to its next phase. Returns False if it must lapse."""
         timer, now = self._timers[key], self._clock.monotonic()
         if timer.phase is Phase.RENEWED:
             self._enter(key, Phase.LATE, timer.half_s)
             return True
-        timer.limit_s = min(timer.limit_s, now + DOUBT_S)
+        if math.isinf(timer.limit_s):
+            timer.limit_s = now + DOUBT_S
+            if has_lost_server and not self._are_many_late(key[0]):
+                self._wait(key, MOVE_S)
+                return True
         # When a partition heals, renewals return one by one. So a doubt outlasts its reason.
         had_reason, timer.had_reason = timer.had_reason, self._are_many_late(key[0])
         if now >= timer.limit_s or not (had_reason or timer.had_reason):

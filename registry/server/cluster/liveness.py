@@ -76,7 +76,7 @@ REVIEW_S, FAILED_REVIEW_S = 1.0, 10.0
 STALL_S = 4.0
 
 #: A follower whose response is overdue by this time may have lost its agents.
-_LOST_S = 1.0
+LOST_S = 1.0
 
 _RUNNING = (MemberStatus.ALIVE, MemberStatus.LEAVING)
 
@@ -345,7 +345,7 @@ class Liveness:
         """The clients of a lost server cannot be pinged before they have changed to another."""
         now = self.monotonic()
         silences_s = (view.silence_ms / 1000 for view in self.consensus.followers().values())
-        lost_at_s = [now - silence_s for silence_s in silences_s if silence_s >= _LOST_S]
+        lost_at_s = [now - silence_s for silence_s in silences_s if silence_s >= LOST_S]
         for each in self._spared_clients() if lost_at_s else ():
             heard_s = max(each.since_s, each.last_answer_s, self._leads_since_s)
             each.spare(min(max(lost_at_s), heard_s) + DOUBT_S, each.reason)

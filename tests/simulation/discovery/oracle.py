@@ -42,6 +42,9 @@ RETURN_S = 30
 #: A leased program has died. A new leader adds 10 s, and the clocks drift.
 LAPSE_S = TTL_S + 15
 
+#: The same, if a server does not reach the leader.
+MOVED_S = LAPSE_S + 20
+
 #: The same, if at least `_MANY` leases were late together.
 DOUBTED_S, _MANY = LAPSE_S + 130, 3
 
@@ -122,7 +125,6 @@ class Oracle:
         self._follow_renewals(down)
         site.operator.look()
         has_lost_state = site.state_lost_at_s >= self._looked_s
-        are_many_late = sum(now_s > it.renewed_s + TTL_S * 0.4 for it in site.leased) >= _MANY
         for program in site.instances:
             program.update_port()
             old, state = self.duties.get(program), self._state(program, down)
@@ -131,8 +133,8 @@ class Oracle:
                 site.note("duties", f"{program} {state.value}")
             elif state is State.LOST and self._started_s.get(site.leader(), 0) >= old.since_s:
                 old.bound_s = ORPHAN_S
-            elif state is State.DEAD and isinstance(program, Leased) and are_many_late:
-                old.bound_s = DOUBTED_S
+            elif state is State.DEAD and isinstance(program, Leased):
+                old.bound_s = max(old.bound_s, self._lapse_s())
         self._looked_s = now_s
 
     def waited_s(self, program: Program, asked: Agent) -> float:
@@ -149,6 +151,13 @@ class Oracle:
         if isinstance(program, External):
             return any(each.is_serving for each in self._site.probers)
         return duty.is_gone or not isinstance(program, Local) or program.agent.is_serving
+
+    def _lapse_s(self) -> float:
+        site = self._site
+        if sum(site.scheduler.now_s > it.renewed_s + TTL_S * 0.4 for it in site.leased) >= _MANY:
+            return DOUBTED_S
+        are_there = all(each in self._connected_s and is_sound(each) for each in site.servers)
+        return LAPSE_S if are_there and not site.guests else MOVED_S
 
     def _reported_s(self, program: Program) -> float:
         """Since when the leader can learn the program's state."""

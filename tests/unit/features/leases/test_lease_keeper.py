@@ -43,7 +43,9 @@ class Leader:
         self.may_judge.set()
         self.errors: list[Exception] = []
         state = ReplicatedState(self.replica.machine, AsyncMock(), self.propose, Mock())
-        self.keeper = LeaseKeeper(state, self.may_judge, self.clock)
+        self.follower = Mock(silence_ms=0)
+        consensus = Mock(may_judge=self.may_judge, followers=lambda: {"b": self.follower})
+        self.keeper = LeaseKeeper(state, consensus, self.clock)
 
     async def propose(self, command: Command) -> Any:
         if self.errors:
@@ -189,6 +191,14 @@ async def test_a_leader_that_may_have_missed_renewals_gives_a_whole_ttl() -> Non
         await leader.clock.advance(1000)
         leader.may_judge.set()
         await leader.lapses_in(100)
+
+
+@pytest.mark.parametrize(("silence_ms", "seconds"), [(900, 90), (5000, 110), (20_000, 90)])
+async def test_the_agents_of_a_lost_server_get_time_once(silence_ms: int, seconds: int) -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web")
+        leader.follower.silence_ms = silence_ms
+        await leader.lapses_in(seconds)
 
 
 async def test_a_renewal_follows_a_proposed_expiry_and_a_failed_expiry_is_retried() -> None:
