@@ -100,6 +100,8 @@ class RemoteView(CachedView):
     async def changed(self, min_index: int) -> None:
         result, was_current = self.result, not self.age_s
         while self.result is result and result.index <= min_index and not self.is_dropped:
+            if result.index < min_index and not (was_current or self.age_s):
+                return  # an outage no longer explains why it is behind the caller
             left_s = self._left_s()
             if was_current and (not self.is_confirmed or self._views.silence_s()):
                 left_s = min(left_s, AGE_S_MIN)  # unless a server takes over, it has an age then
