@@ -404,7 +404,8 @@ class Reconciler:
             self._wake.clear()
             while self._events:
                 member = self._events.pop(next(iter(self._events)))
-                if self._awaits_switch and is_client(member.tags):
+                awaits_client = self._awaits_switch or self._no_client_since is not None
+                if awaits_client and is_client(member.tags):
                     self.request_pass()
                 if not await self.handle(member):
                     until = min(until, loop.time() + self.retry_s)

@@ -100,6 +100,7 @@ async def _empty_servers(site: Site, downtime: Awaitable[None]) -> None:
         server.crash(loses_power=False)
         wipe(server)
     await downtime
+    site.was_emptied = True
     site.operator.lose_all()
     await asyncio.sleep(1)  # the oracle looks once in this time
     if len(site.servers) == 1:

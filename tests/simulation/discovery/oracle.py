@@ -36,6 +36,10 @@ LOSS_S = 60
 #: The same, if the leader has started since then and so has never known that agent.
 ORPHAN_S = 135
 
+#: On a log engine that time begins when gossip has found a client agent, which takes emptied
+#: servers this long.
+_FOUND_S = 35
+
 #: An agent is back, which the servers may have taken for dead.
 RETURN_S = 30
 
@@ -132,7 +136,7 @@ class Oracle:
                 self.duties[program] = self._new_duty(program, old, state)
                 site.note("duties", f"{program} {state.value}")
             elif state is State.LOST and self._started_s.get(site.leader(), 0) >= old.since_s:
-                old.bound_s = ORPHAN_S
+                old.bound_s = ORPHAN_S + _FOUND_S * site.was_emptied
             elif state is State.DEAD and isinstance(program, Leased):
                 old.bound_s = max(old.bound_s, self._lapse_s())
         self._looked_s = now_s

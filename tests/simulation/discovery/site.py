@@ -37,6 +37,7 @@ class Site(Cluster):
         self._mortal = [each for each in self.programs if each.service != FAILS_OPEN]
         #: Until then the absence of an agent must not change any answer.
         self.spared_until_s: dict[Agent, float] = {}
+        self.was_emptied = False
         #: When the only server last started with an empty disk.
         self.blank_at_s = -math.inf
         #: When the servers last got an older state.
