@@ -388,6 +388,7 @@ class Overrides(Protocol):
     """Drains, weights, tags and metadata that outlive registrations (`registry.values.overrides`).
 
     A write needs "write" on the target's service, else on its node; for a zone, on all nodes.
+    New tags or metadata for a node or a zone also need it on all services.
     """
 
     def get(self, target: Target) -> Read[Override | None]: ...

@@ -30,8 +30,9 @@ class AgentOverrides:
     async def put(self, override: Override, *, force: bool = False, cas: int | None = None) -> bool:
         actor, command = self._actor, SetOverride(override=override, force=force, cas=cas)
         self._reach()
+        old = None if override.target.service else await self.get(override.target)
         with actor.explaining_denials():
-            validate_write(actor.declared(), override.target)
+            validate_write(actor.declared(), override, old)
         outcome: Outcome = command.visible(actor.declared(), await actor.write(command))
         if refused := outcome.refusal:
             raise CommandRefused(refused.reason, refused.kind)

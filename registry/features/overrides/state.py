@@ -81,7 +81,7 @@ class SetOverride(Command, tag="override-set", frozen=True, kw_only=True):
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         target = self.override.target
-        validate_write(permissions, target)
+        validate_write(permissions, self.override, get_override(reader, target))
         stored = _as_stored(reader, target)
         if name := stored.service or stored.node:
             validate_stored(permissions, "service" if stored.service else "node", name, "write")
@@ -124,13 +124,28 @@ def _as_stored(reader: Reader, target: Target) -> Target:
     return replace(target, node=node.node) if node else target
 
 
-def validate_write(permissions: Permissions, target: Target) -> None:
+def validate_write(permissions: Permissions, new: Override, old: Override | None) -> None:
+    target = new.target
     if target.service:
         permissions.validate("service", target.service, "write")
         return
     permissions.validate("node", target.node, "write")
     if not (target.node or permissions.allows_all("node", "write")):
         raise PermissionDenied("Permission denied: the override of a zone needs write on all nodes")
+    # Tags are routes, and the metadata of one instance can set a rule for its whole service.
+    if _labels(new) - _labels(old) and not permissions.allows_all("service", "write"):
+        text = "tags and metadata for a node or a zone need write on all services"
+        raise PermissionDenied(f"Permission denied: {text}")
+
+
+def _labels(override: Override | None) -> set[object]:
+    if override is None:
+        return set()
+    added, removed = (
+        (f"+{it}" for it in override.add_tags),
+        (f"-{it}" for it in override.remove_tags),
+    )
+    return {*added, *removed, *override.meta.items()}
 
 
 class ExpireOverride(Command, tag="override-expire", frozen=True, kw_only=True):

@@ -74,6 +74,18 @@ async def test_a_team_steers_and_sees_only_its_own() -> None:
         assert (refused.status_code, "web" in refused.text) == (409, False)
 
 
+async def test_write_on_nodes_gives_no_service_tags_or_metadata() -> None:
+    async with guarded_agent() as agent:
+        token = await agent.token(service=":write =web:read", node=":write")
+        for target in ({"Node": "host"}, {"Zone": "a"}):
+            for labels in ({"AddTags": ["a"]}, {"RemoveTags": ["a"]}, {"Meta": {"a": "1"}}):
+                body = {**target, **labels}
+                assert await agent.status("PUT overrides", token, body) == 403
+                await agent.ok("PUT overrides", body=body)
+                await agent.ok("PUT overrides", token, {**body, "Drained": True, "Weight": 2})
+            assert await agent.status("PUT overrides", token, {**target, "Meta": {"a": "2"}}) == 403
+
+
 async def test_a_plugin_steers_what_it_has_declared() -> None:
     plugin = ActingPlugin(Rule("service", "write", name="web"))
     async with guarded_agent({"mine": plugin}) as agent:
