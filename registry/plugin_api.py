@@ -404,7 +404,7 @@ class Overrides(Protocol):
         ...
 
     async def delete(self, target: Target, *, cas: int | None = None) -> bool:
-        """Remove an override if it exists. Returns False like `put`."""
+        """Remove an override if it exists. This is `put` of an empty one, without `force`."""
         ...
 
 

@@ -6,9 +6,12 @@ they read it, and write it back with check-and-set.
 
 from __future__ import annotations
 
+import math
 import sys
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from datetime import datetime
 from typing import Any
 
 from msgspec.structs import astuple
@@ -33,6 +36,8 @@ from registry.values.overrides import FORCE_HINT, Target
 
 #: How often a command starts again because another write came first.
 ATTEMPTS_MAX = 5
+#: The leader's clock sets an expiry. A repeated command must not seem to shorten it.
+CLOCK_SKEW_S = 60
 
 _TARGET = (
     Flag("id", "Only the instance of SERVICE with this ID.", default="", once=True),
@@ -91,7 +96,8 @@ def set_override(call: Invocation) -> int:
     """Sets the weight, tags or metadata of an instance, a service, a node or a zone, whatever is
     registered. The rest of the target's override stays.
 
-    The exit status is 3 if the override is stored, but matches no instance yet.
+    The exit status is 3 if the override is stored, but matches no instance yet, or if the weight
+    of a more specific override wins for one.
 
     $ registry override set web -id=web-2 -weight=10 -add-tag=canary
     $ registry override set web -meta=registry-prefer-zone=50%
@@ -110,7 +116,7 @@ def set_override(call: Invocation) -> int:
     return _set(call, edit)
 
 
-@command("override remove [options] [SERVICE]", *_TARGET, _REASON, flags_anywhere=True)
+@command("override remove [options] [SERVICE]", *_TARGET, _REASON, _FORCE, flags_anywhere=True)
 def remove_override(call: Invocation) -> int:
     """Removes the override of exactly this target, including its drain. The exit status is that of
     undrain.
@@ -136,9 +142,12 @@ def list_overrides(call: Invocation) -> None:
 
 def _set(call: Invocation, edit: _Edit) -> int:
     _, outcome = _change(call, lambda old: _with_expiry(call, old, edit))
-    if outcome["Instances"]:
+    if not outcome["Instances"]:
+        warn("Warning! No instance matches yet. For a wrong name, use `registry override remove`.")
+    elif "weight" in call.flags.given and (count := outcome["Shadowed"]):
+        warn(f"Warning! Other overrides set the weight of {count}: see `registry override list`.")
+    else:
         return 0
-    warn("Warning! No instance matches yet. If a name is wrong, use `registry override remove`.")
     return DEGRADED
 
 
@@ -154,7 +163,7 @@ def _unset(call: Invocation, edit: _Edit) -> int:
 
 
 def _with_expiry(call: Invocation, old: _Record, edit: _Edit) -> _Record:
-    """Edit an override. Asks before what is new and what stays come to share an expiry."""
+    """Edit an override. Asks before two settings share an expiry, or a former one ends early."""
     new = edit(old)
     asked, whole = effect_text(edit({})), effect_text(new)
     if not (whole or old):
@@ -163,7 +172,15 @@ def _with_expiry(call: Invocation, old: _Record, edit: _Edit) -> _Record:
         new |= {"ExpiresAt": "", "TTL": call["ttl"]}
     if asked not in ("", whole) and (end := _end_text(new)) and not call["force"]:
         _confirm(f"A target has one override, so all of it would last only {end}: {whole}")
+    elif asked and old and _ends_earlier(old, call["ttl"]) and not call["force"]:
+        former = overrides.row(old)[1][-1]
+        _confirm(f"This would last only {_end_text(new)}, and replace a longer override: {former}")
     return new
+
+
+def _ends_earlier(old: _Record, ttl_ns: int) -> bool:
+    end_s = datetime.fromisoformat(at).timestamp() if (at := old.get("ExpiresAt")) else math.inf
+    return ttl_ns > 0 and time.time() + ttl_ns / 1e9 + CLOCK_SKEW_S < end_s
 
 
 def _end_text(new: _Record) -> str:

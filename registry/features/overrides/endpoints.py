@@ -26,6 +26,7 @@ from registry.http.schemas.body_readers import (
 )
 from registry.http.schemas.objects import ApiObject
 from registry.http.targets import with_origin, write
+from registry.values.durations import SECOND
 from registry.values.overrides import Override, Target
 from registry.values.times import time_text
 
@@ -55,11 +56,13 @@ class InstanceOverrideObject(ApiObject, frozen=True):
 
 class OverrideOutcomeObject(ApiObject, frozen=True):
     """`Written` is false if `cas` did not match. Else the target has so many `Instances` now, of
-    which this or another override has `Drained` so many."""
+    which this or another override has `Drained` so many. For `Shadowed` of them, the weight of a
+    more specific override wins."""
 
     written: bool
     instances: int
     drained: int
+    shadowed: int
 
 
 #: `Author`, `Time` and `ModifyIndex` are ignored, so that a client can send back what it has read.
@@ -111,8 +114,8 @@ async def set_override(request: ApiRequest) -> OverrideOutcomeObject:
     """
     given = await read_body(request, _FIELDS, "Override")
     target = Target(*(given.get(name, "") for name in Target.__struct_fields__))
-    if (ttl_ns := given.get("ttl", 0)) < 0:
-        raise _INVALID.error("TTL is negative")
+    if (ttl_ns := given.get("ttl", 0)) and ttl_ns < SECOND:  # a bare number is nanoseconds
+        raise _INVALID.error('TTL is negative or below a second; write it like "60s"')
     given["expires_ms"] = _expiry_ms(given.get("expires_at", ""))
     given["reason"] = given.get("reason") or REASON.of(request) or ""
     wanted = {name: given[name] for name in Override.__struct_fields__ if name in given}
@@ -123,11 +126,14 @@ async def set_override(request: ApiRequest) -> OverrideOutcomeObject:
     return await _write(request, command)
 
 
-@routes.delete(PATH, *_WRITE, *_TARGET)
+@routes.delete(PATH, *_WRITE, _FORCE, *_TARGET)
 async def remove_override(request: ApiRequest) -> OverrideOutcomeObject:
     """Remove the override with exactly this target, if there is one."""
     target = Target(*(each.text_of(request) for each in _TARGET))
-    return await _write(request, SetOverride(override=Override(target=target), cas=CAS.of(request)))
+    command = SetOverride(
+        override=Override(target=target), force=_FORCE.of(request), cas=CAS.of(request)
+    )
+    return await _write(request, command)
 
 
 def _expiry_ms(expires_at: str) -> int:

@@ -52,6 +52,8 @@ class Outcome(msgspec.Struct, frozen=True):
     #: The instances of the target, and how many of them any override drains.
     instances: int = 0
     drained: int = 0
+    #: How many of them have another weight, from a more specific override.
+    shadowed: int = 0
     #: The services that would lose their last healthy instance. Nothing was written then.
     endangered: tuple[str, ...] = ()
 
@@ -111,7 +113,7 @@ class SetOverride(Command, tag="override-set", frozen=True, kw_only=True):
             return Refused(f"Invalid override: {text}", "bad-request")
         if action := _action(old, new):
             _store(tx, new, action)
-        return _adjust(tx, new.target, force=self.force or new.is_empty)
+        return _adjust(tx, new, force=self.force)
 
 
 def _as_stored(reader: Reader, target: Target) -> Target:
@@ -158,8 +160,8 @@ class ExpireOverride(Command, tag="override-expire", frozen=True, kw_only=True):
     def apply(self, tx: Transaction) -> None:
         if (due := storage.next_expiry(tx)) and due.at_ms <= tx.now_ms:
             storage.drop_expiry(tx, due)  # a restored snapshot may lack the override
-            _store(tx, Override(target=due.target), "expired")
-            _adjust(tx, due.target, force=True)
+            _store(tx, empty := Override(target=due.target), "expired")
+            _adjust(tx, empty, force=True)
 
 
 def _action(old: Override | None, new: Override) -> str:
@@ -201,17 +203,19 @@ def _make_room(tx: Transaction, target: Target) -> bool:
     return oldest is not None
 
 
-def _adjust(tx: Transaction, target: Target, *, force: bool) -> Outcome:
+def _adjust(tx: Transaction, new: Override, *, force: bool) -> Outcome:
     """Adjust the instances of a target to the stored overrides, or else undo the command."""
     matcher = Matcher(tx)
-    wanted = [(each, matcher.adjustment(each)) for each in matcher.instances(target)]
+    wanted = [(each, matcher.adjustment(each)) for each in matcher.instances(new.target)]
     losing = set() if force else {each.name for each, by in wanted if _takes_out(by)}
     if endangered := tuple(name for name in sorted(losing) if _loses_last(tx, matcher, name)):
         tx.undo()
         return Outcome(endangered=endangered)
     for service, by in wanted:
         adjust_service(tx, service, by)
-    return Outcome(True, len(wanted), sum(bool(by and by.drain) for _, by in wanted))
+    found = [by for _, by in wanted if by]
+    shadowed = sum(new.weight not in (None, by.weight) for by in found)
+    return Outcome(True, len(wanted), sum(bool(by.drain) for by in found), shadowed)
 
 
 def _takes_out(by: Adjustment | None) -> bool:

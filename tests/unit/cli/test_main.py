@@ -255,7 +255,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "drain": ("id node zone reason ttl force", SERVER_FLAGS),
     "undrain": ("id node zone reason", SERVER_FLAGS),
     "override list": ("format", SERVER_FLAGS),
-    "override remove": ("id node zone reason", SERVER_FLAGS),
+    "override remove": ("id node zone reason force", SERVER_FLAGS),
     "override set": (
         "id node zone reason ttl force weight add-tag remove-tag meta replace", SERVER_FLAGS
     ),

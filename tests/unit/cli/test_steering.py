@@ -43,7 +43,7 @@ def run(cli: RunCommand, client: Client, monkeypatch: pytest.MonkeyPatch) -> Run
     """Runs a command line. Each test starts without overrides."""
     monkeypatch.setenv("REGISTRY_HTTP_ADDR", client.settings.address)
     for each in client.get(PATH).json():
-        client.put(PATH, json_body={name: each[name] for name in TARGET_FIELDS})
+        client.put(PATH, {"force": True}, json_body={name: each[name] for name in TARGET_FIELDS})
     return lambda line: cli(*line.split())
 
 
@@ -136,6 +136,22 @@ def test_a_drain_does_not_take_the_expiry_of_a_weight_unasked(
     assert (run(first).status, "all of it would last only" in run(second).err) == (0, True)
     assert run(f"{second} -ttl=0").status == 0
     assert [(it["Weight"], it["ExpiresAt"]) for it in client.get(PATH).json()] == [(5, "")]
+
+
+def test_a_short_drain_does_not_end_a_long_one_unasked(run: RunCommand) -> None:
+    for ttl in ("0", "9h"):
+        assert run(f"drain -zone=a -reason=disk -ttl={ttl}").status == 0
+        done = run("drain -zone=a -ttl=1h")
+        assert (done.status, '"disk"' in done.err) == (1, True)
+        assert [run(f"drain -zone=a -ttl=1h {it}").status for it in ("-force", "")] == [0, 0]
+
+
+def test_a_weight_that_wins_is_named_and_is_not_removed_unasked(run: RunCommand) -> None:
+    run("override set web -id=web-a -weight=5")
+    done = run("override set web -weight=0")
+    assert (done.status, "set the weight of 1" in done.err) == (3, True)
+    assert "no healthy instance of: web" in run("override remove web -id=web-a").err
+    assert run("override remove web -id=web-a -force").status == 0
 
 
 def test_a_command_without_effect_is_no_success(run: RunCommand) -> None:

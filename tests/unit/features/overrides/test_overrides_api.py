@@ -28,6 +28,7 @@ INVALID: tuple[dict[str, Any], ...] = (
     {"Meta": {"registry-fail-open": "half"}},
     {"Reason": "a" * 1025},
     {"TTL": "-1s"},
+    {"TTL": 60},
     {"ExpiresAt": "1h"},
     {"ExpiresAt": "1960-01-01T00:00:00Z"},
 )
@@ -41,7 +42,7 @@ async def test_a_drain_outlives_its_program_until_it_expires() -> None:
         refused = await agent.send("PUT overrides", body=DRAIN)
         assert (refused.status_code, "instance of: web;" in refused.text) == (409, True)
         done = await agent.ok("PUT overrides?force&reason=slow", body=DRAIN | {"TTL": "1h"})
-        assert done == {"Written": True, "Instances": 1, "Drained": 1}
+        assert done == {"Written": True, "Instances": 1, "Drained": 1, "Shadowed": 0}
 
         await agent.ok("PUT agent/service/deregister/web")
         await agent.ok("PUT agent/service/register", body={"Name": "web"})
@@ -54,7 +55,7 @@ async def test_a_drain_outlives_its_program_until_it_expires() -> None:
         assert not (await agent.ok("DELETE overrides?service=web&cas=1"))["Written"]
         await agent.ok("PUT overrides", body=shown)
         assert await agent.ok("GET overrides") == [shown]
-        await agent.ok(f"PUT overrides?cas={shown['ModifyIndex']}", body=shown | {"TTL": "1ms"})
+        await agent.ok(f"PUT overrides?cas={shown['ModifyIndex']}", body=shown | {"TTL": "1s"})
         await agent.until(PASSING)
         assert not await agent.ok("GET overrides")
 
