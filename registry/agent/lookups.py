@@ -27,6 +27,7 @@ class LookupResult(msgspec.Struct, frozen=True, kw_only=True):
     """The healthy instances for a name. The defaults describe a name that does not exist."""
 
     instances: Sequence[InstanceHealth] = ()
+    in_all_zones: Sequence[InstanceHealth] = ()  # if `instances` may be only the nearest
     is_sorted: bool = False  # otherwise the front end may shuffle them
     datacenter: str = ""  # of the instances; "" = the one that was asked
     ttl_ns: int | None = None  # None = the front end's TTL for `service`

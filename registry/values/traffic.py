@@ -36,13 +36,19 @@ def stated_locality(locality: Locality | None, meta: Mapping[str, str] | None) -
 
 
 def locality_of(node: Node, service: Service | None = None) -> Locality:
-    """Where a node or an instance runs. The node supplies what an instance does not state."""
+    """Where a node or an instance runs. The node supplies what an instance does not state.
+
+    Any `locality` goes before metadata. No override moves an instance, since zones select them.
+    """
     host = stated_locality(node.locality, node.meta)
-    if service is None or not (own := stated_locality(service.locality, service.meta)):
+    if service is None:
         return host
+    own, meta = service.locality or _NOWHERE, (service.overridden or service).meta
     if _regions_differ(own, host):
-        return own
-    return Locality(own.region or host.region, own.zone or host.zone)
+        return stated_locality(own, meta)
+    if not (node.locality and node.locality.zone):
+        own = stated_locality(own, meta)
+    return Locality(own.region or host.region, own.zone or host.zone) if own else host
 
 
 def is_weightless(service: Service) -> bool:

@@ -9,9 +9,8 @@ from typing import Any
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import Reader
 from registry.cli.on_call.timeline import author_text
-from registry.values.catalog import Locality, fold
+from registry.values.catalog import fold
 from registry.values.overrides import Target
-from registry.values.traffic import stated_locality
 
 PATH, TITLE = "/v1/overrides", "Overrides"
 
@@ -28,7 +27,7 @@ def read_overrides(reader: Reader, service: str = "") -> list[Any]:
 def concerning(overrides: Sequence[Any], entries: Sequence[Any]) -> list[Any]:
     """Leave out the overrides of nodes and zones that have none of these instances."""
     nodes = {fold(each["Node"]["Node"]) for each in entries}
-    zones = {_zone(each["Service"]) or _zone(each["Node"]) for each in entries} - {""}
+    zones = {_zone(each["Service"], each["Node"]) for each in entries} - {""}
     return [
         each
         for each in overrides
@@ -36,9 +35,11 @@ def concerning(overrides: Sequence[Any], entries: Sequence[Any]) -> list[Any]:
     ]
 
 
-def _zone(row: Any) -> str:
-    stated = Locality(zone=(row.get("Locality") or {}).get("Zone", ""))
-    return fold(stated_locality(stated, row.get("Meta")).zone)
+def _zone(*rows: Any) -> str:
+    """As in `registry.values.traffic.locality_of`."""
+    places = ("Locality", "Zone"), ("Meta", "zone")
+    stated = ((row.get(field) or {}).get(key) for field, key in places for row in rows)
+    return fold(next(filter(None, stated), ""))
 
 
 def effect_text(override: Any) -> str:

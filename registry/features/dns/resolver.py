@@ -364,9 +364,8 @@ class _Search:
     def _service(self, lookup: Lookup) -> Steps[Reply]:
         lookup, found = yield from choose_reading(lookup, self.rules)
         strict = self.rules.only_passing
-        wanted = traffic.preferred(
-            selected(lookup, found), self.rules.locality, only_passing=strict
-        )
+        asked = selected(lookup, found)
+        wanted = traffic.preferred(asked, self.rules.locality, only_passing=strict)
         if not wanted:
             healthy = [each for each in found if traffic.is_usable(each, only_passing=strict)]
             dotted = yield from _dotted(lookup, is_optional=True)
@@ -375,9 +374,17 @@ class _Search:
         if lookup.is_srv_only:
             return self._no_data()
         self.ttl = self.rules.service_ttl(lookup.name)
+        if len(wanted) < len(asked) and not any(map(self._has_family, wanted)):
+            others = filter(self._has_family, asked)
+            wanted = traffic.preferred(others, self.rules.locality, only_passing=strict) or wanted
         if not self._may_pool(wanted):
             wanted = self._shuffled(wanted)
         return (yield from self._instances(wanted, lookup.port))
+
+    def _has_family(self, instance: InstanceHealth) -> bool:
+        """False if its address is of the other family. Then a farther zone may have to answer."""
+        host = self._host_of(instance)
+        return records.ip_of(host) is None or self._address_record(host) is not None
 
     def _may_pool(self, found: list[InstanceHealth]) -> bool:
         """Whether to encode all instances. Host names would each need a lookup."""
@@ -398,7 +405,11 @@ class _Search:
         found: LookupResult = yield Find(lookup.kind.value, request, lookup.datacenter)
         if not found.instances:
             return self._no_such_name(has_names_below=found.has_names_below)
-        instances = list(found.instances) if found.is_sorted else self._shuffled(found.instances)
+        near = list(found.instances)
+        if len(near) < len(found.in_all_zones) and not any(map(self._has_family, near)):
+            others = list(filter(self._has_family, found.in_all_zones))
+            near = traffic.nearest(others, (), request.locality) or near
+        instances = near if found.is_sorted else self._shuffled(near)
         if found.ttl_ns is None:
             self.ttl = self.rules.service_ttl(found.service)
         else:

@@ -10,7 +10,7 @@ from registry.features.overrides.storage import get_override, targets_of
 from registry.state.catalog.records import SERVICES, get_node, instances_of, services_of_node
 from registry.storage.store import Reader
 from registry.values.catalog import SERVERS_SERVICE_ID, Adjustment, Node, Service, fold
-from registry.values.overrides import Override, Target, as_registered
+from registry.values.overrides import Override, Target
 from registry.values.traffic import locality_of
 
 #: Spring's load balancer reads the weight only from this key of the metadata.
@@ -46,7 +46,7 @@ class Matcher:
 
     def _names(self, service: Service) -> tuple[str, str, str, str]:
         node = self._node(service.node) or Node(node=service.node)
-        zone = locality_of(node, as_registered(service)).zone
+        zone = locality_of(node, service).zone
         return service.name, service.id, service.node, zone
 
 

@@ -255,8 +255,13 @@ def _moved(tx: Transaction) -> Iterator[Service]:
     for old, new in tx.catalog_changes:
         if type(new) is Service and adjustment_of(old) == adjustment_of(new):
             yield new
-        elif type(new) is Node and old and locality_of(old) != locality_of(new):
+        elif type(new) is Node and old and _place(old) != _place(new):
             yield from services_of_node(tx, new.node)
+
+
+def _place(node: Node) -> object:
+    """The same zone has another rank in `locality` than in the metadata."""
+    return node.locality, locality_of(node)
 
 
 class ReadOverrides(Listing, tag="override-list", frozen=True, kw_only=True):

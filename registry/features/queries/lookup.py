@@ -30,6 +30,7 @@ async def find_instances(
     return LookupResult(
         read=ran.meta,
         instances=found.instances if is_sorted else found.nearest(request.locality),
+        in_all_zones=found.instances,
         is_sorted=is_sorted,
         datacenter=ran.datacenter.lower(),
         ttl_ns=_ttl_ns(found.query.dns_ttl),

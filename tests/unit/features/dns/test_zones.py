@@ -91,6 +91,25 @@ async def test_an_instance_with_the_weight_0_gets_nothing(agent: InProcessAgent)
     assert await answers(agent) == {""}
 
 
+async def test_drains_and_preference_agree_on_the_zone(agent: InProcessAgent) -> None:
+    service = {"Service": "web", "Meta": {"zone": "b"}}
+    await put(agent, "/v1/catalog/register", Node="a1", SkipNodeUpdate=True, Service=service)
+    await put(
+        agent, "/v1/catalog/register", Node="u1", Address=ADDRESSES["u1"], Locality={"Region": "eu"}
+    )
+    await put(agent, "/v1/overrides", Node="u1", Meta={"zone": "a"})
+    assert await answers(agent) == {"a1 a2"}
+    await put(agent, "/v1/overrides", Zone="a", Drained=True)
+    assert await answers(agent) == {"b1 u1"}
+
+
+async def test_a_zone_of_the_other_family_empties_no_answer(agent: InProcessAgent) -> None:
+    service = {"Service": "web", "Address": "fd00::1"}
+    for node in ("a1", "a2"):
+        await put(agent, "/v1/catalog/register", Node=node, SkipNodeUpdate=True, Service=service)
+    assert [await by_dns(agent, f"web.{it}.consul") for it in ("service", "query")] == ["b1"] * 2
+
+
 async def test_a_client_gets_the_nearest_of_what_it_asks_for(agent: InProcessAgent) -> None:
     assert await by_dns(agent, "u1.web.service.consul") == "u1"
     expected = {
