@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as
 from registry.cli.on_call.leases import validate_not_leased
-from registry.cli.output import print_json
+from registry.cli.on_call.overrides import read_for_hint
+from registry.cli.on_call.screen import plain
+from registry.cli.output import print_json, warn
 from registry.client import ApiError, key_path
-from registry.values.catalog import is_maintenance_id
+from registry.values.catalog import fold, is_maintenance_id
 from registry.values.goflags import Flag, switch
+from registry.values.overrides import is_drain_id
 
 
 @command(
@@ -33,8 +36,10 @@ def maint(call: Invocation) -> None:
     if enable or disable:
         if call.wants_json:
             raise UsageError("-format=json is for the list, without -enable or -disable")
-        call.agent_facts()
+        facts = call.agent_facts()
         _switch(call, "enabl" if enable else "disabl")
+        if disable:
+            _warn_of_drains(call, facts["Config"]["NodeName"])
     elif service:
         raise CommandError("Service requires either -enable or -disable")
     else:
@@ -61,6 +66,13 @@ def _switch(call: Invocation, verb: str) -> None:
         print(f'Service maintenance is now {verb}ed for "{service}"')
     else:
         print(f"Node maintenance is now {verb}ed")
+
+
+def _warn_of_drains(call: Invocation, node: str) -> None:
+    for check in read_for_hint(call, key_path("/v1/health/node", node), stale=True) or ():
+        name = check["ServiceID"]
+        if is_drain_id(check["CheckID"]) and fold(call["service"]) in ("", fold(name)):
+            warn(plain(f"Warning! {name} stays {check['Notes']}; see `registry undrain`."))
 
 
 def _show(call: Invocation) -> None:

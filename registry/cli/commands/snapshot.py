@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
+from registry.cli.on_call import overrides
 from registry.cli.output import warn
 from registry.errors import Corrupt
 from registry.runtime.private_files import open_private
@@ -97,7 +98,7 @@ def _download(call: Invocation, partial: Path) -> None:
 @command("snapshot restore [options] FILE")
 def restore(call: Invocation) -> None:
     """Replaces the replicated state with that of a snapshot file. All changes since the file
-    was saved are lost.
+    was saved are lost. It names the drains and other overrides that end or return.
 
     The file may be a snapshot of Consul. `snapshot inspect` shows what is taken of it.
     """
@@ -108,10 +109,21 @@ def restore(call: Invocation) -> None:
         open(path, "rb") as file,
         _progress(file),
     ):
+        before = overrides.read_for_hint(call, overrides.PATH, stale=True)
         response = call.client.put("/v1/snapshot", body=file)
     if skipped := response.headers.get("x-registry-skipped"):
         warn(f"Warning! The restore has skipped {skipped}")
     print("Restored snapshot")
+    _warn_of_overrides(before or [], overrides.read_for_hint(call, overrides.PATH, stale=False))
+
+
+def _warn_of_overrides(before: list[Any], after: list[Any] | None) -> None:
+    """Agents repair their registrations after a restore, but nothing repairs a drain."""
+    old, new = ({overrides.summary(each) for each in it} for it in (before, after or ()))
+    ended = "may have ended" if after is None else "has ended"  # the token may be gone
+    for verb, changed in (ended, old - new), ("has brought back", new - old):
+        for text in sorted(changed):
+            warn(f"Warning! The restore {verb} the override of {text}")
 
 
 @contextmanager

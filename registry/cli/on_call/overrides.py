@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
+from registry.cli.command import Invocation
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import Reader
 from registry.cli.on_call.timeline import author_text
+from registry.errors import RegistryError
 from registry.values.catalog import fold
 from registry.values.overrides import Target
 
 PATH, TITLE = "/v1/overrides", "Overrides"
+
+HINT_TIMEOUT_S = 10
 
 #: The fields of `Target`, as the API names them.
 TARGET_FIELDS = ("Service", "ServiceID", "Node", "Zone")
@@ -22,6 +27,14 @@ def read_overrides(reader: Reader, service: str = "") -> list[Any]:
     """Return all, or all but those of other services. Drains come first."""
     found = None if reader.failure else reader.part("overrides", PATH, {"service": service or None})
     return sorted(found or (), key=lambda each: not each["Drained"])
+
+
+def read_for_hint(call: Invocation, path: str, *, stale: bool) -> list[Any] | None:
+    """Return a list, or None. A hint must neither fail another command nor hold it up for long."""
+    call.warns_of_filter = False
+    with suppress(RegistryError):
+        return list(call.client.get(path, {"stale": stale}, timeout=HINT_TIMEOUT_S).json())
+    return None
 
 
 def concerning(overrides: Sequence[Any], entries: Sequence[Any]) -> list[Any]:
@@ -70,3 +83,8 @@ def row(override: Any) -> tuple[str, list[str]]:
     target = Target(*(override[name] for name in TARGET_FIELDS))
     since = screen.since(datetime.fromisoformat(override["Time"]))
     return screen.CYAN, [str(target), since, ", ".join(filter(None, about))]
+
+
+def summary(override: Any) -> str:
+    target, _, about = row(override)[1]
+    return screen.plain(f"{target}: {about}")

@@ -173,8 +173,8 @@ def _with_expiry(call: Invocation, old: _Record, edit: _Edit) -> _Record:
     if asked not in ("", whole) and (end := _end_text(new)) and not call["force"]:
         _confirm(f"A target has one override, so all of it would last only {end}: {whole}")
     elif asked and old and _ends_earlier(old, call["ttl"]) and not call["force"]:
-        former = overrides.row(old)[1][-1]
-        _confirm(f"This would last only {_end_text(new)}, and replace a longer override: {former}")
+        former = overrides.summary(old)
+        _confirm(f"This would last only {_end_text(new)}, and replace the override of {former}")
     return new
 
 

@@ -20,6 +20,7 @@ from msgspec import UNSET, UnsetType
 
 from registry.acl.filtering import FilteringPermissions
 from registry.agent.acl.revocation import until_permissions_change
+from registry.agent.local.anti_entropy import catalog_service
 from registry.agent.local.permissions import LocalPermissions
 from registry.agent.local.state import LocalState
 from registry.agent.records import LocalCheck, LocalService
@@ -55,6 +56,7 @@ from registry.http.schemas.catalog_objects import (
     NodeServiceObject,
     PortObject,
     WeightsObject,
+    check_object,
     locality_object,
     ports_object,
 )
@@ -65,6 +67,7 @@ from registry.http.targets import blocking_ms, origin_of
 from registry.state.base import WriteOrigin
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold, is_maintenance_id
 from registry.values.limits import printable
+from registry.values.overrides import adjusted, drain_check
 from registry.values.watch_types import NO_DEFINITION
 
 #: The logger of `registry.agent`, which also logs warnings about definitions from files.
@@ -335,7 +338,7 @@ async def health_by_name(request: ApiRequest) -> ApiResponse:
 def service_health(
     local: LocalState, found: LocalService, permissions: LocalPermissions
 ) -> ServiceHealthObject:
-    """Return the health by the service's own checks and the node's. Hidden checks count too."""
+    """Return the health by a drain, and the checks of the service and node, also hidden ones."""
     checks = local.checks_of(found.definition.id, with_node=True)
     status = worst(
         MAINTENANCE if is_maintenance_id(check.check_id) else check.status for check in checks
@@ -343,6 +346,10 @@ def service_health(
     rendered = [
         _health_check(check, local.node_name) for check in checks if permissions.shows(check)
     ]
+    by = local.adjustments.get(found.definition.id)
+    if by and (drain := drain_check(adjusted(catalog_service(found), by))):
+        status = MAINTENANCE
+        rendered.append(check_object(msgspec.structs.replace(drain, node=local.node_name)))
     return ServiceHealthObject(
         status, agent_service_object(found, local.config.datacenter), rendered
     )

@@ -7,6 +7,7 @@ import json
 import sys
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -196,3 +197,26 @@ def test_a_write_that_came_first_is_kept(cli: RunCommand, stub: Stub) -> None:
     assert cli("drain", "web").status == 0
     sent = [(it.path, json.loads(it.body).get("Weight")) for it in stub.requests if it.body]
     assert sent == [(f"{PATH}?cas=0", None), (f"{PATH}?cas=7", 5)]
+
+
+def test_the_agent_shows_a_drain_as_maintenance(run: RunCommand, client: Client) -> None:
+    client.put("/v1/agent/service/register", json_body={"Name": "own"})
+    health = partial(client.get, "/v1/agent/health/service/id/own", accept=(200, 503))
+    run("drain own -force")
+    wait_until(lambda: health().json()["AggregatedStatus"] == "maintenance", "the drain")
+    for line in ("maint -disable", "maint -disable -service=own"):
+        assert "own stays drained (service own)" in run(line).err
+    client.put("/v1/agent/service/deregister/own")
+
+
+def test_a_restore_names_the_drains_that_it_changes(cli: RunCommand, tmp_path: Path) -> None:
+    with agent_thread() as agent:
+        address, file = f"-http-addr={agent.client.settings.address}", str(tmp_path / "a.snap")
+        cli("drain", address, "same")
+        cli("drain", address, "old")
+        cli("snapshot", "save", address, file)
+        cli("undrain", address, "old")
+        cli("drain", address, "new")
+        ended, back = cli("snapshot", "restore", address, file).err.splitlines()
+    assert "has ended the override of service new: drained" in ended
+    assert "brought back the override of service old: drained" in back
