@@ -58,11 +58,13 @@ PREFER = Parameter(
 )
 _INSTANCES = (SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, PASSING, PREFER, FILTER)
 TOO_MANY_SERVICES = ErrorResponse(400, f"Too many services: {limits.SERVICES.maximum} at most")
+UNSUPPORTED = ErrorResponse(400, "This endpoint does not take ?…")
+_ONE_NAME = ErrorResponse(400, "?service takes one name; repeat it for more")
 SERVICES = Parameter(
     "service",
     "The name of a service; by default all.",
     repeated=True,
-    errors=(TOO_MANY_SERVICES,),
+    errors=(TOO_MANY_SERVICES, _ONE_NAME),
 )
 STATE = argument(
     "state",
@@ -101,13 +103,18 @@ async def service(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     return await _instances(request, connect=False)
 
 
-@routes.get("/v1/health/services", SERVICES, *READ, CACHED, TAG, PASSING, PREFER, FILTER)
+@routes.get(
+    "/v1/health/services", SERVICES, *READ, CACHED, TAG, PASSING, PREFER, FILTER, UNSUPPORTED
+)
 async def services(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     """List the instances of many services with their health, ordered by service.
 
     Each response has all of them. `/v1/stream` sends only the services that have changed.
     """
+    refuse(request, "near", "node-meta")
     names = tuple(sorted(set(SERVICES.of(request))))
+    if any(not name or "," in name for name in names):
+        raise _ONE_NAME.error()
     if len(names) > limits.SERVICES.maximum:
         raise TOO_MANY_SERVICES.error()
     request.declare(subjects.of_instances(*names))
@@ -122,6 +129,13 @@ async def services(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
 async def connect(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
     """List the instances of a service that speak the mesh's protocol with their health."""
     return await _instances(request, connect=True)
+
+
+def refuse(request: ApiRequest, *names: str) -> None:
+    """Raise 400 for these parameters of `/v1/health/service/`, which a client may expect here."""
+    for name in names:
+        if name in request.query.names:
+            raise UNSUPPORTED.error(name)
 
 
 async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list[InstanceObject]]:

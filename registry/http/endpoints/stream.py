@@ -35,7 +35,7 @@ import msgspec
 
 from registry.errors import PermissionDenied, RegistryError, TokenNotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
-from registry.http.endpoints.health import TOO_MANY_SERVICES
+from registry.http.endpoints.health import TOO_MANY_SERVICES, UNSUPPORTED, refuse
 from registry.http.endpoints.kv import key_json
 from registry.http.endpoints.stream_topics import Feed, FollowedFeed, FollowedTopic, Item
 from registry.http.formatting import batches
@@ -116,6 +116,7 @@ def routes_with(feeds: Mapping[str, Feed]) -> Routes:
         _TOPIC,
         _SEEN,
         _LAST_ID,
+        UNSUPPORTED,
         SuccessResponse(TEXT, media=(EVENTS_TYPE,)),
     )
     async def stream(request: ApiRequest) -> ApiResponse:
@@ -132,6 +133,7 @@ def routes_with(feeds: Mapping[str, Feed]) -> Routes:
 
 async def _stream(request: ApiRequest, feeds: Mapping[str, Feed]) -> ApiResponse:
     validate_datacenter(request)
+    refuse(request, "tag", "near", "node-meta", "passing", "prefer", "filter")
     topics = [_topic(text, feeds) for text in dict.fromkeys(_TOPIC.of(request))]
     services = sum(topic.part.kind == "service" for topic in topics)  # each is only one lookup
     if services > limits.SERVICES.maximum:

@@ -54,3 +54,11 @@ async def test_each_service_prefers_a_zone_by_itself() -> None:
             ("db", "b"),
             ("web", "a"),
         ]
+
+
+async def test_a_parameter_that_would_do_nothing_is_refused() -> None:
+    async with guarded_agent() as agent:
+        for wrong in ("node-meta=x:y", "near=_agent", "service=web,db", "service="):
+            assert await agent.status(READ + wrong) == 400
+        for name in ("prefer", "tag", "passing", "filter"):
+            assert f"not take ?{name}" in (await agent.send(f"GET stream?topic=nodes&{name}")).text
