@@ -196,7 +196,8 @@ def _continued(
     if _statuses(checks) == _statuses(listed.checks):
         return replace(listed, service=service)
     row = InstanceHealth(listed.node, service, checks)
-    if is_passing(row) or any(is_maintenance_id(each.check_id) for each in checks):
+    is_out = is_weightless(service) or any(is_maintenance_id(each.check_id) for each in checks)
+    if is_out or is_passing(row):
         return row
     has_worked = CRITICAL not in _statuses(listed.checks).values()
     wanted = fail_open_percent(service.meta or {}) or 0

@@ -159,6 +159,8 @@ def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
         )
     elif set(statuses.values()) - {PASSING} and not fails_open:
         reasons.append("a check is not passing")
+    if (entry["Service"].get("Weights") or {}).get("Passing") == 0:
+        reasons.append("it has the weight 0")
     if tag and tag.lower() not in map(str.lower, entry["Service"]["Tags"] or ()):
         reasons.append(f'it lacks the tag "{tag}"')
     if reasons:

@@ -44,7 +44,7 @@ routes = Routes(is_namespaced=True)
 
 PASSING = Parsed(
     "passing",
-    "Return only instances whose checks all pass, and those with `FailOpen`.",
+    "Return only instances whose checks all pass, and those with `FailOpen`; none with weight 0.",
     FLAG,
     parse=lambda text: parse_bool(text or "true"),
     parses_empty=True,

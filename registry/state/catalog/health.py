@@ -67,6 +67,7 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, Check, InstanceHealth, Node, Service
 from registry.values.levels import Since
+from registry.values.traffic import is_weightless
 
 #: The tables (and indexes) of queries over the whole catalog.
 _TABLES = ("nodes", "services", "checks")
@@ -80,6 +81,8 @@ ANY_STATE = "any"
 
 def is_passing(instance: InstanceHealth) -> bool:
     """Whether `?passing` returns the instance."""
+    if is_weightless(instance.service):
+        return False
     for check in instance.checks:
         if check.status != PASSING:
             return instance.fails_open

@@ -82,6 +82,7 @@ async def test_traffic_spills_over_and_returns(agent: InProcessAgent) -> None:
 async def test_an_instance_with_the_weight_0_gets_nothing(agent: InProcessAgent) -> None:
     await put(agent, "/v1/overrides", Node="a1", Weight=0)
     assert await answers(agent) == {"a2 b1"}
+    assert await by_http(agent, f"{HEALTH}?passing") == "a2 b1 u1"
     # Nor does its health keep the others from failing open.
     await put(agent, "/v1/overrides", Service="web", Meta={"registry-fail-open": "1%"})
     for node in ("a2", "b1", "u1"):
