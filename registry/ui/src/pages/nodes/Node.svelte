@@ -42,7 +42,7 @@
     node ? { node: node.Node, checks: ownChecks(node), services: node.Services.length } : null,
   );
   const covers = $derived(
-    covering([{ Node: name }, ...(node?.Services ?? []).map((each) => ({ Service: each.Service, ServiceID: each.ID, Node: name, Zone: zoneOf(each) || zoneOf(node!) }))]),
+    covering([{ Node: name }, ...(node?.Services ?? []).map((each) => ({ Service: each.Service, ServiceID: each.ID, Node: name, Zone: zoneOf(each, node!) }))]),
   );
 
   let task = $state.raw<Task | null>(null);

@@ -61,7 +61,7 @@
       .sort((a, b) => HEALTHS.indexOf(a.health) - HEALTHS.indexOf(b.health) || collator.compare(a.id, b.id)),
   );
   const first = $derived(rows[0]?.instance.Service);
-  const covers = $derived(covering(rows.map(({ instance: { Node, Service } }) => ({ Node: Node.Node, Zone: zoneOf(Service) || zoneOf(Node) }))));
+  const covers = $derived(covering(rows.map(({ instance: { Node, Service } }) => ({ Node: Node.Node, Zone: zoneOf(Service, Node) }))));
   const past = $derived(pastOfAll(rows, histories));
   const healthy = $derived(rows.filter((row) => row.health !== "critical" && row.health !== "maintenance").length);
   const fitting = $derived.by(() => {

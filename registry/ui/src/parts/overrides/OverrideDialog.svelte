@@ -22,6 +22,7 @@
   let ttl = $state("");
   let isRunning = $state(false);
   let problem = $state("");
+  let wasRemoval = false;
 
   /** The services that would have no healthy instance left. */
   const endangered = $derived(problem.endsWith(FORCE_HINT) ? problem.slice(problem.indexOf(":") + 2, -FORCE_HINT.length) : "");
@@ -46,6 +47,7 @@
 
   async function save({ force = false, isRemoval = false } = {}): Promise<void> {
     isRunning = true;
+    wasRemoval = isRemoval;
     try {
       const body = isRemoval ? Object.fromEntries(TARGET.map((name) => [name, old[name]])) : edited();
       const { Instances, Drained } = await overrides.save(body, force);
@@ -86,7 +88,7 @@
     {#if problem}<div class="problem"><Notice kind="bad" title={endangered ? t("last") : catalogText("failed")}>{endangered || problem}</Notice></div>{/if}
     <!-- Not in the place of Save, where a double click would press it. -->
     {#if endangered}
-      <button class="button danger" disabled={isRunning} onclick={() => save({ force: true })}>{t("force")}</button>
+      <button class="button danger" disabled={isRunning} onclick={() => save({ force: true, isRemoval: wasRemoval })}>{t("force")}</button>
     {:else if old.ModifyIndex}
       <button class="button danger" disabled={isRunning} onclick={() => save({ isRemoval: true })}>{t("remove")}</button>
     {/if}

@@ -30,8 +30,8 @@ export function denialOf({ Service, Node }: Target): string {
 
 type Located = Pick<Api["NodeServiceObject"], "Locality" | "Meta">;
 
-/** The zone that a node or an instance states, as in `registry/values/traffic.py`. */
-export const zoneOf = ({ Locality, Meta }: Located): string => Locality?.Zone || Meta?.["zone"] || "";
+/** The zone of an instance, as in `registry/values/traffic.py`. */
+export const zoneOf = (own: Located, node: Located): string => own.Locality?.Zone || node.Locality?.Zone || own.Meta?.["zone"] || node.Meta?.["zone"] || "";
 
 /** Returns a test for the targets that match one of these instances. */
 export function covering(instances: Target[]): (target: Target) => boolean {
