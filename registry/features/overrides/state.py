@@ -26,6 +26,7 @@ from registry.state.base import (
     max_index,
 )
 from registry.state.catalog.commands import adjust_service
+from registry.state.catalog.health import health_of
 from registry.state.catalog.history import update_histories
 from registry.state.catalog.records import (
     checks_of_instance,
@@ -235,7 +236,12 @@ def _loses_last(reader: Reader, matcher: Matcher, name: str) -> bool:
             if statuses <= {PASSING}:
                 return False
             after = max(after, health)
-    return after < before
+    return after < before if before or after else _loses_last_failing_open(reader, matcher, name)
+
+
+def _loses_last_failing_open(reader: Reader, matcher: Matcher, name: str) -> bool:
+    kept = [it.service for it in health_of(reader, instances_of(reader, name)) if it.fails_open]
+    return bool(kept) and all(_takes_out(matcher.adjustment(each)) for each in kept)
 
 
 @Listener

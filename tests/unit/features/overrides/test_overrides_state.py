@@ -176,6 +176,13 @@ def test_the_last_healthy_instance_needs_force(
     assert (replica.ask(ReadOverrides()), first(replica).overridden) == ([], None)
 
 
+def test_so_does_the_last_that_fails_open(replica: Replica) -> None:
+    for node in ("a1", "a2", "b1"):
+        replica.apply(instance(node, status="critical", meta={FAIL_OPEN_KEY: "50%"}))
+    assert put(replica, FIRST, force=False, drained=True).written
+    assert put(replica, WEB, force=False, drained=True).endangered == ("web",)
+
+
 def test_earlier_overrides_count_for_that(replica: Replica) -> None:
     assert put(replica, Target(zone="b"), force=False, weight=0).written
     assert put(replica, FIRST, force=False, drained=True).written
