@@ -160,7 +160,8 @@ class _Leadership:
         if entry is None or entry.obstacle or not (stored := get_check(self._reader, *key)):
             return given
         is_run = not self._dispatcher.describe(key).problem
-        if is_run and given.definition in (stored.definition, entry.check.definition):
+        has_same_target = _target(given) in (_target(stored), _target(entry.check))
+        if is_run and has_same_target and not definition_error(given):
             return replace(given, status=stored.status, output=stored.output)
         return given
 
@@ -294,6 +295,10 @@ class _Leadership:
                     (node, fold(check.check_id)): None for check in _checks_of(self._reader, each)
                 }
         return list(keys)
+
+
+def _target(check: Check) -> tuple[str, str, str]:
+    return check.definition.http, check.definition.tcp, check.definition.grpc
 
 
 def _is_news(result: Result, check: Check) -> bool:

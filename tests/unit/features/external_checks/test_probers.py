@@ -185,6 +185,8 @@ async def test_each_kind_follows_its_target_and_only_changes_are_written() -> No
             await agent.ok("PUT txn", body=[{"Check": write}])
             await target.after(9)
             assert await agent.ok("GET health/node/db") == before
+            await register(agent, "", tcp={"TCP": target.address, "Timeout": "20s"})
+            assert (await agent.ok("GET health/node/db?filter=Name==tcp"))[0]["Status"] == "passing"
             target.status = 401
             await becomes(agent, http="critical", code="passing")
         await becomes(agent, tcp="critical", grpc="critical")
