@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -25,12 +27,12 @@ def stack() -> Iterator[ExitStack]:
         yield opened
 
 
-def client_of(server: AgentProcess, name: str) -> AgentProcess:
+def client_of(server: AgentProcess, name: str, **more: object) -> AgentProcess:
     config: dict[str, object] = {
         "retry_join": [f"127.0.0.1:{server.ports['serf_lan']}"],
         "plugins": {"settings": {"eureka": {"services": ["*"], "delta_retention_s": 0}}},
     }
-    return AgentProcess(server.root.with_name(name), arguments=(), config=config, name=name)
+    return AgentProcess(server.root.with_name(name), arguments=(), config=config | more, name=name)
 
 
 def send(agent: AgentProcess, method: str, path: str, body: object = None) -> Any:
@@ -81,6 +83,36 @@ def test_instances_belong_to_no_agent(tmp_path: Path, stack: ExitStack) -> None:
     with pytest.raises(httpx.HTTPStatusError) as refused:
         send(second, "PUT", "apps/shop/i1")
     assert refused.value.response.status_code == 503
+
+
+def test_a_list_without_a_view_outlasts_the_servers(tmp_path: Path, stack: ExitStack) -> None:
+    def put(path: str, **body: object) -> Any:
+        return server.client.put(
+            f"/v1/{path}", {"token": root}, body=json.dumps(body).encode()
+        ).json()
+
+    def listed(token: str) -> int:
+        with suppress(httpx.HTTPStatusError):
+            return len(statuses(agent, f"apps?token={token}"))
+        return 0
+
+    root = str(uuid.uuid4())
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": root, "agent": root}}
+    server = stack.enter_context(AgentProcess(tmp_path / "server", config={"acl": acl}))
+    small = {"view_cache_mb": 1, "rpc_hold_timeout": "3s"}
+    agent = stack.enter_context(client_of(server, "x", acl=acl, performance=small))
+    revoked = put("acl/token", Policies=[{"Name": "global-management"}])
+    for number in range(20):
+        service = {"Service": "shop", "ID": str(number), "Address": "192.0.2.1"}
+        put("lease/register", Service=service, TTL="1h", Notes="x" * 16_000)
+    wait_until(lambda: listed(root) == listed(revoked["SecretID"]) == 20, "the lists", seconds=90)
+    server.client.delete(f"/v1/acl/token/{revoked['AccessorID']}", {"token": root})
+    wait_until(lambda: not listed(revoked["SecretID"]), "the end of the token", seconds=90)
+
+    server.kill()
+    assert (listed(root), listed(revoked["SecretID"])) == (20, 0)
+    assert int(send(agent, "GET", f"apps/shop?token={root}").headers["Age"]) > 0
+    assert "too large for a view" in agent.log_tail(1 << 20)
 
 
 def test_instances_become_leases_when_the_servers_can(tmp_path: Path, stack: ExitStack) -> None:

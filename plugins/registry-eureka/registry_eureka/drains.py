@@ -6,9 +6,11 @@ import re
 from collections.abc import Callable
 
 from msgspec.structs import replace
+from starlette.exceptions import HTTPException
 
 from registry.errors import Unavailable
 from registry.plugin_api import Api
+from registry.values.leases import lease_node
 from registry.values.overrides import Override, Target
 
 _MARK = re.compile(r"(?:; )?Eureka status (DOWN|STARTING|OUT_OF_SERVICE)$")
@@ -33,12 +35,26 @@ async def set_status(api: Api, target: Target, status: str) -> None:
         reason = f"{_lifted(old).reason[:_REASON_LENGTH_MAX]}; Eureka status {status}"
         return replace(old, drained=True, reason=reason.removeprefix("; "))
 
-    await _change(api, target, _lifted if status in ("UP", "UNKNOWN") else drained)
+    if status in ("UP", "UNKNOWN"):
+        for each in _targets(target):
+            await _change(api, each, _lifted)
+        return
+    for each in _targets(target):
+        if not ((old := await api.overrides.get(each)) and old.expires_ms):
+            await _change(api, each, drained)
+            return
+    raise HTTPException(409, "The status would expire with this instance's override: remove that")
 
 
 async def end_own(api: Api, target: Target) -> None:
     """End a drain only if it was set through Eureka's API."""
-    await _change(api, target, lambda old: _lifted(old) if status_in(old.reason) else old)
+    for each in _targets(target):
+        await _change(api, each, lambda old: _lifted(old) if status_in(old.reason) else old)
+
+
+def _targets(target: Target) -> list[Target]:
+    """A status must not expire. A leased instance has a second target, for when the first does."""
+    return [target] if target.node else [target, replace(target, node=lease_node(target.service))]
 
 
 def _lifted(old: Override) -> Override:

@@ -7,20 +7,23 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from math import inf
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from registry.errors import Unavailable
+from registry.errors import PermissionDenied, Unavailable
 from registry.hooks import PluginContext
-from registry.plugin_api import Api
+from registry.plugin_api import Api, Result
+from registry.runtime.tasks import task_group
 from registry.values.bounded_dict import BoundedDict
+from registry.values.catalog import InstanceHealth
 
 from . import formats
 from .documents import document, registration_of
 from .listing import Entry, Listing, hash_code
-from .settings import Settings
+from .settings import SERVERS, Settings
 
 #: For the listings of all tokens. One that is dropped begins anew, as after a restart.
 _BYTES_MAX = 256 << 20
@@ -30,6 +33,8 @@ _ROWS_WITHOUT_REST, _REST_S_PER_ROW = 1000, 0.0005
 _FOLLOW_PAUSE_S = 5
 #: How long the read of one instance waits for the leader, before the view answers.
 _LEADER_WAIT_S = 1
+#: How long a listing answers by itself after an update has failed.
+_OUTAGE_REST_S = 5
 
 
 @dataclass(slots=True)
@@ -37,6 +42,13 @@ class _Kept:
     listing: Listing
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     rests_until_s: float = 0
+    #: When its rows were current, and the permissions with which they were read.
+    current_s: float = -inf
+    permissions: object = None
+
+    @property
+    def age_s(self) -> float:
+        return time.monotonic() - self.current_s
 
 
 class Listings:
@@ -49,17 +61,33 @@ class Listings:
         #: Whether the latest read has found the servers away.
         self.is_outage = False
 
-    async def current(self, api: Api, token: str = "", source: str = "") -> Listing:
-        """Return the listing, after an update. `source` is the datacenter if no view answers."""
+    async def current(
+        self, api: Api, token: str = "", source: str = "", age_max_s: float = inf
+    ) -> tuple[Listing, float | None]:
+        """Return the listing after an update, or else with its age: a large one has no view.
+
+        `source` is the datacenter if the request is not for a view.
+        """
         settings = self._context.settings
         key = settings, token if self.has_tokens else "", source
         if (kept := self._kept.use(key)) is None:
             kept = _Kept(Listing(settings.covers, settings.delta_retention_s))
             self._kept.put(key, kept, kept.listing.size)
-        listing = kept.listing
-        if time.monotonic() < kept.rests_until_s:
-            return listing
-        result = await api.health.instances(shared=True).fetch()
+        # A change of the token's rights, and a down policy, give another object.
+        listing, permissions = kept.listing, await api.permissions() if self.has_tokens else ""
+        may_answer = not source and kept.permissions is permissions and kept.age_s < age_max_s
+        if may_answer and time.monotonic() < kept.rests_until_s:
+            return listing, kept.age_s
+        try:
+            result = await _all_instances(api, is_patient=not may_answer)
+        except PermissionDenied:
+            kept.permissions = None
+            raise
+        except (Unavailable, TimeoutError):
+            if not may_answer:
+                raise
+            self.is_outage, kept.rests_until_s = True, time.monotonic() + _OUTAGE_REST_S
+            return listing, kept.age_s
         self.is_outage = not result.known_leader
         async with kept.lock:
             if result.value is not listing.rows:
@@ -67,8 +95,10 @@ class Listings:
                     await asyncio.sleep(0)  # heartbeats go on
                 if len(listing.rows) > _ROWS_WITHOUT_REST and not source:
                     kept.rests_until_s = time.monotonic() + len(listing.rows) * _REST_S_PER_ROW
+            kept.current_s = time.monotonic() - result.last_contact_ms / 1000
+            kept.permissions = permissions
         self._kept.put(key, kept, listing.size)
-        return listing
+        return listing, None
 
     async def follow(self) -> None:
         """Keep the view open, for clients that first come here during an outage."""
@@ -78,6 +108,22 @@ class Listings:
                 index = (await api.health.instances(shared=True).fetch(index=index)).index
                 await self.current(api)
             await asyncio.sleep(_FOLLOW_PAUSE_S)
+
+
+async def _all_instances(api: Api, *, is_patient: bool) -> Result[Sequence[InstanceHealth]]:
+    """A large read is slow anyway. So it only ends early if a small one gets no answer either."""
+
+    async def probe() -> None:
+        while not is_patient:
+            await asyncio.sleep(_LEADER_WAIT_S)
+            async with asyncio.timeout(_LEADER_WAIT_S):
+                await api.using(consistency="stale").health.service(SERVERS)
+
+    async with task_group() as group:
+        probing = group.create_task(probe())
+        result = await api.health.instances(shared=True).fetch()
+        probing.cancel()
+    return result
 
 
 async def applications(request: Request) -> Response:
@@ -140,7 +186,11 @@ async def _listing(request: Request) -> Listing:
     asked = request.state.api_request
     is_usual = asked.is_cached and asked.agent.datacenter == request.state.context.datacenter
     source = "" if is_usual else asked.agent.datacenter
-    return await listings.current(request.state.api, asked.token, source)
+    limit_ms = asked.options.max_stale_ms
+    listing, request.state.age_s = await listings.current(
+        request.state.api, asked.token, source, inf if limit_ms is None else limit_ms / 1000
+    )
+    return listing
 
 
 def _readable_app(request: Request) -> str:
@@ -186,4 +236,7 @@ def _response(request: Request, name: str, part: bytes) -> Response:
         body, kind = b'{"%b":%b}' % (name.encode(), part), "application/json"
     else:
         body, kind = part, "application/xml"
-    return Response(body, media_type=kind, headers={"Vary": "Accept"})
+    headers = {"Vary": "Accept"}
+    if (age_s := getattr(request.state, "age_s", None)) is not None:  # else the agent adds it
+        headers["Age"] = str(int(age_s))
+    return Response(body, media_type=kind, headers=headers)

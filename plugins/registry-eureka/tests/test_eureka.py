@@ -146,6 +146,22 @@ async def test_a_cancellation_ends_only_a_drain_by_eureka(
     assert [each["Reason"] for each in (await agent.http.get("/v1/overrides")).json()] == ["slow"]
 
 
+async def test_a_status_does_not_share_an_expiry(agent: InProcessAgent) -> None:
+    async def overrides() -> list[tuple[bool, bool]]:
+        found = (await agent.http.get("/v1/overrides")).json()
+        return sorted((each["Drained"], bool(each["ExpiresAt"])) for each in found)
+
+    await register(agent)
+    record = {"Service": "shop", "ServiceID": SERVICE_ID, "Weight": 7, "TTL": "1h"}
+    await agent.http.put("/v1/overrides", json=record)
+    for end in (f"{ONE}/status", ONE):
+        await agent.http.put(f"{ONE}/status?value={OUT}")
+        assert await overrides() == [(False, True), (True, False)]
+        assert not await passing(agent)
+        await agent.http.delete(end)
+        assert await overrides() == [(False, True)]
+
+
 async def test_zones_and_weights_count(agent: InProcessAgent) -> None:
     await register(agent, metadata={"zone": "a", "weight": "5"})
     assert [each["Weights"]["Passing"] for each in await passing(agent)] == [5]

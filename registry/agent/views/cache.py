@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from typing import Final, Generic, TypeVar
 
 from registry.agent.protocols import Backend
 from registry.agent.views.table import ViewKey, ViewTable
 from registry.agent.views.view import View, Views
+from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.single_flight import SingleFlight
-from registry.server.views.rows import NotViewable, Version, content_of
+from registry.server.views.rows import NotViewable, TooLargeForView, Version, content_of
 from registry.state.base import Query, ReadResult
-from registry.state.machine import encode_query
+from registry.state.machine import decode_query, encode_query
 from registry.values import limits
 from registry.values.bounded_dict import BoundedDict
 from registry.values.recorder import Recorder
+
+logger = logging.getLogger("registry.agent")
 
 #: A view that is not used for this long is dropped.
 IDLE_S: Final = 3600.0
@@ -54,6 +58,7 @@ class ViewCache(Views, Generic[V]):
         self._opening = 0
         self._recorder = recorder
         self._loads = SingleFlight()
+        self._log_limiter = LogLimiter(lines_max=8, period_s=600)
         #: The time until which each key is not cached.
         self._refused = BoundedDict[ViewKey, float](_REFUSED_BYTES_MAX)
 
@@ -104,7 +109,15 @@ class ViewCache(Views, Generic[V]):
         """Return the version of a result, or None if it must not be cached."""
         try:
             return (await content_of(result, self.table.result_bytes_max)).version
-        except NotViewable:
+        except NotViewable as error:
+            if isinstance(error, TooLargeForView):
+                kind = type(decode_query(key[0])).__name__
+                if self._log_limiter.admits(kind):
+                    logger.warning(
+                        "too large for a view, so an outage can fail this read: query=%s error=%s",
+                        kind,
+                        error,
+                    )
             self._refuse(key)
             return None
 

@@ -37,6 +37,10 @@ class NotViewable(RegistryError):
     """A result must not be kept, because it is too large or has a secret."""
 
 
+class TooLargeForView(NotViewable):
+    """The reason of which an agent warns."""
+
+
 class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Describes one result. Equal results have the same `digest` on all servers and agents."""
 
@@ -105,7 +109,7 @@ async def content_of(result: ReadResult, bytes_max: int = RESULT_BYTES_MAX) -> C
         lambda throttle: _encoded(result, throttle.through(rows_of(value)), bytes_max)
     )
     if content is None:
-        raise NotViewable(f"the result has more than {bytes_max} bytes")
+        raise TooLargeForView(f"the result has more than {bytes_max} bytes")
     return content
 
 
