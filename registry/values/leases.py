@@ -29,6 +29,8 @@ class Lease(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     notes: str = ""
     #: When one of the fields above last changed.
     registered_ms: TimeMs = 0
+    #: The index at which the holder has registered it; 0 if an agent has repeated that.
+    holder_index: Unsigned = 0
     has_lapsed: bool = False
     modify_index: Unsigned = 0
 

@@ -27,6 +27,25 @@ def send(agent: AgentProcess, verb: str, number: int) -> None:
     agent.client.put(f"/v1/lease/{verb}", {"service": "web", "id": number})
 
 
+def test_the_newest_registration_wins_after_a_restore(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, servers=1, clients=1) as cluster:
+        server, client = cluster.agents
+        command(server, "snapshot", "save", str(tmp_path / "snapshot"))
+        for name, agents in {"a": (server, client), "b": (client, server)}.items():
+            for port, agent in enumerate(agents):
+                service = {"Service": "web", "ID": name, "Address": "10.0.0.1", "Port": port}
+                body = {"Service": service, "TTL": "1h"}
+                agent.client.put("/v1/lease/register", body=json.dumps(body).encode())
+        command(server, "snapshot", "restore", str(tmp_path / "snapshot"))
+        wait_until(
+            lambda: (
+                [it["ServicePort"] for it in read(server, "catalog/service/web") or ()] == [1, 1]
+            ),
+            "the later ports",
+            seconds=60,
+        )
+
+
 def test_leases_outlast_the_server_and_its_data(tmp_path: Path) -> None:
     config = {"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "3s"}}
     with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:

@@ -37,6 +37,8 @@ class History(msgspec.Struct, frozen=True):
     #: How long this server has led, and the last change of a lease before that.
     led_s: float
     first_index: int
+    #: The index of the last change of a lease under this and each former `data_id`.
+    last_changes: dict[str, int]
 
 
 class HistoryCall(LeaderCall[History], frozen=True, array_like=True):

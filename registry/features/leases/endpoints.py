@@ -23,7 +23,9 @@ _SERVICE = Parameter(
     "service", "The name of the service.", missing=ErrorResponse(400, "Missing service name")
 )
 _ID = Parameter("id", "The id of the instance. The default is the name of the service.")
-_UNKNOWN = ErrorResponse(404, "There is no such lease: register the instance again")
+_UNKNOWN = ErrorResponse(
+    404, "There is no such lease, or it was restored: register the instance again"
+)
 _FIELDS = fields(service=SERVICE_KIND, ttl=duration, remove_after=duration, status=text, notes=text)
 
 

@@ -16,6 +16,7 @@ from registry.agent.clock import Clock, pause
 from registry.errors import NoLeader, NotLeader, Unavailable
 from registry.features.leases.calls import Doubt, DoubtsCall, History, HistoryCall
 from registry.features.leases.state import (
+    LAST_CHANGES,
     LEASE_TOPIC,
     LEASES,
     LEASES_INDEX,
@@ -25,7 +26,9 @@ from registry.features.leases.state import (
     Receipt,
     RegisterLease,
     RenewLease,
+    data_id_of,
     find_lease,
+    is_confirmed,
     is_in_catalog,
     is_in_force,
     key_of,
@@ -41,10 +44,10 @@ from registry.server.writing.large_nodes import GROUP_MAX
 from registry.server.writing.steps import Proceed, Write
 from registry.state.base import ReadOptions, max_index
 from registry.state.catalog.records import renewal_topic
-from registry.state.cluster import cluster_identity
 from registry.state.tables import rows_under
 from registry.state.topics import ALL, Topic
 from registry.storage.store import Reader
+from registry.values.leases import Lease
 
 logger = logging.getLogger("registry.server.expiry")
 
@@ -75,16 +78,16 @@ class LeaseKeeper:
         lease = held = command.renews(reader)
         if lease is None:
             if isinstance(command, RenewLease):
-                return Receipt(None, self._data_id())
+                return self._receipt(None)
             held = find_lease(reader, command.lease.service.name, command.lease.service.id)
         if held and self._is_running.is_set():  # now, so that no expiry follows it into the log
             self._timers.start(command.key, replace(held, has_lapsed=False))
         if lease and self._machine.topics.count(topic := renewal_topic(*command.key)):
             self._machine.topics.publish(frozenset({topic}))
         if lease and is_in_force(reader, lease) and command.key not in self._expiring:
-            return Receipt(lease, self._data_id())
+            return self._receipt(lease)
         result = await proceed(write)
-        return Receipt(result.lease, self._data_id()) if isinstance(result, Receipt) else result
+        return self._receipt(result.lease) if isinstance(result, Receipt) else result
 
     async def doubts(self, call: DoubtsCall) -> list[Doubt]:
         await self._state.admit(ReadOptions())
@@ -94,10 +97,13 @@ class LeaseKeeper:
         await self._state.admit(ReadOptions())
         if not await is_set_within(self._is_running, _START_S):
             raise NoLeader
-        return History(self._data_id(), self._clock.monotonic() - self._since_s, self._first_index)
+        reader, led_s = self._machine.reader, self._clock.monotonic() - self._since_s
+        last_changes = {each.data_id: each.index for each in LAST_CHANGES.scan(reader)}
+        return History(data_id_of(reader), led_s, self._first_index, last_changes)
 
-    def _data_id(self) -> str:
-        return f"{cluster_identity(self._machine.reader).id} {self._machine.index_floor}"
+    def _receipt(self, lease: Lease | None) -> Receipt:
+        reader = self._machine.reader
+        return Receipt(lease, data_id_of(reader), lease is None or is_confirmed(reader, lease))
 
     # Timers
 

@@ -54,9 +54,10 @@ class _Entry:
     heard_s: float
 
     def is_lost(self, history: History, now: float) -> bool:
+        if self.data_id != history.data_id:
+            return self.index > history.last_changes.get(self.data_id, 0)
         is_of_former_leader = self.confirmed_s < now - history.led_s
-        is_ahead = is_of_former_leader and self.index > history.first_index
-        return is_ahead or self.data_id != history.data_id
+        return is_of_former_leader and self.index > history.first_index
 
 
 class LeaseRelay:
@@ -67,7 +68,7 @@ class LeaseRelay:
         self._order = FairOrder[Key]()
 
     async def hold(self, agent: AgentFacade, command: RegisterLease | RenewLease) -> Lease | None:
-        """Return the lease, or None if there is none to renew. Raises `CommandRefused`."""
+        """Return the lease, or None if its holder must register. Raises `CommandRefused`."""
         if entry := self._own_entry(agent, command.key):
             entry.heard_s = time.monotonic()  # also if no server answers
         receipt: Receipt | Refused = await agent.write(command)
@@ -78,7 +79,7 @@ class LeaseRelay:
                 self._remember(command.key, receipt.lease, agent.token, receipt.data_id)
             elif entry:
                 self._forget(command.key)
-        return receipt.lease
+        return receipt.lease if receipt.is_confirmed else None
 
     async def deregister(self, agent: AgentFacade, command: DeregisterLease) -> bool:
         key = key_of(command.service, command.id)

@@ -17,10 +17,13 @@ from registry.state.base import Command, NeededStep, Query, Refused, Transaction
 from registry.state.catalog import commands as catalog
 from registry.state.catalog.permissions import validate_service_write
 from registry.state.catalog.records import SERVICES, get_check, get_node, get_service
+from registry.state.cluster import cluster_identity
+from registry.state.indexes import last_indexes
 from registry.state.level import RELEASE_LEVEL
 from registry.state.tables import Table, rows_under
 from registry.state.topics import table_topic
 from registry.storage.store import Reader
+from registry.values.bounds import Unsigned
 from registry.values.catalog import (
     CRITICAL,
     PASSING,
@@ -58,10 +61,31 @@ _DURATIONS_MS: Final = range(1000, 24 * 3_600_000 + 1)
 
 
 class Receipt(msgspec.Struct, frozen=True, gc=False):
-    """The result of a registration or renewal. The leader adds its `History.data_id`."""
+    """The result of a registration or renewal. The leader adds all but `lease`."""
 
     lease: Lease | None
     data_id: str = ""
+    is_confirmed: bool = True
+
+
+class LastChange(msgspec.Struct, frozen=True, gc=False):
+    """A state with this row has all changes that were made under `data_id` up to `index`."""
+
+    data_id: str
+    index: Unsigned
+
+
+#: It grows by one row with each restore.
+LAST_CHANGES: Final = Table("lease-changes", LastChange)
+
+
+def data_id_of(reader: Reader) -> str:
+    return f"{cluster_identity(reader).id} {last_indexes(reader).floor}"
+
+
+def is_confirmed(reader: Reader, lease: Lease) -> bool:
+    """False if it is from a snapshot or from an agent's memory: its holder may have moved since."""
+    return lease.holder_index >= last_indexes(reader).floor
 
 
 def key_of(name: str, service_id: str) -> Key:
@@ -130,7 +154,7 @@ class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
         old = find_lease(reader, self.lease.service.name, self.lease.service.id)
         if old is None or 0 < self.lease.registered_ms <= old.registered_ms:
             return old
-        return old if self._prepared() == _as_given(old) else None
+        return old if is_confirmed(reader, old) and self._prepared() == _as_given(old) else None
 
     def _prepared(self) -> Lease | Refused:
         if error := lease_error(self.lease):
@@ -150,7 +174,8 @@ class RegisterLease(Command, tag="lease-register", frozen=True, kw_only=True):
         if refused := catalog.set_service(tx, lease.service):
             return Refused(refused.reason, "bad-request")
         registered_ms = min(self.lease.registered_ms or tx.now_ms, tx.now_ms)
-        return Receipt(_store(tx, replace(lease, registered_ms=registered_ms)))
+        index = 0 if self.lease.registered_ms else tx.index
+        return Receipt(_store(tx, replace(lease, registered_ms=registered_ms, holder_index=index)))
 
     def _make_room(self, tx: Transaction, lease: Lease) -> Refused | None:
         service = lease.service
@@ -242,14 +267,19 @@ class GetLease(Query, tag="lease-get", frozen=True, kw_only=True):
 
 
 def _as_given(lease: Lease) -> Lease:
-    return replace(lease, registered_ms=0, has_lapsed=False, modify_index=0)
+    return replace(lease, registered_ms=0, holder_index=0, has_lapsed=False, modify_index=0)
+
+
+def _note_change(tx: Transaction, key: Key) -> None:
+    tx.mark_changed(LEASES_INDEX, LEASES_TOPIC, (LEASE_TOPIC, *key))
+    LAST_CHANGES.put(tx, LastChange(data_id := data_id_of(tx), tx.index), data_id)
 
 
 def _store(tx: Transaction, lease: Lease) -> Lease:
     lease, service = replace(lease, modify_index=tx.index), lease.service
     key = key_of(service.name, service.id)
     LEASES.put(tx, lease, *key)
-    tx.mark_changed(LEASES_INDEX, LEASES_TOPIC, (LEASE_TOPIC, *key))
+    _note_change(tx, key)
     check = Check(
         check_id=lease_check_id(service.id),
         name="Lease",
@@ -266,7 +296,7 @@ def _store(tx: Transaction, lease: Lease) -> Lease:
 
 def _remove(tx: Transaction, key: Key) -> None:
     LEASES.delete(tx, *key)
-    tx.mark_changed(LEASES_INDEX, LEASES_TOPIC, (LEASE_TOPIC, *key))
+    _note_change(tx, key)
     name = lease_node(key[0])
     if is_in_catalog(tx, key):
         catalog.delete_service(tx, name, key[1])

@@ -69,3 +69,22 @@ async def test_after_a_restore_the_agent_registers_with_the_token_of_each_holder
         await agent.until("health/service/web")
         assert len(await agent.until("health/service/evil")) < 10
         assert not await agent.ok("GET health/service/late")
+
+
+async def test_after_a_restore_holders_register_again_and_removed_leases_stay_away() -> None:
+    async def register(name: str) -> None:
+        await agent.ok("PUT lease/register", body=BODY | {"Service": WEB | {"ID": name}})
+
+    async with guarded_agent() as agent:
+        await register("gone")
+        await agent.ok("PUT catalog/deregister", body={"Node": "_leases-web", "ServiceID": "gone"})
+        await register("saved")
+        snapshot = (await agent.send("GET snapshot")).content
+        await register("later")
+        (await agent.http.put("/v1/snapshot", content=snapshot, headers=AS_ROOT)).raise_for_status()
+        rows = await agent.until("catalog/service/web", lambda found: "later" in str(found))
+        assert [each["ServiceID"] for each in rows] == ["later", "saved"]
+        for name in ("saved", "later"):
+            assert await agent.status(f"PUT lease/renew?service=web&id={name}") == 404
+            await register(name)
+            assert await agent.ok(f"PUT lease/renew?service=web&id={name}")
