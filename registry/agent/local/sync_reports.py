@@ -103,6 +103,9 @@ class SyncReports:
 
     async def _read_adjustments(self, epoch: Epoch) -> None:
         if not epoch.adjusted_index:
+            for name in sorted(self.local.adjustments.keys() & self.local.services.keys()):
+                text = "the servers may have lost an override: service=%s was=%s"
+                logger.warning(text, name, self.local.adjustments[name])
             return self.local.take_adjustments({}, list(self.local.adjustments))
         found = await self.backend.ask(OwnRecordsCall(proof=self.proof))
         return self.local.take_adjustments(found.adjustments, found.services)

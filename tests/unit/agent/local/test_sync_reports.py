@@ -6,13 +6,14 @@ import asyncio
 import random
 from collections import Counter
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from registry.agent.local import sync_reports
 from registry.calls.syncs import ABSENT_MAX, AgentProof, Epoch
 from registry.membership.agent_tags import CLIENT_ROLE, PROOF_TAG, RESTART_TAG
+from registry.values.catalog import Adjustment
 from registry.values.members import Member, MemberStatus
 
 CLIENT = {"role": CLIENT_ROLE, PROOF_TAG: "proof"}
@@ -60,9 +61,26 @@ async def test_only_a_large_fleet_spreads_its_syncs(
     )
     sync = Mock(blocked=(), blocked_changed=asyncio.Event(), next_full=Mock(side_effect=EOFError))
     backend, rng = Mock(ask=ask), random.Random(1)
+    local = Mock(adjustments={}, services={})
     for _ in range(agents):
         waits_s.append(0)
         with pytest.raises(EOFError):
-            await sync_reports.SyncReports(sync, backend, AgentProof(), lambda: agents, rng).run()
+            await sync_reports.SyncReports(
+                sync, backend, AgentProof(), lambda: agents, rng, local
+            ).run()
     assert max(waits_s) <= seconds
     assert max(Counter(map(int, waits_s)).values()) < 250  # in any one second
+
+
+async def test_an_override_that_blank_servers_lack_is_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    sync = Mock(blocked=(), blocked_changed=asyncio.Event(), next_full=Mock(side_effect=EOFError))
+    backend = Mock(ask=AsyncMock(return_value=Epoch("blank")))
+    local = Mock(adjustments={"db": Adjustment("disk"), "gone": Adjustment()}, services={"db": 1})
+    reports = sync_reports.SyncReports(
+        sync, backend, AgentProof(), lambda: 1, random.Random(1), local
+    )
+    with pytest.raises(EOFError):
+        await reports.run()
+    assert ["service=db" in each and "disk" in each for each in caplog.messages] == [True]
