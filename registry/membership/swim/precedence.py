@@ -48,7 +48,7 @@ class Precedence:
         # top it is recognized, as it does not match the suspicion's deadline, and dropped.
         self._timers: list[tuple[float, int, NodeEntry, Suspicion]] = []
         self._ties = itertools.count()
-        #: Each node that another node's message has made this node suspect.
+        #: Each node that another node's message has made this node suspect, or that may have moved.
         self.suspects = Publisher[NodeEntry]()
         #: Each node that has joined or returned.
         self.newcomers = Publisher[NodeEntry]()
@@ -124,6 +124,8 @@ class Precedence:
             context.dropped["name-conflict"] += 1
             context.delegate.conflict(entry.view(), _claimed_node(message))
             self._hurry_if_moved(entry)
+            if entry.alive_elsewhere and entry.state is NodeState.ALIVE:
+                self.suspects.publish(entry)
         elif is_self:
             self._alive_about_this_node(entry, message)
         elif is_reclaimed or is_newer(message.incarnation, entry.incarnation):

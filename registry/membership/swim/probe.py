@@ -155,13 +155,18 @@ class Prober:
             probe.deadline_ms += by_ms
 
     def challenge(self, suspect: NodeEntry) -> None:
-        """Probe a node that another node suspects, if this node is one of its challengers."""
+        """Probe a node that another node suspects, if this node is one of its challengers.
+
+        Any node probes one that has moved: it may be the last that knows the old address.
+        """
         nodes = self._context.nodes
         if self._context.is_small_pool or len(self._challenges) >= _CHALLENGES_MAX:
             return
         if any(probe.node is suspect for probe in self._running.values()):
             return
-        if nodes.is_near_predecessor(self._context.name, suspect.name, _CHALLENGERS, _is_alive):
+        if suspect.alive_elsewhere or nodes.is_near_predecessor(
+            self._context.name, suspect.name, _CHALLENGERS, _is_alive
+        ):
             self._challenges.append(self._begin(suspect))
 
     def _next_in_turn(self) -> NodeEntry | None:
@@ -176,13 +181,16 @@ class Prober:
 
     def _begin(self, node: NodeEntry) -> Probe:
         context, config = self._context, self._context.config
+        wait_ms: float = config.probe_interval_ms
+        if not node.alive_elsewhere:  # a move explains a silence better than our own health
+            wait_ms = context.health.scale(config.probe_interval_ms)
         probe = Probe(
             node=node,
             incarnation=node.incarnation,
             seq_no=context.next_seq_no(),
             sent_ms=context.now_ms,
             indirect_at_ms=context.now_ms + config.probe_timeout_ms,
-            deadline_ms=context.now_ms + context.health.scale(config.probe_interval_ms),
+            deadline_ms=context.now_ms + wait_ms,
         )
         self._running[probe.seq_no] = probe
         if context.health.score:

@@ -745,3 +745,14 @@ def test_a_moved_suspect_needs_no_further_accusers(order: int, meta: bytes) -> N
     for end_ms, expected in ((min_ms - 1, old), (min_ms, new if meta == old.meta else old)):
         run_until(core, end_ms)
         assert [each.address for each in core.nodes if each.name == "bob"] == [expected.address]
+
+
+def test_any_node_probes_the_old_address_of_a_moved_one_at_once() -> None:
+    for number in range(12):  # more than a suspect has challengers
+        core = member_of(20, f"n{number}")
+        core._context.health.change(7)  # as after a partition
+        for address in (SOMEBODY, ("10.9.0.9", 8301)):
+            core.receive_packet(encode(Alive(1, "bob", address, b"bob", Versions())), SOMEBODY, 5)
+        assert pinged(core.take_output()) == ["bob"]
+        run_until(core, 1005)
+        assert [each.state for each in core.nodes if each.name == "bob"] == [NodeState.SUSPECT]
