@@ -45,6 +45,9 @@ async def register(request: Request) -> Response:
     instance = replace(instance, instance_id=instance.id)
     old = await _local(api, app, instance.id) or await _leased(api, app, instance.id)
     new = old.followed_by(instance) if old else Registration(instance)
+    if old is None:  # in Eureka, the end of a lease is a cancellation
+        with suppress(ServerTooOld):
+            await drains.end_own(api, Target(service=app, service_id=instance.id))
     await _store(api, app, new, old)
     if old is None and not _FIT_FOR_DNS.fullmatch(app):
         request.state.context.logger.warning("service name %r may not be found in DNS", app)

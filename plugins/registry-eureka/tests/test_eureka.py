@@ -146,6 +146,14 @@ async def test_a_cancellation_ends_only_a_drain_by_eureka(
     assert [each["Reason"] for each in (await agent.http.get("/v1/overrides")).json()] == ["slow"]
 
 
+async def test_a_status_ends_with_its_lease(agent: InProcessAgent) -> None:
+    await register(agent)
+    await agent.http.put(f"{ONE}/status?value=DOWN")
+    await agent.http.put(f"/v1/lease/deregister?service=shop&id={SERVICE_ID}")
+    await register(agent)
+    assert (await get(agent, ONE))["status"] == "UP"
+
+
 async def test_a_status_does_not_share_an_expiry(agent: InProcessAgent) -> None:
     async def overrides() -> list[tuple[bool, bool]]:
         found = (await agent.http.get("/v1/overrides")).json()
