@@ -121,11 +121,11 @@ class LeaseTimers:
             return True
         if math.isinf(timer.limit_s):
             timer.limit_s = now + DOUBT_S
-            if has_lost_server and not self._are_many_late(key[0]):
+            if has_lost_server and not self._are_many_late(key):
                 self._wait(key, MOVE_S)
                 return True
         # When a partition heals, renewals return one by one. So a doubt outlasts its reason.
-        had_reason, timer.had_reason = timer.had_reason, self._are_many_late(key[0])
+        had_reason, timer.had_reason = timer.had_reason, self._are_many_late(key)
         if now >= timer.limit_s or not (had_reason or timer.had_reason):
             return False
         self._enter(key, Phase.DOUBTED, min(timer.half_s, timer.limit_s - now))
@@ -138,8 +138,11 @@ class LeaseTimers:
             for name, (count, limit_s) in sorted(self._doubts.items())
         ]
 
-    def _are_many_late(self, name: str) -> bool:
-        if self._late[name] >= max(MANY_MIN, self._held[name] / 2):
+    def _are_many_late(self, key: Key) -> bool:
+        name, timer = key[0], self._timers[key]
+        # Healthy peers that renew seldom are often late. So only overdue ones prolong a doubt.
+        count = self._doubts[timer.name][0] if timer.phase is Phase.DOUBTED else self._late[name]
+        if count >= max(MANY_MIN, self._held[name] / 2):
             return True
         return self._silent_of(name) > 0 and self._silent >= MANY_MIN
 

@@ -153,6 +153,16 @@ async def test_a_doubt_ends_although_a_neighbour_feeds_it() -> None:
         await leader.lapses_in(DOUBT_S - 90)
 
 
+async def test_peers_that_renew_late_but_in_time_keep_no_doubt_going() -> None:
+    async with Leader().leading() as leader:
+        await leader.register("web", 10, ttl_ms=10_000)
+        await leader.clock.advance(0.5)
+        for second in range(21):
+            await leader.renew("web", second % 9)
+            await leader.clock.advance(1)
+        assert leader.passing() == 9
+
+
 async def test_renewals_stop_and_return_one_by_one() -> None:
     async with Leader().leading() as leader:
         await leader.register("web", 6)
