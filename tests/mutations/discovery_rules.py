@@ -16,6 +16,7 @@ from registry.agent.views.remote import RemoteViews
 from registry.agent.views.waiting import wait_at_any_age
 from registry.features.dns.messages import encode_reply
 from registry.features.queries.lookup import find_instances
+from registry.membership.shell.live_core import LiveCore
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.warm_up import WarmUp
@@ -50,6 +51,11 @@ DISCOVERY_RULES = {
         "the news of a leave overtakes the request for a grace",
         [(Pools.announce_restart, "servers[:ANNOUNCE_SERVERS_MAX]", "()")],
         Seed(0, "--fleet discovery --faults graceful_restarts"),
+    ),
+    "restart-incarnation": Rule(
+        "late news of its leave removes an agent that has restarted",
+        [(LiveCore.begin, "former.incarnation", "0")],
+        "membership/shell/test_restarts.py::test_an_agent_returns_above_the_incarnation_of_its_leave",
     ),
     "absent-ping": Rule(
         "a node fails although its agent answers the servers",

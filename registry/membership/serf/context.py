@@ -47,6 +47,9 @@ class SwimLayer(Protocol):
         ...
 
     @property
+    def incarnation(self) -> int: ...
+
+    @property
     def has_hearers(self) -> bool:
         """Whether gossip goes to any node. Recently dead nodes count, as they may be alive."""
         ...

@@ -70,6 +70,8 @@ class Leaving:
         intent_is_out = self._intent is None or self._intent.is_finished
         if self._step is LeaveStep.INTENT and (is_due or intent_is_out):
             self._begin_step(LeaveStep.DEAD, self._context.config.broadcast_timeout_ms)
+            if snapshot := self._context.snapshot:
+                snapshot.incarnation(self._context.lower.incarnation, self._context.now_ms)
             self._context.lower.leave()
         elif self._step is LeaveStep.DEAD and is_due:
             self.swim_left()

@@ -3,7 +3,7 @@
 A text file with one fact per line, appended as things happen; later lines win:
 
     alive: NAME IP:PORT      not-alive: NAME      leave
-    clock: N                 event-clock: N       query-clock: N
+    clock: N                 event-clock: N       query-clock: N      #incarnation: N
 
 A restarted agent reads it to find members to join, and to ignore events that it has already
 delivered. This module decides what is written and when; the shell writes it. Only a leave is forced
@@ -29,6 +29,9 @@ COMPACT_BYTES_MIN, COMPACT_BYTES_PER_NODE = 128 * 1024, 256
 #: The names of the three Lamport clocks in the file.
 CLOCKS = MEMBER_CLOCK, EVENT_CLOCK, QUERY_CLOCK = "clock", "event-clock", "query-clock"
 
+#: Other versions take it for a comment.
+_INCARNATION = "#incarnation:"
+
 
 @dataclass(slots=True)
 class SnapshotState:
@@ -36,12 +39,15 @@ class SnapshotState:
 
     alive: dict[str, str] = field(default_factory=dict)  # name -> "ip:port"
     clocks: dict[str, int] = field(default_factory=lambda: dict.fromkeys(CLOCKS, 0))
+    #: The one with which the agent has left for a restart, or 0.
+    incarnation: int = 0
 
     def as_file(self) -> SnapshotWrite:
         """Return the write that replaces the file by the shortest one with this state."""
         alive = [f"alive: {name} {address}" for name, address in self.alive.items()]
         clocks = [f"{clock}: {time}" for clock, time in self.clocks.items()]
-        return SnapshotWrite(_text(alive + clocks), replace=True, sync=True)
+        own = [f"{_INCARNATION} {self.incarnation}"] if self.incarnation else []
+        return SnapshotWrite(_text(alive + clocks + own), replace=True, sync=True)
 
 
 class SnapshotWrite(msgspec.Struct, frozen=True):
@@ -67,6 +73,8 @@ def replay(
             state.alive.pop(rest, None)
         elif kind.endswith(":") and kind[:-1] in CLOCKS and _is_time(rest):
             state.clocks[kind[:-1]] = int(rest)
+        elif kind == _INCARNATION and _is_time(rest):
+            state.incarnation = int(rest)
         elif kind == "leave" and not rest:
             if not rejoin_after_leave:
                 state = SnapshotState()
@@ -108,6 +116,12 @@ class SnapshotLog:
         if time > self.state.clocks[name] and (name == MEMBER_CLOCK or not self._left):
             self.state.clocks[name] = time
             self._add(f"{name}: {time}", now_ms)
+
+    def incarnation(self, number: int, now_ms: int) -> None:
+        """The next run starts above it, so that late news of this leave cannot remove that run."""
+        if not self._left:
+            self.state.incarnation = number
+            self._add(f"{_INCARNATION} {number}", now_ms)
 
     def leave(self, now_ms: int) -> None:
         """Record that this agent leaves on purpose, so that its next start does not rejoin."""

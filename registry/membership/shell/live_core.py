@@ -45,9 +45,17 @@ class LiveCore:
         rng = random.Random(random.SystemRandom().getrandbits(64))
         versions = replace(settings.swim.versions, delegate_current=settings.serf.protocol)
         config = replace(settings.swim, versions=versions)
-        swim = SwimCore(config, settings.name, address, rng=rng, keyring=ring)
+        former = snapshot.state if snapshot else SnapshotState()
+        swim = SwimCore(
+            config,
+            settings.name,
+            address,
+            rng=rng,
+            keyring=ring,
+            former_incarnation=former.incarnation,
+        )
         context = SerfContext(settings, address, swim, rng, int(now), ring, snapshot)
-        serf = SerfCore(context, snapshot.state if snapshot else SnapshotState())
+        serf = SerfCore(context, former)
         self._core = PoolCore(swim, serf, now)
 
     @property

@@ -64,8 +64,9 @@ class SwimCore:
         *,
         rng: random.Random,
         keyring: Keyring | None = None,
+        former_incarnation: int = 0,
     ) -> None:
-        self._config = config
+        self._config, self._former_incarnation = config, former_incarnation
         #: The shell needs it to read streams.
         self.envelope = GossipEnvelope(
             keyring, config.compresses, config.verifies_incoming, config.encrypts_outgoing
@@ -81,7 +82,7 @@ class SwimCore:
         self._relays = Relays(context)
         self._exchange = Exchange(context, self._precedence)
         self._gossip_ms = now_ms + context.rng.random() * self._config.gossip_interval_ms
-        self._precedence.add_this_node(_validate_meta(delegate.meta()))
+        self._precedence.add_this_node(_validate_meta(delegate.meta()), self._former_incarnation)
 
     # Time.
 
@@ -280,6 +281,10 @@ class SwimCore:
     def node(self, name: str) -> SwimNode | None:
         entry = self._context.nodes.get(name)
         return entry.view() if entry else None
+
+    @property
+    def incarnation(self) -> int:
+        return self._context.myself.incarnation
 
     @property
     def has_hearers(self) -> bool:

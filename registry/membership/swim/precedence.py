@@ -55,14 +55,14 @@ class Precedence:
 
     # This node.
 
-    def add_this_node(self, meta: bytes) -> None:
+    def add_this_node(self, meta: bytes, former_incarnation: int) -> None:
         context = self._context
         entry = NodeEntry(
             context.name,
             context.address,
             meta,
             context.config.versions,
-            1,
+            _next_incarnation(former_incarnation),
             NodeState.ALIVE,
             context.now_ms,
         )

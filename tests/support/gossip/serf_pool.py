@@ -63,6 +63,10 @@ class Node:
     # SwimLayer.
 
     @property
+    def incarnation(self) -> int:
+        return 1
+
+    @property
     def has_hearers(self) -> bool:
         return bool(self.knows - {self.name})
 

@@ -67,6 +67,7 @@ class Lower:
     metas: list[bytes] = field(default_factory=list)
     leaves: int = 0
     has_hearers: bool = True
+    incarnation: int = 1
 
     def send_user(self, address: Address, data: bytes) -> None:
         self.sent.append((address, data))
