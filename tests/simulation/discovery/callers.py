@@ -39,7 +39,7 @@ _PAUSE_S = 8
 _PATIENCE_S = 5
 
 # Real parsers would take longer than the agent.
-_IN_JSON = re.compile(rb'"Address": ?"%b(\d+)".*?"Passing": ?(\d+)' % re.escape(NETWORK).encode())
+_IN_JSON = re.compile(rb'"Address": ?"%b(\d+)"' % re.escape(NETWORK).encode())
 _IN_DNS = re.compile(b"\0\4%b(.)" % socket.inet_aton(f"{NETWORK}0")[:3], re.DOTALL)
 
 #: The numbers of the listed programs, or an error.
@@ -51,12 +51,10 @@ def _packet(name: str) -> bytes:
     return dns.message.make_query(name, "A", id=1, use_edns=0, payload=4096).to_wire()
 
 
-def _answer(path: str, reply: Reply) -> Answer:
-    """The health API lists an instance without weight, and leaves it to the client to skip it."""
+def _answer(reply: Reply) -> Answer:
     if reply.status != 200:
         return f"status {reply.status} {reply.body!r}"
-    found = _IN_JSON.findall(reply.body)
-    return {int(number) for number, weight in found if int(weight) or "query" in path}
+    return set(map(int, _IN_JSON.findall(reply.body)))
 
 
 class Caller:
@@ -120,7 +118,7 @@ class Caller:
             await asyncio.sleep(self._rng.uniform(0, 0.2))
 
     async def _get(self, path: str) -> Answer:
-        return _answer(path, await self._http(self._agent, "GET", path, limit_s=_PATIENCE_S))
+        return _answer(await self._http(self._agent, "GET", path, limit_s=_PATIENCE_S))
 
     async def _resolve(self, name: str) -> Answer:
         with Socket(self._site.tester, socket.SOCK_DGRAM) as sock, suppress(TimeoutError):
@@ -137,7 +135,7 @@ class Caller:
         while True:
             path = f"{watch.format(self._service)}&index={self._indexes[watch]}"
             reply = await self._http(self._agent, "GET", path, limit_s=400)
-            if isinstance(answer := _answer(path, reply), str):
+            if isinstance(answer := _answer(reply), str):
                 await asyncio.sleep(self._rng.uniform(1, 3))
                 continue
             index = int(reply.headers[b"x-consul-index"])
