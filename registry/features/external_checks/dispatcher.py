@@ -25,7 +25,7 @@ from registry.features.external_checks.calls import (
 )
 from registry.features.external_checks.definitions import host_of
 from registry.values import limits
-from registry.values.catalog import CRITICAL, Check, ip_of
+from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, ip_of
 from registry.values.durations import SECOND
 
 #: The probers that must find a failure, if so many can run the check.
@@ -35,6 +35,8 @@ SILENT_TICKS = 10
 #: A failure that no other prober can confirm counts when its prober is this old. After an election
 #: or an outage, the others may only be late.
 SETTLE_TICKS = 10
+#: A prober that another has contradicted waits this long for it: the grace of a restart.
+RETURN_TICKS = 30
 #: A check goes to one more prober after this time without a first result.
 OVERDUE_TICKS = 60
 #: The least `DeregisterCriticalServiceAfter`, as on an agent.
@@ -128,12 +130,19 @@ class Dispatcher:
         self._now += 1
         for prober in list(self.probers.values()):
             if is_silent := self._now - prober.heard_at > SILENT_TICKS:
-                del self.probers[prober.name]
+                self._drop(prober)
             if is_silent or prober.settled_at == self._now:
                 self.changed |= {run.key: None for run in prober.runs.values()}
         began = self._now - OVERDUE_TICKS
         self.changed |= {key: None for key, at in self._waiting_since.items() if at == began}
         self.changed |= {key: None for key, at in self._reap_at.items() if at == self._now}
+
+    def _drop(self, prober: _Prober) -> None:
+        del self.probers[prober.name]
+        for run in prober.runs.values():
+            for other, theirs in self.entries[run.key].runs.items():
+                if _outcome(theirs) == CRITICAL and _outcome(run) in (PASSING, WARNING):
+                    other.settled_at = self._now + RETURN_TICKS
 
     def decide(self, key: Key) -> Result | None:
         """Give a check to its probers. Returns the result that counts, or None if none does yet."""

@@ -10,6 +10,7 @@ from registry.features.external_checks.calls import HeartbeatCall, Outcome, Resu
 from registry.features.external_checks.dispatcher import (
     OVERDUE_TICKS,
     PROBERS_MAX,
+    RETURN_TICKS,
     SETTLE_TICKS,
     SILENT_TICKS,
     Dispatcher,
@@ -116,6 +117,14 @@ def test_the_first_prober_that_finds_a_new_leader_denies_nothing_at_once() -> No
     fleet.define("10.0.0.1:5432")
     assert not fleet.run(SETTLE_TICKS - 1)
     assert fleet.run(1) == everywhere("critical")
+
+
+def test_a_contradicted_prober_waits_for_the_restart_of_the_other() -> None:
+    fleet = Fleet(a="critical", b="passing")
+    fleet.run(SETTLE_TICKS)
+    del fleet.finds["b"]
+    assert fleet.run(RETURN_TICKS) <= everywhere("passing")
+    assert fleet.run(SILENT_TICKS + 1) == everywhere("critical")
 
 
 def test_a_result_counts_only_for_the_probers_own_current_job() -> None:
