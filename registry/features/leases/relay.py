@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from itertools import count
 from typing import Final
 
 import msgspec
@@ -101,7 +103,7 @@ class LeaseRelay:
             return
         history = await agent.backend.ask(HistoryCall())
         now = time.monotonic()
-        lost = iter([each for each in self._entries.items() if each[1].is_lost(history, now)])
+        lost = _in_turns(each for each in self._entries.items() if each[1].is_lost(history, now))
         async with task_group() as group:
             for _ in range(WRITES_AT_ONCE):
                 group.create_task(self._register_again(agent, lost))
@@ -152,6 +154,13 @@ class LeaseRelay:
     def _forget(self, key: Key) -> None:
         if self._entries.pop(key, None):
             self._order.remove(key)
+
+
+def _in_turns(entries: Iterable[tuple[Key, _Entry]]) -> Iterator[tuple[Key, _Entry]]:
+    """Discovery does not wait for long. So tokens take turns, and so do the services of each."""
+    of_token, of_service = (defaultdict[str, Iterator[int]](count) for _ in range(2))
+    by_service = sorted(entries, key=lambda each: next(of_service[each[0][0]]))
+    return iter(sorted(by_service, key=lambda each: next(of_token[each[1].token])))
 
 
 def _is_home(agent: AgentFacade) -> bool:
