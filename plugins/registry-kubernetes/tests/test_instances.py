@@ -86,7 +86,7 @@ def test_annotations() -> None:
 
 @pytest.mark.parametrize(
     ("key", "value"),
-    [("sync", "no!"), ("name", "a.b"), ("port", "70000"), ("weight", "0"), ("meta-a.b", "c")],
+    [("sync", "no!"), ("name", "a.b"), ("port", "70000"), ("weight", "0"), ("meta-consul-b", "c")],
 )
 def test_an_invalid_annotation_is_ignored_with_a_warning(key: str, value: str) -> None:
     instances = mirrored(service(), endpoints("10.0.0.1"))

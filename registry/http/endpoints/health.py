@@ -133,8 +133,8 @@ async def connect(request: ApiRequest) -> ReadResponse[list[InstanceObject]]:
 
 def refuse(request: ApiRequest, *names: str) -> None:
     """Raise 400 for these parameters of `/v1/health/service/`, which a client may expect here."""
-    for name in names:
-        if name in request.query.names:
+    for name, _ in request.query.pairs():
+        if name in names:
             raise UNSUPPORTED.error(name)
 
 

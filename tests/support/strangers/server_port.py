@@ -28,6 +28,8 @@ from registry.calls.state import READ, WRITE, ReadCall, WriteCall
 from registry.errors import RegistryError
 from registry.features.acl import calls as acl_calls
 from registry.features.acl import usage
+from registry.features.external_checks import calls as prober_calls
+from registry.features.leases import calls as lease_calls
 from registry.features.queries import execution
 from registry.raft import messages
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, SnapshotMeta
@@ -174,7 +176,8 @@ def raft_messages(who: Mapping[str, Any]) -> Iterator[messages.AnyMessage]:
 def server_methods() -> list[str]:
     """The RPC methods of a server's endpoint."""
     core = [import_module(each.name) for each in iter_modules(calls.__path__, "registry.calls.")]
-    modules = (*core, digest_calls, plugin_calls, acl_calls, usage, execution)
+    of_features = acl_calls, usage, execution, prober_calls, lease_calls
+    modules = (*core, digest_calls, plugin_calls, *of_features)
     values = [value for module in modules for value in vars(module).values()]
     kinds = [each for each in values if isinstance(each, type) and hasattr(each, "method")]
     sent = [each for each in kinds if issubclass(each, Call)]

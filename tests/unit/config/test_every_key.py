@@ -124,6 +124,9 @@ SHOWN_BY = {
     "cluster/test_certificates.py::test_a_reload_shows_the_renewed_certificate_and_refuses_a_"
     "broken_pair": "cert_file key_file",
     "cluster/test_command_line.py::test_exec_on_many_nodes": "disable_remote_exec",
+    "unit/features/external_checks/test_probers.py::test_no_probe_leaves_the_listed_networks": (
+        "external_check_cidrs"
+    ),
     "security/test_secret_values.py::test_no_file_and_no_snapshot_has_the_plain_text": (
         "secrets.prefixes"
     ),

@@ -95,7 +95,11 @@ def test_a_derived_object_has_the_fields_of_its_record_in_their_order() -> None:
     [
         (catalog.Node, catalog_objects.NodeObject, set()),
         (catalog.Check, catalog_objects.CheckObject, set()),
-        (catalog.Service, catalog_objects.NodeServiceObject, {"name", "service", "node"}),
+        (
+            catalog.Service,
+            catalog_objects.NodeServiceObject,
+            {"name", "service", "node", "overridden"},
+        ),
         (catalog.ServiceAddress, catalog_objects.AddressObject, set()),
         (catalog.ServicePort, catalog_objects.PortObject, set()),
         (catalog.Weights, catalog_objects.WeightsObject, set()),

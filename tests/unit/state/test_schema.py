@@ -22,6 +22,7 @@ def test_the_listeners_run_in_the_order_of_the_first_release() -> None:
         "state.catalog.history",
         "state.retired.reports",
         "features.kv.versions.recording",
+        "features.overrides.state",  # new; it does nothing below level 4
         "features.appconfig.store.reports",
         "features.appconfig.rollouts.evidence",
         "features.appconfig.serving.instances",

@@ -68,6 +68,7 @@ URLS: dict[str, tuple[str, ...]] = {
         "/v1/health/service/web?passing&tag=v1",
         "/v1/health/service/web?filter=Service.Port==80",
     ),
+    "/v1/health/services": ("/v1/health/services", "/v1/health/services?service=web&passing"),
     "/v1/health/state/{state}": ("/v1/health/state/any", "/v1/health/state/critical"),
     "/v1/internal/ui/gateway-services-nodes/{gateway}": (
         "/v1/internal/ui/gateway-services-nodes/gateway",
