@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
+import struct
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
 from registry.errors import ConnectionLost, RemoteProtocolError, Unreachable
@@ -171,6 +174,7 @@ class Connection(asyncio.Protocol):
         now = self._loop.time()
         if self._pinged_at is not None:
             if now - stalled_s - self._pinged_at > silence_max_s:
+                self._discard_unsent()
                 self._end(f"no sign of life for {silence_max_s:g} s")
             return
         expected = self.calls_open > self._long_polls or self._asked_at >= self.heard_at
@@ -256,6 +260,12 @@ class Connection(asyncio.Protocol):
         data = self._stream.data_to_send()
         if data := self._channel.send(data) if self._channel else data:
             self._transport.write(data)
+
+    def _discard_unsent(self) -> None:
+        """Else the kernel delivers a write when the partition heals, and it undoes later ones."""
+        if self._transport and (sock := self._transport.get_extra_info("socket")):
+            with suppress(OSError):
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     def _end(self, reason: str) -> None:
         if self._stream.phase is StreamPhase.CLOSED and self._transport is None:

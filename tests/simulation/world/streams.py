@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import errno
+import socket
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
@@ -30,7 +31,7 @@ class Stream(asyncio.Transport):
     peer: Stream
 
     def __init__(self, process: Process, local: Address, remote: Address) -> None:
-        super().__init__({"sockname": local, "peername": remote})
+        super().__init__({"sockname": local, "peername": remote, "socket": self})
         self._process, self._scheduler = process, process.scheduler
         self._link = local, remote
         self._protocol: Any = None
@@ -48,6 +49,11 @@ class Stream(asyncio.Transport):
 
     def setblocking(self, flag: bool) -> None:
         """No call ever blocks."""
+
+    def setsockopt(self, level: int, option: int, value: object) -> None:
+        """`SO_LINGER` is only used with the time 0, just before `abort`."""
+        if (level, option) == (socket.SOL_SOCKET, socket.SO_LINGER):
+            self._unsent.clear()
 
     def shutdown(self, how: int) -> None:
         self._arrive(_Flag.RESET)

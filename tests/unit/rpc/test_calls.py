@@ -296,6 +296,18 @@ async def test_a_silent_peer_is_disconnected() -> None:
             assert not connection.ended_by_peer
 
 
+async def test_the_kernel_sends_no_late_bytes_to_a_silent_peer() -> None:
+    async with _silent_peer() as address:
+        connection = await dial(address, CLIENT)
+        assert connection._transport
+        with connection._transport.get_extra_info("socket").dup() as sock:
+            connection._pinged_at = asyncio.get_running_loop().time() - 2
+            connection.check(1)
+            assert connection.has_ended
+            linger = sock.getsockopt(socket.SOL_SOCKET, socket.SO_LINGER, 8)
+            assert [bool(each) for each in memoryview(linger).cast("i")] == [True, False]
+
+
 def test_a_stall_of_this_process_is_not_the_silence_of_the_peer() -> None:
     """The check that is due after the stall runs before the pong is read."""
 
