@@ -17,6 +17,7 @@ from registry.agent.views.waiting import wait_at_any_age
 from registry.features.dns.messages import encode_reply
 from registry.features.queries.lookup import find_instances
 from registry.membership.shell.live_core import LiveCore
+from registry.rpc.connection import Connection
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.warm_up import WarmUp
@@ -50,7 +51,7 @@ DISCOVERY_RULES = {
     "restart-tag": Rule(
         "the news of a leave overtakes the request for a grace",
         [(Pools.announce_restart, "servers[:ANNOUNCE_SERVERS_MAX]", "()")],
-        Seed(0, "--fleet discovery --faults graceful_restarts"),
+        "agent/test_restart_tag.py::test_live_servers_get_the_tag_by_an_exchange_of_states",
     ),
     "restart-incarnation": Rule(
         "late news of its leave removes an agent that has restarted",
@@ -151,6 +152,11 @@ DISCOVERY_RULES = {
         "a view waits at a follower for the index of a former cluster",
         [(RemoteViews._subscribe, "self._has_new_cluster()", "False")],
         f"{_REMOTE}::test_a_new_cluster_need_not_reach_the_index_of_the_former",
+    ),
+    "late-write": Rule(
+        "when a partition heals, an abandoned write makes a passing check critical",
+        [(Connection.check, "self._discard_unsent()", "pass")],
+        "rpc/test_calls.py::test_the_kernel_sends_no_late_bytes_to_a_silent_peer",
     ),
     "own-bad-news": Rule(
         "a dead instance stays once the token of its registration is deleted",

@@ -6,7 +6,7 @@ from registry.agent.outbound.dialer import Dialer
 from registry.agent.views.own_node import OwnNode
 from registry.features.external_checks.dispatcher import Dispatcher
 from registry.features.leases.leader import LeaseKeeper
-from registry.features.leases.relay import RestoreLeases
+from registry.features.leases.relay import LeaseRelay, RestoreLeases
 from registry.features.leases.timers import LeaseTimers
 from registry.features.overrides.leader import expire
 from registry.features.overrides.state import _moved
@@ -98,6 +98,12 @@ TRAFFIC_RULES = {
         "blank servers deny a leased instance until its next renewal",
         [(RestoreLeases.after_sync, "await agent.part(LeaseRelay).restore(agent)", "pass")],
         with_fault("emptied_servers", seed=6),
+    ),
+    "lease-confirmed": Rule(
+        "after a restore, renewals keep the former address of an instance",
+        [(LeaseRelay.hold, "receipt.is_confirmed", "True")],
+        "features/leases/test_lease_api.py"
+        "::test_after_a_restore_holders_register_again_and_removed_leases_stay_away",
     ),
     "probe-witness": Rule(
         "one prober that has lost its network denies a healthy instance",

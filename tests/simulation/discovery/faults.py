@@ -100,11 +100,9 @@ async def _empty_servers(site: Site, downtime: Awaitable[None]) -> None:
         server.crash(loses_power=False)
         wipe(server)
     await downtime
-    site.was_emptied = True
     site.operator.lose_all()
     await asyncio.sleep(1)  # the oracle looks once in this time
-    if len(site.servers) == 1:
-        site.blank_at_s = site.scheduler.now_s
+    site.emptied_at_s = site.scheduler.now_s
     for server in site.servers:
         server.start()
 

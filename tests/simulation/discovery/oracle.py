@@ -57,6 +57,9 @@ PROBED_S = CHANGE_S + 15
 
 _FIRST_CALL_S = 3
 
+#: Emptied servers elect a leader, and wait for the agents.
+_WARM_UP_S = 20
+
 
 class State(Enum):
     WORKS = "works"
@@ -136,7 +139,7 @@ class Oracle:
                 self.duties[program] = self._new_duty(program, old, state)
                 site.note("duties", f"{program} {state.value}")
             elif state is State.LOST and self._started_s.get(site.leader(), 0) >= old.since_s:
-                old.bound_s = ORPHAN_S + _FOUND_S * site.was_emptied
+                old.bound_s = ORPHAN_S + _FOUND_S * (site.emptied_at_s > 0)
             elif state is State.DEAD and isinstance(program, Leased):
                 old.bound_s = max(old.bound_s, self._lapse_s())
         self._looked_s = now_s
@@ -179,8 +182,12 @@ class Oracle:
     def may_fail(self, agent: Agent) -> bool:
         """A server that has just started has no views while it waits for the agents' syncs.
 
-        Without a leader it must answer from its disk, unless that was replaced.
+        Without a leader it must answer from its disk, unless that was replaced. A client agent
+        that starts beside emptied servers must not use the stored views of its former cluster.
         """
+        at_s, now_s = self._site.emptied_at_s, self._site.scheduler.now_s
+        if at_s < self._started_s.get(agent, 0) and now_s < at_s + _WARM_UP_S:
+            return True
         if agent not in self._site.servers or agent.process in self._settled:
             return False
         return self._site.leader() is not None or agent.disk not in self._settled
@@ -188,7 +195,7 @@ class Oracle:
     def may_deny(self, agent: Agent) -> bool:
         """Until an agent calls, the only server cannot tell an emptied disk from a new cluster."""
         site = self._site
-        return site.scheduler.now_s < site.blank_at_s + _FIRST_CALL_S and agent in site.servers
+        return site.scheduler.now_s < site.emptied_at_s + _FIRST_CALL_S and site.servers == [agent]
 
     def _state(self, program: Program, down: set[Agent]) -> State:
         if program.traffic is Traffic.OFF:

@@ -37,9 +37,8 @@ class Site(Cluster):
         self._mortal = [each for each in self.programs if each.service != FAILS_OPEN]
         #: Until then the absence of an agent must not change any answer.
         self.spared_until_s: dict[Agent, float] = {}
-        self.was_emptied = False
-        #: When the only server last started with an empty disk.
-        self.blank_at_s = -math.inf
+        #: When all servers last started with empty disks.
+        self.emptied_at_s = -math.inf
         #: When the servers last got an older state.
         self.state_lost_at_s = -math.inf
         #: Only the servers store the definitions of prepared queries.

@@ -88,7 +88,8 @@ class Operator:
 
     async def _put(self, program: Program, effect: dict[str, Any]) -> None:
         target = {"Service": program.service, "ServiceID": program.id}
-        if isinstance(program, Local) and program.number % 2:
+        # A server may return under another name.
+        if isinstance(program, Local) and program.number % 2 and "server" not in program.agent.keys:
             target["Node"] = program.agent.name
         program.traffic = Traffic.CHANGING
         await self._send("PUT", "/v1/overrides?force", target | effect)

@@ -1,0 +1,20 @@
+"""In gossip, the news of a leave can replace the request for a grace."""
+
+from __future__ import annotations
+
+from functools import partial
+from unittest.mock import AsyncMock, Mock
+
+from registry.agent.gossip.pools import Pools
+from registry.values.members import MemberStatus
+from support.gossip.pool import client_member, server_member
+
+
+async def test_live_servers_get_the_tag_by_an_exchange_of_states() -> None:
+    live, failed = server_member("a", MemberStatus.ALIVE), server_member("b", MemberStatus.FAILED)
+    own = client_member("c", MemberStatus.ALIVE)
+    pools = Mock(members=lambda: [live, failed, own], local_member=lambda: own)
+    pools._exchange_states = partial(Pools._exchange_states, pools)
+    pools.lan.join = AsyncMock(side_effect=lambda _: pools.announce.assert_called_once())
+    assert await Pools.announce_restart(pools, 30) == [live]
+    pools.lan.join.assert_awaited_once_with([f"{live.address}:{live.port}"])
