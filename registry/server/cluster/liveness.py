@@ -329,6 +329,9 @@ class Liveness:
             for each in failed:
                 if each.is_spared and each.reason == "doubted":
                     each.spare(each.since_s + DOUBT_S, "doubted")
+            for each in silent:  # gossip gave its verdict on these long ago
+                if each.is_spared and each.reason == "no-gossip":
+                    each.spare(each.last_answer_s + DOUBT_S, each.reason)
 
     def _doubt_if_cut_off(self, answers: Sequence[bool | None]) -> None:
         """A killed client has no connection (None). Behind a partition, it has a silent one."""

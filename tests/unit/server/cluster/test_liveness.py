@@ -83,6 +83,15 @@ async def test_the_first_failure_is_judged_by_the_pings_of_the_others(
     assert await fleet.seconds_until(fleet.report("t", FAILED), FAILED) == seconds
 
 
+async def test_a_node_without_gossip_shares_the_doubt_of_many(fleet: Fleet) -> None:
+    member, fleet.answering = fleet.report("a", FAILED), {"a"}
+    assert await fleet.seconds_until(member, FAILED) is None
+    fleet.answering = set()
+    for name in "bcde":
+        fleet.report(name, FAILED)
+    assert await fleet.seconds_until(member, FAILED) == 19
+
+
 async def test_old_failures_and_restarts_cause_no_doubt(fleet: Fleet) -> None:
     for name in "bcde":
         fleet.report(name, FAILED)
