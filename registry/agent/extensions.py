@@ -59,10 +59,10 @@ class AgentExtension:
     overrides: Callable[[Actor], Overrides] | None = None
     #: The same for `api.timeline`.
     timeline: Callable[[Actor], Timeline] | None = None
-    #: Each returns warnings for a client that has written these checks, which have definitions.
-    check_warnings: Sequence[Callable[[AgentFacade, Sequence[Check]], Awaitable[list[str]]]] = ()
     #: The same for `api.leases`.
     leases: Callable[[Actor], Leases] | None = None
+    #: Each returns warnings for a client that has written these checks, which have definitions.
+    check_warnings: Sequence[Callable[[AgentFacade, Sequence[Check]], Awaitable[list[str]]]] = ()
     #: All metrics that the feature can record, for the reference in the manual.
     metrics: Sequence[MetricSpec] = ()
 

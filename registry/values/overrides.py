@@ -6,6 +6,7 @@ The functions here apply it to the instance's record, and take it off again.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -146,14 +147,14 @@ def _own_tags(sent: Tags | None, shown: Tags, registered: Tags | None) -> Tags |
     if sent == registered or (sent or ()) == shown:
         return registered
     own = registered or ()
-    return _with_tags(sent or (), _without(own, shown), _without(shown, own))
+    return _with_tags(sent or (), without_tags(own, shown), without_tags(shown, own))
 
 
 def _with_tags(tags: Tags, added: Tags, removed: Tags) -> Tags:
-    return _without(tags, removed) + _without(added, tags)
+    return without_tags(tags, removed) + without_tags(added, tags)
 
 
-def _without(tags: Tags, others: Tags) -> Tags:
-    """Tags match in any case, as in a lookup."""
+def without_tags(tags: Iterable[str], others: Iterable[str]) -> Tags:
+    """The tags that are not among `others`. They match in any case, as in a lookup."""
     folded = set(map(fold, others))
     return tuple(each for each in tags if fold(each) not in folded)

@@ -98,20 +98,24 @@ def check_state(row: Any, histories: Histories) -> CheckState:
     return capacity.check_state(check, past)
 
 
+def is_weightless(entry: Any) -> bool:
+    """Whether an entry of the health API has the weight 0."""
+    return (entry["Service"].get("Weights") or {}).get("Passing") == 0
+
+
 def instance_state(entry: Any, histories: Histories) -> InstanceState:
     node, service = entry["Node"], entry["Service"]
     address = service["Address"] or node["Address"]
     if port := service.get("Port"):
         address = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
     checks = (check_state(each, histories) for each in entry["Checks"] or ())
-    is_weightless = (service.get("Weights") or {}).get("Passing") == 0
     return capacity.instance_state(
         service["Service"],
         service["ID"],
         node["Node"],
         address,
         checks,
-        is_weightless=is_weightless,
+        is_weightless=is_weightless(entry),
     )
 
 

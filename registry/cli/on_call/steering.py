@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
@@ -32,7 +32,7 @@ from registry.cli.output import warn
 from registry.client import ApiError
 from registry.values.catalog import fold
 from registry.values.goflags import Flag, pair, switch, unsigned
-from registry.values.overrides import FORCE_HINT, Target
+from registry.values.overrides import FORCE_HINT, Target, without_tags
 
 #: How often a command starts again because another write came first.
 ATTEMPTS_MAX = 5
@@ -103,13 +103,14 @@ def set_override(call: Invocation) -> int:
     $ registry override set web -meta=registry-prefer-zone=50%
     """
     added, removed = call["add-tag"], call["remove-tag"]
+    named = (*added, *removed)
 
     def edit(old: _Record) -> _Record:
         kept = {} if call["replace"] else old
         return old | {
             "Weight": kept.get("Weight") if call["weight"] is None else call["weight"],
-            "AddTags": [*_without(kept.get("AddTags", ()), *added, *removed), *added],
-            "RemoveTags": [*_without(kept.get("RemoveTags", ()), *added, *removed), *removed],
+            "AddTags": [*without_tags(kept.get("AddTags", ()), named), *added],
+            "RemoveTags": [*without_tags(kept.get("RemoveTags", ()), named), *removed],
             "Meta": kept.get("Meta", {}) | dict(call["meta"]),
         }
 
@@ -261,8 +262,3 @@ def _target(call: Invocation) -> Target:
     if not target.service and (target.service_id or not (target.node or target.zone)):
         raise UsageError("-id needs SERVICE" if call["id"] else "Give SERVICE, -node or -zone")
     return target
-
-
-def _without(tags: Sequence[str], *others: str) -> list[str]:
-    folded = set(map(fold, others))
-    return [each for each in tags if fold(each) not in folded]

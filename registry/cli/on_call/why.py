@@ -101,10 +101,17 @@ def why(call: Invocation) -> int:
     )
     if call.wants_json:
         about = dns and {key: dns[key] for key in ("Name", "IsServed", "Problems", "Notes")}
-        found = {"Service": service, "DNS": about, "Query": query, "Instances": rows}
-        found["Overrides"] = steered
         reader.print_json(
-            found | {"NotSynced": not_synced, "OverdueLeases": overdue, "ExternalChecks": external}
+            {
+                "Service": service,
+                "DNS": about,
+                "Query": query,
+                "Instances": rows,
+                "Overrides": steered,
+                "NotSynced": not_synced,
+                "OverdueLeases": overdue,
+                "ExternalChecks": external,
+            }
         )
     else:
         _print(rows, dns, query)
@@ -159,7 +166,7 @@ def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
         )
     elif set(statuses.values()) - {PASSING} and not fails_open:
         reasons.append("a check is not passing")
-    if (entry["Service"].get("Weights") or {}).get("Passing") == 0:
+    if capacity.is_weightless(entry):
         reasons.append("it has the weight 0")
     if tag and tag.lower() not in map(str.lower, entry["Service"]["Tags"] or ()):
         reasons.append(f'it lacks the tag "{tag}"')
