@@ -117,6 +117,14 @@ def keys(side: Side, count: int) -> None:
 
 
 @once
+def folders(side: Side, count: int, size: int) -> None:
+    """Store `count` folders of `size` keys below `vault/`."""
+    key, value = f"vault/f<<i%{count}>>/<<i>>", base64.b64encode(text_of(132).encode()).decode()
+    body = template({"KV": {"Verb": "set", "Key": key, "Value": value}})
+    side.prepare(path="/v1/txn", body=body, batch=50, count=count * size // 50, conns=4)
+
+
+@once
 def values(side: Side, size: int, count: int) -> None:
     body = "<<i|v>>" + text_of(size - 12)
     side.prepare(path=f"/v1/kv/big{size}/<<i>>", body=body, count=count, conns=8)

@@ -50,11 +50,15 @@ GOALS = {
     **{f"dns_{kind}_{size}": Goal(2) for kind in ("a", "srv") for size in (3, 30, 300)},
     "session_renew": Goal(1),
     "client_renew": Goal(1),
+    "list_folders": Goal(1),
     "external_checks_2000": Goal(None),
     "lease_10000": Goal(None),
     "release_5000": Goal(None, within_s=2),
     **dict.fromkeys(["get_200k", "get_https", "acl_get"], _LEVEL),
     **dict.fromkeys(["put_traced", "put_10kb", "put_256kb"], _LEVEL),
+    **dict.fromkeys(["get_new_conn", "watch_keys", "session_lock", "health_1000"], _LEVEL),
+    **dict.fromkeys(["check_tcp_1000", "check_script_200"], _LEVEL),
+    "agent_start": Goal(0.3, is_required=False),
     **dict.fromkeys(["big_services", "big_nodes", "big_health_cold"], _LEVEL),
 }
 

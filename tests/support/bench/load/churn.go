@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// churn: watchers re-issue blocking reads while writers change instances at Rate. Each change carries a
+// churn: watchers re-issue blocking reads while writers change instances or keys at Rate. Each change carries a
 // rising number, rev-N. An operation is an answer that brings a watcher news; the times are those
 // from sending a write to the last of its watchers having seen it. Equal answers are unpacked once.
 func churn() {
@@ -23,7 +23,7 @@ func churn() {
 	if job.Global {
 		groups = 1
 	}
-	path, body := parse(job.Path), parse(job.Body)
+	path, writePath, body := parse(job.Path), parse(job.WritePath), parse(job.Body)
 	seen, latest := make([][]event, job.Watchers), make([]atomic.Int64, job.Watchers)
 	var memo sync.Map
 	var ready, news, answers atomic.Int64
@@ -94,7 +94,7 @@ func churn() {
 				b := body.fill(nil, 0, service*job.Size+rand.Intn(job.Size))
 				b = bytes.ReplaceAll(b, []byte("REV"), fmt.Appendf(nil, "rev-%d", e.rev))
 				b = bytes.ReplaceAll(b, []byte("STATUS"), []byte([]string{"passing", "warning", "critical"}[i%3]))
-				if c.ok("PUT", "/v1/catalog/register", job.WriteToken, b) {
+				if c.ok("PUT", string(writePath.fill(nil, 0, service)), job.WriteToken, b) {
 					mu.Lock()
 					changes[service%groups] = append(changes[service%groups], e)
 					writes = append(writes, time.Since(e.at).Seconds()*1e3)

@@ -48,9 +48,11 @@ _KEYS = {
     "get_tree_1000": kv.get_tree(200_000),
     "get_10kb": kv.get_large(10_000, 4000),
     "get_256kb": kv.get_large(256_000, 200, conns=8),
+    "list_folders": kv.list_folders(1000, 100),
     "put_traced": kv.put(132, 200_000),
     "put_paced": kv.put(132, 200_000, rate=100),
     "put_cas": kv.check_and_set(),
+    "put_txn_16": kv.transaction(16),
     "put_10kb": kv.put(10_000, 2000),
     "put_256kb": kv.put(256_000, 200, conns=8),
 }
@@ -70,8 +72,10 @@ _DISCOVERY = {
     "health_near": health("passing&near=host7"),
     "health_busy": busy(health("passing", rate=300)),
     "health_near_busy": busy(health("passing&near=host7", rate=300)),
+    "health_1000": discovery.large_service(1000),
     "session_renew": kv.renew(),
     "session_lock": kv.lock(),
+    "agent_start": processes.agent_start(),
 }
 
 _ACCESS_CONTROL = {
@@ -111,6 +115,7 @@ _CHECKS = {
 }
 
 _WATCHES = {
+    "watch_keys": watches.single_keys(),
     "watch_500x20": watches.many_services(),
     "watch_services": watches.service_names(),
     "watch_state_any": watches.all_checks(),

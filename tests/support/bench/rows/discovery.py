@@ -9,7 +9,7 @@ from typing import Any
 
 from support.bench import data
 from support.bench.generator import Job
-from support.bench.results import Figures
+from support.bench.results import Figures, median
 from support.bench.rows.kv import transport
 from support.bench.rows.row import Row
 from support.bench.scenes import TOKENS, start_client
@@ -34,6 +34,21 @@ def health(query: str, instances: int = 30, *, https: bool = False, **job: Any) 
         return side.load(path=path, n=count, expect=expect, times=instances, warm=1.0, **more)
 
     return Row(measure, _located_services if "near" in query else data.typical_services)
+
+
+def large_service(size: int) -> Row:
+    """Change a check of a service of `size` instances, then read the service."""
+    change = data.check_update(data.instance("l", size, data.NODES, "r"), Output="<<u>>")
+    job: Job = {"path": "/v1/health/service/l-0?passing", "expect": '"Service":"l-0"'}
+
+    def read(side: Side) -> Figures:
+        side.prepare(path="/v1/catalog/register", body=data.template(change), n=size, count=1)
+        return side.load(times=size, count=1, conns=1, **job)
+
+    return Row(
+        lambda side: median([read(side) for _ in range(9)]),
+        lambda side: data.services(side, "l", 1, size, data.NODES),
+    )
 
 
 def busy(read: Row) -> Row:

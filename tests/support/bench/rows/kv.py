@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import uuid
+from functools import partial
 from typing import Any
 
 from support.bench import data
 from support.bench.generator import Job
-from support.bench.results import Figures
+from support.bench.results import Figures, median
 from support.bench.rows.row import Row
 from support.bench.sides import Side
 
@@ -51,6 +52,20 @@ def get_tree(stored: int) -> Row:
     return Row(measure, lambda side: data.keys(side, stored))
 
 
+def list_folders(count: int, size: int) -> Row:
+    """Write a key, then list `count` folders of `size` keys, as Vault does. Both count."""
+
+    def write_and_list(side: Side, folder: int) -> None:
+        side.back.put(f"/v1/kv/vault/f{folder}/{uuid.uuid4()}", b"new")
+        if len(side.front.get("/v1/kv/vault/?keys&separator=/")) != count:
+            raise RuntimeError("folders are missing")
+
+    def measure(side: Side) -> Figures:
+        return median([side.timed(partial(write_and_list, side, n)) for n in range(9)])
+
+    return Row(measure, lambda side: data.folders(side, count, size))
+
+
 def put(size: int, count: int, *, https: bool = False, **job: Any) -> Row:
     """Write values of `size` bytes that never repeat, to `count` keys in turn."""
 
@@ -69,6 +84,13 @@ def put(size: int, count: int, *, https: bool = False, **job: Any) -> Row:
         return figures
 
     return Row(measure)
+
+
+def transaction(size: int) -> Row:
+    """Write `size` keys in one transaction."""
+    body = data.template({"KV": {"Verb": "set", "Key": "app0/t/<<i%20000>>", "Value": "<<u|b>>"}})
+    job: Job = {"method": "PUT", "path": "/v1/txn", "body": body, "batch": size}
+    return Row(lambda side: side.load(expect='"Key"', times=size, **job))
 
 
 def check_and_set() -> Row:

@@ -1,4 +1,4 @@
-"""Rows about the programs themselves: idle agents, and the start of the command line."""
+"""Rows about the programs themselves: idle agents, and the start of agents and commands."""
 
 from __future__ import annotations
 
@@ -24,6 +24,22 @@ def idle(*, servers: bool) -> Row:
         return Figures(cpu_us=cpu_us, rss_mib=sum(agent.rss_mib() for agent in agents))
 
     return Row(measure, lambda _: time.sleep(0 if servers else 2))  # the client has just joined
+
+
+def agent_start() -> Row:
+    """Start a client agent three times, each until a write through it succeeds."""
+    return Row(lambda side: median([_start_client(side) for _ in range(3)]))
+
+
+def _start_client(side: Side) -> Figures:
+    start = time.perf_counter()
+    agent = side.fleet.start({"retry_join": [side.back.ip]})
+    try:
+        cpu_us = cpu_seconds(agent.ready().pid) * 1e6
+        took_ms = (time.perf_counter() - start) * 1e3
+        return Figures(cpu_us=cpu_us, p99_ms=took_ms, rss_mib=agent.rss_mib())
+    finally:
+        side.fleet.leave(agent)
 
 
 def command_line() -> Row:

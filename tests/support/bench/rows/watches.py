@@ -40,6 +40,17 @@ def all_checks() -> Row:
     return _watch("w", 500, 20, whole=True, watchers=10, rate=50, **job)
 
 
+def single_keys(count: int = 2000) -> Row:
+    """Each watcher has a key of its own; 200 keys a second change."""
+    path = "/v1/kv/watched/<<r>>"
+    job: Job = {"mode": "churn", "path": f"{path}?raw", "watchers": count, "services": count}
+    job |= {"size": 1, "writepath": path, "body": "REV", "writers": 10, "rate": 200, "drain": 20}
+    return Row(
+        lambda side: side.load(writeaddr=side.back.address, **job),
+        lambda side: side.prepare(path=path, body="first", count=count),
+    )
+
+
 def _watch(
     prefix: str, services: int, size: int, *, tags: bool = False, whole: bool = False, **job: Any
 ) -> Row:
@@ -60,6 +71,7 @@ def _watch(
             size=size,
             body=data.template(change),
             writers=1 if whole or services == 1 else 10,
+            writepath="/v1/catalog/register",
             writeaddr=side.back.address,
             writetoken=MASTER if side.tokens else "",
             seconds=side.bench.seconds * 1.5,
