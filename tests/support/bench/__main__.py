@@ -61,6 +61,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seconds", type=float, default=2.0, help="of one round (2)")
     add("--agents", type=_at_least(1), default=2000, help="of the row scale (2000)")
     add("--instances", type=_at_least(scale.INSTANCES_MIN), default=100_000, help="(100000)")
+    add("--members", type=_at_least(50), default=5000, help="of the rows pool_* (5000)")
     add("--plugins", type=_plugins, default=[], metavar="NAMES", help="installed ones to load")
     add("--out", type=Path, default=BUILD / "bench", metavar="DIR")
     add("--merge", type=Path, nargs="+", metavar="DIR", help="only combine these earlier runs")
@@ -120,7 +121,7 @@ def _measure(options: argparse.Namespace) -> Results:
         directory = Path(temporary)
         generator = programs.build_generator(directory)
         generate(generator, {"mode": "certs", "dir": temporary})
-        bench = Bench(directory, generator, options.seconds, options.network)
+        bench = Bench(directory, generator, options.seconds, options.network, options.members)
         print(tables.terminal_head(), flush=True)
         for scene in SCENES:
             with (

@@ -13,7 +13,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 from glob import glob
 from pathlib import Path
@@ -48,6 +48,7 @@ class Bench:
     generator: Path
     seconds: float  # the measured time of a round; some rows take a multiple
     network: str  # the first three numbers of the agents' addresses
+    members: int = 5000  # of the large gossip pool
     numbers: Iterator[int] = field(default_factory=itertools.count)
 
     def next_address(self) -> str:
@@ -178,6 +179,8 @@ class Fleet:
     def __init__(self, program: Program, bench: Bench) -> None:
         self.program, self.bench = program, bench
         self.agents: list[Agent] = []
+        #: Ends what else the rows have started.
+        self.others = ExitStack()
         self._clients = itertools.count(1)
 
     @property
@@ -206,3 +209,4 @@ class Fleet:
     def close(self) -> None:
         for agent in list(self.agents):
             self.kill(agent)
+        self.others.close()

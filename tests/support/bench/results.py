@@ -17,6 +17,7 @@ class Figures(Struct, frozen=True, omit_defaults=True):
     p99_ms: float | None = None
     rss_mib: float | None = None
     response_bytes: float | None = None
+    bystander_ms: float | None = None  # the longest wait of a client that is not part of the load
     cpu_us_by_agent: dict[str, float] = {}
     error: str = ""
 

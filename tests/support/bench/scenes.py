@@ -14,6 +14,8 @@ from support.bench.sides import Side
 #: The tokens of 200 applications. The first one is also the agents' default token.
 TOKENS = [str(uuid.UUID(int=random.Random(n).getrandbits(128), version=4)) for n in range(200)]
 
+GOSSIP_KEY = bytes(range(32))
+
 _RULES = """\
 key_prefix "app<<i>>/" { policy = "write" }
 service_prefix "" { policy = "read" }
@@ -116,5 +118,5 @@ def secure(bench: Bench, role: str) -> Config:
         "verify_incoming_rpc": True,
         "verify_outgoing": True,
         "verify_server_hostname": True,
-        "encrypt": base64.b64encode(bytes(range(32))).decode(),
+        "encrypt": base64.b64encode(GOSSIP_KEY).decode(),
     }

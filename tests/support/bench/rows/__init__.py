@@ -14,11 +14,13 @@ from support.bench import scenes
 from support.bench.agents import Fleet
 from support.bench.rows import (
     checks,
+    client_agents,
     config,
     discovery,
     kv,
     large_catalog,
     leases,
+    pool,
     processes,
     watches,
 )
@@ -124,6 +126,15 @@ _WATCHES = {
 
 _CONFIG = {"release_5000": config.release(5000), "release_values_10000": config.values(10_000)}
 
+_POOL = {
+    "pool_join": pool.join(),
+    "pool_death": pool.death(),
+    "pool_return": pool.comeback(),
+    "pool_push_pull": pool.push_pull(compressed=False),
+    "pool_push_pull_lzw": pool.push_pull(compressed=True),
+    "pool_real_joins": pool.real_joins(),
+}
+
 _LARGE_CATALOG = {
     "big_register": large_catalog.register(),
     "big_health_cold": first_reads(
@@ -151,6 +162,8 @@ SCENES = [
     Scene("The config server, through a client agent", scenes.cluster, _CONFIG),
     Scene("Leases, through a client agent", scenes.cluster, {"lease_10000": leases.renew(10_000)}),
     Scene("External checks", scenes.three_servers, {"external_checks_2000": checks.external(2000)}),
+    Scene("A large gossip pool, with three servers", scenes.three_servers, _POOL),
+    Scene("Many client agents", scenes.three_servers, {"pool_rpc": client_agents.traffic()}),
     Scene("50,000 instances, on one server", scenes.one_server, _LARGE_CATALOG),
 ]
 
