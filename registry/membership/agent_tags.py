@@ -124,7 +124,7 @@ def read_server(tags: Mapping[str, str]) -> ServerTags | None:
 
     Returns None for a client, for a Consul server, and for invalid tags, which any member can send.
     """
-    return read_any_server(tags) if _is_ours(tags) else None
+    return read_any_server(tags) if is_server(tags) and _is_ours(tags) else None
 
 
 def read_any_server(tags: Mapping[str, str]) -> ServerTags | None:

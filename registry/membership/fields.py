@@ -18,7 +18,7 @@ Source: gossip.md, section 3.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import cache
 from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 
@@ -67,6 +67,7 @@ class ValueReader:
         )
         # The data that is there from the start; `_read` feeds it piece by piece.
         self._rest = memoryview(data)[: bound + 1]
+        self._ends: list[int] = []
 
     @property
     def position(self) -> int:
@@ -85,9 +86,21 @@ class ValueReader:
         """Return the next value. Raises `Incomplete`, or `RemoteProtocolError` if it is invalid."""
         return self._read(self._unpacker.unpack)
 
-    def skip(self) -> None:
-        """Skip the next value. Raises the same errors as `next`."""
-        self._read(self._unpacker.skip)
+    def ends(self, count: int) -> list[int]:
+        """Skip `count` values, and return the position after each. Raises like `next`.
+
+        After `Incomplete`, the same call continues where this one stopped.
+        """
+        ends, skip, tell = self._ends, self._unpacker.skip, self._unpacker.tell
+
+        def skip_rest() -> None:
+            for _ in range(count - len(ends)):
+                skip()
+                ends.append(tell())
+
+        self._read(skip_rest)
+        self._ends = []
+        return ends
 
     def _read(self, read: Callable[[], Any]) -> Any:
         try:
@@ -228,16 +241,18 @@ def integer(least: int, most: int) -> WireType:
     return WireType(read)
 
 
-def raw_list(read_item: Callable[[str, Any], Any], most: int) -> WireType:
-    """A list of texts or of bytes."""
-
-    def read(name: str, value: Any) -> tuple[Any, ...]:
-        items = read_list(name, value, most)
-        if not all(isinstance(item, bytes) for item in items):
-            raise _type_error(name, "a list of bytes")
-        return tuple(read_item(name, item) for item in items)
+def text_list(most: int) -> WireType:
+    def read(name: str, value: Any) -> tuple[str, ...]:
+        return tuple(_read_texts(name, read_list(name, value, most), "a list of bytes"))
 
     return WireType(read)
+
+
+def read_bytes_list(name: str, value: Any, most: int) -> tuple[bytes, ...]:
+    items = read_list(name, value, most)
+    if not all(isinstance(item, bytes) for item in items):
+        raise _type_error(name, "a list of bytes")
+    return tuple(items)
 
 
 def struct_list(kind: type[msgspec.Struct], most: int, *, skips_nil: bool = False) -> WireType:
@@ -248,28 +263,36 @@ def struct_list(kind: type[msgspec.Struct], most: int, *, skips_nil: bool = Fals
     return WireType(read, lambda structs: [to_map(struct) for struct in structs])
 
 
+# A map may have an entry for each member of the pool, so these functions have no loop in Python.
+
+
 def read_texts_by_name(name: str, value: Any, most: int) -> dict[str, str]:
-    entries = _read_by_name(name, value, most)
-    if not all(isinstance(item, bytes) for item in entries.values()):
-        raise _type_error(name, "a map of texts")
-    return {key: read_text(name, item) for key, item in entries.items()}
+    names, items = _read_by_name(name, value, most)
+    return dict(zip(names, _read_texts(name, items, "a map of texts"), strict=True))
 
 
 def read_times_by_name(name: str, value: Any, most: int) -> dict[str, int]:
-    entries = _read_by_name(name, value, most)
-    if not all(type(item) is int and 0 <= item < 1 << 64 for item in entries.values()):
+    names, times = _read_by_name(name, value, most)
+    if times and (set(map(type, times)) != {int} or min(times) < 0):  # msgpack ends at 2^64
         raise _type_error(name, "a map of times")
-    return entries
+    return dict(zip(names, times, strict=True))
 
 
-def _read_by_name(name: str, value: Any, most: int) -> dict[str, Any]:
+def _read_by_name(name: str, value: Any, most: int) -> tuple[list[str], Collection[Any]]:
     if value is None:
-        return {}
+        return [], ()
     if not isinstance(value, dict) or len(value) > most:
         raise _type_error(name, f"a map of at most {most}")
-    if not all(isinstance(key, bytes) for key in value):
-        raise _type_error(name, "a map with names as keys")
-    return {read_text(name, key): item for key, item in value.items()}
+    return _read_texts(name, value, "a map with names as keys"), value.values()
+
+
+def _read_texts(name: str, values: Collection[Any], wanted: str) -> list[str]:
+    try:
+        return list(map(bytes.decode, values))
+    except TypeError as error:
+        raise _type_error(name, wanted) from error
+    except UnicodeDecodeError as error:
+        raise RemoteProtocolError(f"{name} is not text: {error}") from error
 
 
 def _type_error(name: str, wanted: str) -> RemoteProtocolError:

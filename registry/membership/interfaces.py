@@ -18,7 +18,7 @@ not start with its length, so a `StreamBuffer` tells the shell when the message 
   configured timeout), calls `core.handle_request`, writes the response if there is one, and closes.
 * A long message takes long, so there are three steps: `read_stream` in any thread; `handle_request`
   or `handle_reply`, whose iterator does a little work at a time, between other inputs; and
-  `StreamContent.encode` in any thread.
+  `StreamContent.encode`.
 
 Source: gossip.md, sections 2 to 7.
 """
@@ -98,7 +98,10 @@ class Delegate(Protocol):
         ...
 
     def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
-        """Return why a push/pull with Join that has these nodes must be refused, or None."""
+        """Return why a push/pull with Join must be refused, or None.
+
+        `nodes` may lack those that are known exactly so, except the sender and this node.
+        """
         ...
 
     def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
@@ -133,13 +136,9 @@ class SendPacket(msgspec.Struct, frozen=True):
 
 
 class StreamContent(msgspec.Struct, frozen=True):
-    """A message for a stream. `encode` encodes, compresses and encrypts it, in any thread.
-
-    `is_long` marks a push/pull of many nodes: with 2,000 nodes `encode` takes 140 ms.
-    """
+    """A message for a stream. It may have megabytes, which exist only once `encode` is called."""
 
     encode: Callable[[], bytes]
-    is_long: bool = False
 
 
 class OpenStream(msgspec.Struct, frozen=True):

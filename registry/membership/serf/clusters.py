@@ -110,7 +110,7 @@ class ClusterFilter:
 
         witness = context.members.get(self._witnesses.pop(datacenter, ""))
         if witness is None or not is_witness(witness):
-            witness = next(filter(is_witness, context.members), None)
+            witness = next(filter(is_witness, context.members.servers()), None)
         if witness is None:
             return ""
         if len(self._witnesses) < len(context.members):

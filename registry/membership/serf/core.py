@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 
 from registry.errors import RemoteProtocolError, TooLarge
 from registry.membership.addresses import unpack_ip
+from registry.membership.agent_tags import SERVER_ROLE
 from registry.membership.interfaces import ANYBODY, Recipient
 from registry.membership.merge_rules import has_server
 from registry.membership.serf.clusters import ClusterFilter
@@ -122,7 +123,7 @@ class SerfCore:
         return {
             "members": len(members),
             "failed": len(members.having(MemberStatus.FAILED)),
-            "left": len(members.having(MemberStatus.LEFT)),
+            "left": len(members.left),
             "member_time": self.intents.clock.time,
             "event_time": self.events.seen.clock.time,
             "query_time": self.queries.seen.clock.time,
@@ -196,10 +197,12 @@ class SerfCore:
         return self._context.settings.merge_error([member_of(node) for node in nodes])
 
     def reply_error(self, nodes: Sequence[SwimNode]) -> str | None:
-        foreign = self._context.settings.foreign_servers
-        if foreign is None or not has_server(self._context.members):
+        foreign, role = self._context.settings.foreign_servers, SERVER_ROLE.encode()
+        if foreign is None:
             return None
-        return foreign.pool_error([member_of(node) for node in nodes])
+        # Only servers matter, so the tags of the other nodes are not decoded.
+        reason = foreign.pool_error([member_of(node) for node in nodes if role in node.meta])
+        return reason if reason and has_server(self._context.members) else None
 
     def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
         return self.clusters.state_error([member_of(node) for node in nodes], join=join)
@@ -272,7 +275,7 @@ class SerfCore:
         state = State(
             l_time=self.intents.clock.time,
             status_times=members.status_times(),
-            left_members=tuple(member.name for member in members.having(MemberStatus.LEFT)),
+            left_members=tuple(members.left),
             event_l_time=self.events.seen.clock.time,
             events=tuple(EventSlot(*slot) for slot in self.events.seen.slots()),
             query_l_time=self.queries.seen.clock.time,

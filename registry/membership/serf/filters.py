@@ -15,7 +15,7 @@ from typing import Protocol, TypeAlias
 import msgspec
 
 from registry.errors import RemoteProtocolError
-from registry.membership.fields import from_map, pack, raw_list, read_text, to_map, unpack_prefix
+from registry.membership.fields import from_map, pack, text_list, to_map, unpack_prefix
 
 _NODES, _TAG = 0, 1
 
@@ -56,7 +56,7 @@ def decode_filter(data: bytes) -> Filter:
     """Raises `RemoteProtocolError`."""
     value, _ = unpack_prefix(data[1:])
     if data[0] == _NODES:
-        return NodeFilter(raw_list(read_text, _NAMES_MAX).read("names", value))
+        return NodeFilter(text_list(_NAMES_MAX).read("names", value))
     if data[0] == _TAG:
         return from_map(TagFilter, value)
     raise RemoteProtocolError(f"no such type of filter: {data[0]}")

@@ -86,11 +86,15 @@ class IntentHandling:
     # The intents in a push/pull.
 
     def merge(self, state: State) -> None:
-        left = frozenset(state.left_members)
+        """Apply the status times and the leaves that are new here."""
+        members, left = self._context.members, frozenset(state.left_members)
+        ours = members.status_times()
         for name in state.left_members:
-            self._merge_leave(name, state.status_times.get(name, 0))
+            l_time = state.status_times.get(name, 0)
+            if name not in members.left or l_time > ours[name]:
+                self._merge_leave(name, l_time)
         for name, l_time in state.status_times.items():
-            if name not in left:
+            if l_time > ours.get(name, -1) and name not in left:
                 self._merge_join(name, l_time)
 
     def _merge_leave(self, name: str, status_time: int) -> None:

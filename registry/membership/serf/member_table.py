@@ -22,6 +22,7 @@ from dataclasses import dataclass
 import msgspec
 
 from registry.errors import RemoteProtocolError
+from registry.membership.agent_tags import is_server
 from registry.membership.serf.messages import decode_tags
 from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.swim.wire import NodeState, SwimNode
@@ -95,7 +96,6 @@ class RecentIntents:
 @dataclass(slots=True)
 class _Entry:
     member: Member
-    status_time: int
     gone_at_ms: int = 0
 
     def become(self, status: MemberStatus) -> Member:
@@ -118,6 +118,11 @@ class MemberTable:
 
     def __init__(self, *, recent_intent_timeout_ms: int) -> None:
         self._entries: dict[str, _Entry] = {}
+        # Each push/pull has the next two, so they are kept in its form.
+        self._times: dict[str, int] = {}
+        #: The names of the members that have left.
+        self.left: dict[str, None] = {}
+        self._servers: dict[str, None] = {}
         self._intents = RecentIntents(recent_intent_timeout_ms)
 
     def __len__(self) -> int:
@@ -136,8 +141,17 @@ class MemberTable:
     def having(self, *statuses: MemberStatus) -> list[Member]:
         return [member for member in self if member.status in statuses]
 
+    def servers(self) -> Iterator[Member]:
+        """The members that have ever announced the role of a server."""
+        return (self._entries[name].member for name in self._servers)
+
+    def _note_role(self, node: Member) -> None:
+        if is_server(node.tags):
+            self._servers[node.name] = None
+
     def status_times(self) -> dict[str, int]:
-        return {name: entry.status_time for name, entry in self._entries.items()}
+        """Return the table's own dictionary. Do not change it."""
+        return self._times
 
     # Reports of the SWIM layer.
 
@@ -148,6 +162,8 @@ class MemberTable:
             entry = self._entries[node.name] = self._new_entry(node)
         else:
             entry.member = msgspec.structs.replace(node, status=MemberStatus.ALIVE)
+            self.left.pop(node.name, None)
+        self._note_role(node)
         return MemberEvent(MemberEventKind.JOIN, entry.member)
 
     def _new_entry(self, node: Member) -> _Entry:
@@ -155,7 +171,8 @@ class MemberTable:
         leaves = intent is not None and intent.kind is IntentKind.LEAVE
         status = MemberStatus.LEAVING if leaves else MemberStatus.ALIVE
         member = msgspec.structs.replace(node, status=status)
-        return _Entry(member, intent.l_time if intent else 0)
+        self._times[node.name] = intent.l_time if intent else 0
+        return _Entry(member)
 
     def gone(self, name: str, now_ms: int) -> MemberEvent | None:
         """The node is dead or has left. Returns None if the table already has it as gone."""
@@ -164,6 +181,7 @@ class MemberTable:
             return None
         if entry.member.status is MemberStatus.LEAVING:
             kind, status = MemberEventKind.LEAVE, MemberStatus.LEFT
+            self.left[name] = None
         elif entry.member.status is MemberStatus.ALIVE:
             kind, status = MemberEventKind.FAILED, MemberStatus.FAILED
         else:
@@ -177,6 +195,7 @@ class MemberTable:
         if entry is None:
             return None
         entry.member = msgspec.structs.replace(node, status=entry.member.status)
+        self._note_role(node)
         return MemberEvent(MemberEventKind.UPDATE, entry.member)
 
     # Intents.
@@ -185,9 +204,9 @@ class MemberTable:
         entry = self._entries.get(name)
         if entry is None:
             return IntentResult(self._intents.remember(IntentKind.JOIN, name, l_time, now_ms))
-        if l_time <= entry.status_time:
+        if l_time <= self._times[name]:
             return IntentResult()
-        entry.status_time = l_time
+        self._times[name] = l_time
         if entry.member.status is MemberStatus.LEAVING:
             # Its join may have been reported with the status of an earlier leave intent.
             event = MemberEvent(MemberEventKind.UPDATE, entry.become(MemberStatus.ALIVE))
@@ -196,8 +215,7 @@ class MemberTable:
 
     def is_stale(self, name: str, l_time: int) -> bool:
         """Whether a known member has already accepted an intent with this time or a later one."""
-        entry = self._entries.get(name)
-        return entry is not None and l_time <= entry.status_time
+        return name in self._times and l_time <= self._times[name]
 
     def leave_intent(
         self, name: str, l_time: int, now_ms: int, *, prune: bool = False, is_guess: bool = False
@@ -211,13 +229,14 @@ class MemberTable:
         kept_time = l_time - 1 if is_guess else l_time
         if entry is None:
             return IntentResult(self._intents.remember(IntentKind.LEAVE, name, kept_time, now_ms))
-        if l_time <= entry.status_time:
+        if l_time <= self._times[name]:
             return IntentResult()
-        entry.status_time = kept_time
+        self._times[name] = kept_time
         if entry.member.status is MemberStatus.ALIVE:
             entry.become(MemberStatus.LEAVING)
         elif entry.member.status is MemberStatus.FAILED:
             event = MemberEvent(MemberEventKind.LEAVE, entry.become(MemberStatus.LEFT))
+            self.left[name] = None
             return IntentResult(gossip_on=True, event=event, prune=prune)
         return IntentResult(gossip_on=True, prune=prune)
 
@@ -228,7 +247,9 @@ class MemberTable:
         entry = self._entries.get(name)
         if entry is None or entry.member.status is MemberStatus.ALIVE:
             return None
-        del self._entries[name]
+        del self._entries[name], self._times[name]
+        self.left.pop(name, None)
+        self._servers.pop(name, None)
         return MemberEvent(MemberEventKind.REAP, entry.member)
 
     def due(self, now_ms: int, *, failed_after_ms: int, left_after_ms: int) -> list[str]:

@@ -26,15 +26,15 @@ from registry.membership.fields import (
     from_map,
     nil_if_empty,
     pack,
-    raw_list,
     read_bytes,
+    read_bytes_list,
     read_list,
     read_map,
     read_number,
-    read_text,
     read_texts_by_name,
     read_times_by_name,
     struct_list,
+    text_list,
     to_map,
     unpack_prefix,
 )
@@ -53,7 +53,7 @@ _COORDINATE_VERSION = 1
 _TAGS_MAGIC = 0xFF
 
 _TIMES = WireType(partial(read_times_by_name, most=MEMBERS_MAX))
-_FILTERS = WireType(raw_list(read_bytes, FILTERS_MAX).read, nil_if_empty)
+_FILTERS = WireType(partial(read_bytes_list, most=FILTERS_MAX), nil_if_empty)
 _TARGET = WireType(lambda key, value: from_map(RelayTarget, value), to_map)
 
 
@@ -85,7 +85,7 @@ class State(msgspec.Struct, frozen=True):
 
     l_time: int
     status_times: Annotated[dict[str, int], _TIMES] = msgspec.field(name="StatusLTimes")
-    left_members: Annotated[tuple[str, ...], raw_list(read_text, MEMBERS_MAX)]
+    left_members: Annotated[tuple[str, ...], text_list(MEMBERS_MAX)]
     event_l_time: int
     #: A nil is an empty slot of the sender's ring.
     events: Annotated[
@@ -141,7 +141,7 @@ class KeyResponse(msgspec.Struct, frozen=True):
 
     result: bool
     message: str = ""
-    keys: Annotated[tuple[str, ...] | None, raw_list(read_text, KEYS_MAX)] = None
+    keys: Annotated[tuple[str, ...] | None, text_list(KEYS_MAX)] = None
     primary_key: str = ""
 
 

@@ -46,7 +46,6 @@ from registry.membership.shell.live_core import LiveCore, now_ms
 from registry.membership.shell.sockets import PacketInbox, bind
 from registry.membership.shell.streams import Streams
 from registry.membership.swim.crypto import Keyring
-from registry.membership.swim.wire import NodeState
 from registry.runtime.listener import Listener
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
@@ -256,8 +255,7 @@ class GossipPool:
 
     def suspects(self) -> list[str]:
         """Return the names of the members that have missed a probe, and have not failed yet."""
-        nodes = self._live.running.swim.nodes
-        return [node.name for node in nodes if node.state is NodeState.SUSPECT]
+        return self._live.running.swim.suspects
 
     def local_member(self) -> Member:
         return self._live.running.serf.local_member

@@ -1,9 +1,10 @@
 """Serves incoming TCP streams, and opens those that the core requests. One message each way.
 
-In a pool of 2,000 nodes each push/pull has 700 KB. It takes 140 ms to encode and compress it, and
-90 ms to decompress and decode it; attackers may send 10 MB. One thread does this for the whole
+In a pool of 5,000 nodes each push/pull has 1.5 MB, and attackers may send 10 MB. Decoding takes
+long if the sender has compressed it, or if its nodes are new. One thread does this for the whole
 process, so a flood of long messages takes at most half of the interpreter's time. The core then
-applies the decoded message step by step, between other inputs.
+applies the decoded message step by step, between other inputs. A reply is made of kept bytes, and
+does not wait for that thread.
 
 Source: gossip.md, section 2.7.
 """
@@ -20,10 +21,10 @@ from typing import Any, Final
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import Address, format_address
 from registry.membership.interfaces import STREAMS_MAX, OpenStream, StreamContent
-from registry.membership.shell.live_core import LiveCore
+from registry.membership.shell.live_core import LiveCore, now_ms
 from registry.membership.shell.measuring import PoolMetrics
 from registry.membership.swim.exchange import validate_reply
-from registry.membership.swim.stream_reading import NoReply, StreamBuffer, StreamResult, read_stream
+from registry.membership.swim.stream_reading import NoReply, StreamBuffer, StreamResult
 from registry.membership.swim.wire import PushPull, SwimNode, encode_push_pull
 from registry.runtime.listener import Accepted, Listener, StreamProtocol
 from registry.runtime.shares import Budget, Claim, expire, outgoing_slots
@@ -40,6 +41,10 @@ CONNECTIONS_MAX: Final = 4 * STREAMS_MAX
 
 _CHUNK_BYTES = 64 << 10
 
+#: For each full chunk of a reply, the next push/pulls gather this long, and share their reply. That
+#: is 0.1 s with 5,000 members, ten times as long as it takes to make one.
+_GATHER_MS_PER_CHUNK = 4
+
 _thread = ThreadPoolExecutor(1, thread_name_prefix="gossip-streams")
 
 
@@ -47,6 +52,7 @@ class Streams:
     def __init__(self, live: LiveCore) -> None:
         self._live = live
         self._serving = 0
+        self._gather_until_ms = 0.0
         self._memory = Budget(LONG_BYTES_MAX, "long gossip messages")
 
     # Incoming streams.
@@ -90,15 +96,23 @@ class Streams:
             raise RemoteProtocolError("too many messages at a time")
         self._serving += 1
         try:
-            result = await self._decode(request)
-            answer = await self._run_steps(self._live.running.swim.handle_request(result))
-            reply = b"" if answer is None else await encode_content(answer)
+            reply = await self._reply_to(await self._decode(request))
             if reply and not writer.is_closing():
                 self._live.metrics.count("memberlist.tcp.sent", len(reply))
                 writer.write(reply)
                 await writer.drain()
         finally:
             self._serving -= 1
+
+    async def _reply_to(self, request: StreamResult) -> bytes:
+        steps = self._live.running.swim.handle_request(request)
+        if isinstance(request, PushPull) and (wait_ms := self._gather_until_ms - now_ms()) > 0:
+            await asyncio.sleep(wait_ms / 1000)
+        answer = await self._run_steps(steps)
+        reply = b"" if answer is None else answer.encode()
+        if self._gather_until_ms < now_ms():
+            self._gather_until_ms = now_ms() + len(reply) // _CHUNK_BYTES * _GATHER_MS_PER_CHUNK
+        return reply
 
     # Outgoing streams.
 
@@ -146,10 +160,10 @@ class Streams:
     # Both directions.
 
     async def _decode(self, data: bytes) -> StreamResult:
-        envelope = self._live.running.swim.envelope
+        swim = self._live.running.swim
         if len(data) <= SHORT_BYTES:
-            return read_stream(envelope, data)
-        return await asyncio.wrap_future(_thread.submit(read_stream, envelope, data))
+            return swim.read_stream(data)
+        return await asyncio.wrap_future(_thread.submit(swim.read_stream, data))
 
     async def _run_steps(self, steps: Iterator[None]) -> Any:
         """Run all steps, and let other tasks run after each. Returns the iterator's result."""
@@ -160,13 +174,6 @@ class Streams:
             except StopIteration as end:
                 return end.value
             await asyncio.sleep(0)
-
-
-async def encode_content(content: StreamContent) -> bytes:
-    """Return the encoded message."""
-    if not content.is_long:
-        return content.encode()
-    return await asyncio.wrap_future(_thread.submit(content.encode))
 
 
 async def read_message(
@@ -194,7 +201,7 @@ async def read_message(
 
 async def exchange_message(request: OpenStream, bind_ip: str, metrics: PoolMetrics) -> bytes:
     """Send a request and return the reply. Raises `OSError` and `RemoteProtocolError`."""
-    data = await encode_content(request.content)
+    data = request.content.encode()
     source = source_address(bind_ip, request.address[0])
     reader, writer = await asyncio.open_connection(*request.address, local_addr=source)
     metrics.count("memberlist.tcp.connect")

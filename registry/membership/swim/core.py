@@ -31,7 +31,7 @@ from registry.membership.swim.packets import GossipEnvelope
 from registry.membership.swim.precedence import Precedence
 from registry.membership.swim.probe import Prober
 from registry.membership.swim.relay import Relays
-from registry.membership.swim.stream_reading import StreamResult
+from registry.membership.swim.stream_reading import StreamResult, read_stream
 from registry.membership.swim.wire import (
     META_BYTES_MAX,
     Ack,
@@ -210,6 +210,10 @@ class SwimCore:
         if is_about_us and context.nodes.at(source) is not None:
             context.send_all(source, [encode(self._precedence.own_alive_message())])
 
+    def read_stream(self, data: bytes | None) -> StreamResult:
+        """Decode the message of a stream. Any thread may call this."""
+        return read_stream(self.envelope, data, self._context.nodes.listing.decoded.get)
+
     def handle_request(self, result: StreamResult) -> StreamSteps:
         return self._exchange.serve(result)
 
@@ -277,6 +281,10 @@ class SwimCore:
     @property
     def nodes(self) -> list[SwimNode]:
         return [entry.view() for entry in self._context.nodes]
+
+    @property
+    def suspects(self) -> list[str]:
+        return list(self._context.nodes.listing.suspects)
 
     def node(self, name: str) -> SwimNode | None:
         entry = self._context.nodes.get(name)

@@ -21,7 +21,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
+from functools import cache, partial
 from typing import TypeAlias
 
 from registry.errors import RemoteProtocolError
@@ -43,6 +43,7 @@ from registry.membership.swim.wire import (
     SwimNode,
     UserMessage,
     Versions,
+    assemble_push_pull,
     encode,
     encode_push_pull,
 )
@@ -71,6 +72,8 @@ class Exchange:
         self._precedence = precedence
         self._next_ms = context.now_ms + context.rng.random() * self._interval_ms
         self._confirmations: deque[tuple[float, Address]] = deque()
+        #: By the flag Join, the reply that requests are waiting for.
+        self._next_replies: dict[bool, Callable[[], StreamContent]] = {}
         self._newcomers = 0
         #: When to do the extra push/pull after a storm. More joins do not change it.
         self._after_storm_ms = math.inf
@@ -88,7 +91,9 @@ class Exchange:
         now_ms = self._context.now_ms
         while self._confirmations and self._confirmations[0][0] <= now_ms:
             _, address = self._confirmations.popleft()
-            self._open(address, partial(self._confirm, address), join=False)
+            # That node got our state a moment ago, and may have hundreds of joiners.
+            is_large = len(self._context.nodes) > _UNSCALED_NODES
+            self._open(address, partial(self._confirm, address), join=False, is_brief=is_large)
         is_after_storm = now_ms >= self._after_storm_ms
         if is_after_storm:
             self._after_storm_ms = math.inf
@@ -158,7 +163,14 @@ class Exchange:
             text = f"push/pull failed: address={address[0]}:{address[1]} error={result}"
             self._context.note(text, is_warning=False)
 
-    def _open(self, address: Address, finished: Callable[[_Outcome], None], *, join: bool) -> int:
+    def _open(
+        self,
+        address: Address,
+        finished: Callable[[_Outcome], None],
+        *,
+        join: bool,
+        is_brief: bool = False,
+    ) -> int:
         context, began_ms = self._context, self._context.now_ms
 
         def replied(result: StreamResult) -> Iterator[None]:
@@ -173,7 +185,7 @@ class Exchange:
 
         return self._context.open_stream(
             address,
-            self._local_state(join=join),
+            self._own_node() if is_brief else self._local_state(join=join),
             timeout_ms=self._context.config.stream_timeout_ms,
             on_reply=replied,
         )
@@ -181,11 +193,30 @@ class Exchange:
     # Serving.
 
     def serve(self, result: StreamResult) -> StreamSteps:
-        """Handle a received message step by step. Returns the response, or None to send nothing."""
+        """Handle a received message step by step. Returns the response, or None to send nothing.
+
+        Call it when the message arrives, even if the first step has to wait (`_next_reply`).
+        """
+        if isinstance(result, PushPull):
+            return self._serve_push_pull(result, self._next_reply(join=result.join))
+        return self._serve_other(result)
+
+    def _next_reply(self, *, join: bool) -> Callable[[], StreamContent]:
+        """Return the function that makes one reply for all requests that arrive before its call.
+
+        So no reply is older than its request, and a storm of joins shares the work and the memory.
+        """
+
+        def make() -> StreamContent:
+            del self._next_replies[join]
+            return StreamContent(cache(self._local_state(join=join).encode))
+
+        return self._next_replies.setdefault(join, cache(make))
+
+    def _serve_other(self, result: StreamResult) -> StreamSteps:
+        yield from ()  # one step is enough
         context = self._context
         match result:
-            case PushPull():
-                return (yield from self._serve_push_pull(result))
             case OuterLayerError():
                 context.drop("stream", str(result))
                 return context.stream_content(encode(ErrorReply(str(result))))
@@ -201,12 +232,14 @@ class Exchange:
                 context.drop("stream", f"unexpected {type(result).__name__}")
         return None
 
-    def _serve_push_pull(self, message: PushPull) -> StreamSteps:
+    def _serve_push_pull(
+        self, message: PushPull, make_reply: Callable[[], StreamContent]
+    ) -> StreamSteps:
         context = self._context
         if message.join and (reason := context.delegate.reply_error(message.nodes)):
             context.drop("join", reason)
             return context.stream_content(encode(ErrorReply(reason)))
-        reply = self._local_state(join=message.join)
+        reply = make_reply()
         try:
             yield from self._merge(message, join=message.join)
         except RemoteProtocolError as error:
@@ -214,31 +247,36 @@ class Exchange:
         return reply
 
     def _local_state(self, *, join: bool) -> StreamContent:
-        """Return everything that this node knows now. It is encoded when it is sent."""
-        nodes = [entry.view() for entry in self._context.nodes]
-        message = PushPull(join, nodes, self._context.delegate.local_state(join=join))
-        envelope = self._context.envelope
+        """Return everything that this node knows now. It is assembled when it is sent."""
+        context = self._context
+        nodes = list(context.nodes.listing.encoded.values())
+        state = context.delegate.local_state(join=join)
         return StreamContent(
-            lambda: envelope.encode_stream(encode_push_pull(message)),
-            is_long=len(nodes) > _NODES_PER_STEP,
+            lambda: context.envelope.encode_stream(assemble_push_pull(nodes, state, join=join))
         )
+
+    def _own_node(self) -> StreamContent:
+        message = PushPull(join=False, nodes=[self._context.myself.view()])
+        return self._context.stream_content(encode_push_pull(message))
 
     # Merging.
 
     def _merge(self, message: PushPull, *, join: bool) -> Iterator[None]:
         """Apply a received state step by step. Raises `RemoteProtocolError` if it is refused."""
         context = self._context
-        ours = {(entry.state, entry.versions) for entry in context.nodes}
-        theirs = {(node.state, node.versions) for node in message.nodes}
-        validate_versions(ours | theirs)
-        if join and (reason := context.delegate.merge_error(message.nodes)):
+        listing, sender = context.nodes.listing, [node.name for node in message.nodes[:1]]
+        changed = listing.to_merge(message.nodes, also=[context.name, *sender])
+        validate_versions({*listing.spoken, *((node.state, node.versions) for node in changed)})
+        if join and (reason := context.delegate.merge_error(changed)):
             raise RemoteProtocolError(reason)
-        news = message.nodes if join else list(filter(self._is_news, message.nodes))
+        if len(changed) > _NODES_PER_STEP:
+            yield
+        news = changed if join else list(filter(self._is_news, changed))
         if reason := context.delegate.cluster_error(news, join=join):
             for node in news:
                 self._precedence.suspect_if_foreign(node)
             raise RemoteProtocolError(reason)
-        for number, node in enumerate(message.nodes, 1):
+        for number, node in enumerate(changed, 1):
             self._merge_node(node)
             if not number % _NODES_PER_STEP:
                 yield

@@ -23,6 +23,9 @@ _WIDTH_MIN = 9
 _WIDTH_MAX = 12
 _TABLE_FULL = (1 << _WIDTH_MAX) - 1
 
+#: The decoder reads this many codes into one integer.
+_CODES_AT_ONCE = 32
+
 _LITERALS = [bytes([value]) for value in range(256)] + [b"", b""]
 
 
@@ -79,43 +82,40 @@ def decode(data: bytes, bytes_max: int) -> bytes:
     """Decompress `data`. Raises `RemoteProtocolError` if invalid, or longer than `bytes_max`."""
     out = bytearray()
     table = list(_LITERALS)  # grows by one entry per code; index is the code
-    width, top, overflow = _WIDTH_MIN, _END, 1 << _WIDTH_MIN
-    previous = b""
-    bits, bit_count = 0, 0
-    for byte in data:
-        bits |= byte << bit_count
-        bit_count += 8
-        if bit_count < width:
-            continue
-        code = bits & ((1 << width) - 1)
-        bits >>= width
-        bit_count -= width
-        if code == _END:
-            return bytes(out)
-        if code == _CLEAR:
-            del table[_FIRST_FREE:]
-            width, top, overflow = _WIDTH_MIN, _END, 1 << _WIDTH_MIN
-            previous = b""
-            continue
-        if code < len(table):
-            entry = table[code]
-        elif code == top and previous:
-            entry = previous + previous[:1]
-        else:
-            raise RemoteProtocolError(f"compressed data is damaged: unknown code {code}")
-        if previous:
-            table.append(previous + entry[:1])
-        out += entry
+    previous, position = b"", 0  # in bits
+    while True:
+        width = min(len(table).bit_length(), _WIDTH_MAX)
+        mask = (1 << width) - 1
+        until_wider = _CODES_AT_ONCE if width == _WIDTH_MAX else mask + 1 - len(table)
+        count = min(_CODES_AT_ONCE, until_wider, (8 * len(data) - position) // width)
+        if not count:
+            raise RemoteProtocolError("compressed data is cut off")
+        start, skipped = divmod(position, 8)
+        bits = int.from_bytes(data[start : start + count * width // 8 + 2], "little") >> skipped
+        for shift in range(0, count * width, width):
+            code = bits >> shift & mask
+            try:
+                entry = table[code]
+            except IndexError:
+                entry = _next_entry(code, len(table), previous)
+            if not entry:  # clear, or end
+                del table[_FIRST_FREE:]
+                previous = b""
+                break
+            if previous:
+                table.append(previous + _LITERALS[entry[0]])
+            out += entry
+            previous = entry
+        position += shift + width
+        del table[_TABLE_FULL + 1 :]  # a full table stays as it is until a clear code
         if len(out) > bytes_max:
             raise RemoteProtocolError(f"compressed data is longer than {bytes_max} bytes")
-        previous = entry
-        top += 1
-        if top >= overflow:
-            if width == _WIDTH_MAX:
-                # The table is full: it stays as it is until a clear code.
-                previous = b""
-                top -= 1
-            else:
-                width += 1
-                overflow <<= 1
-    raise RemoteProtocolError("compressed data is cut off")
+        if code == _END:
+            return bytes(out)
+
+
+def _next_entry(code: int, next_code: int, previous: bytes) -> bytes:
+    """Return the entry of a code that is not in the table yet, which only the next one may be."""
+    if code != next_code or not previous:
+        raise RemoteProtocolError(f"compressed data is damaged: unknown code {code}")
+    return previous + previous[:1]

@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from registry.membership.addresses import Address
+from registry.membership.swim.listing import Listing
 from registry.membership.swim.suspicion import Suspicion
 from registry.membership.swim.wire import Alive, NodeState, SwimNode, Versions
 
@@ -66,6 +67,8 @@ class NodeTable:
         self._order: list[NodeEntry] = []
         self._position = 0
         self._ring: list[tuple[int, str]] = []
+        #: Put an entry's view here after each change.
+        self.listing = Listing()
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -83,6 +86,7 @@ class NodeTable:
     def add(self, entry: NodeEntry) -> None:
         self._entries[entry.name] = entry
         self._by_address[entry.address] = entry
+        self.listing.put(entry.view())
         insort(self._ring, _ring_key(entry.name))
         self._order.append(entry)
         other = self._rng.randrange(len(self._order))
@@ -98,6 +102,7 @@ class NodeTable:
         del self._entries[entry.name]
         self._forget_address(entry)
         del self._ring[bisect_left(self._ring, _ring_key(entry.name))]
+        self.listing.remove(entry.name)
         entry.is_dropped = True
 
     def _forget_address(self, entry: NodeEntry) -> None:

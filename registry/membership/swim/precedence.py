@@ -233,9 +233,9 @@ class Precedence:
 
     def _accept_suspect(self, entry: NodeEntry, message: Suspect) -> None:
         context = self._context
-        self._broadcast(entry, message)
         entry.incarnation = message.incarnation
         entry.change(NodeState.SUSPECT, context.now_ms)
+        self._broadcast(entry, message)
         context.measured.append(Measured("memberlist.msg.suspect"))
         limits = SuspicionLimits.of(context.config, len(context.nodes))
         entry.suspicion = Suspicion(message.accuser, context.now_ms, limits)
@@ -294,13 +294,13 @@ class Precedence:
         if not context.is_other(entry) and not context.is_leaving:
             self._refute(entry, message.incarnation)
             return
-        broadcast = self._broadcast(entry, message)
-        if not context.is_other(entry):
-            context.leave_broadcast = broadcast
         entry.suspicion = None
         entry.incarnation = message.incarnation
         is_own_word = message.accuser == message.node
         entry.change(NodeState.LEFT if is_own_word else NodeState.DEAD, context.now_ms)
+        broadcast = self._broadcast(entry, message)
+        if not context.is_other(entry):
+            context.leave_broadcast = broadcast
         context.measured.append(Measured("memberlist.msg.dead"))
         context.delegate.node_left(entry.view())
         if entry.alive_elsewhere is not None and entry.state is NodeState.DEAD:
@@ -312,11 +312,14 @@ class Precedence:
         if entry is not None and not entry.is_gone:
             entry.suspicion = entry.alive_elsewhere = None
             entry.change(NodeState.DEAD, self._context.now_ms)
+            self._context.nodes.listing.put(entry.view())
             self._context.delegate.node_left(entry.view())
 
     # Spreading.
 
     def _broadcast(self, entry: NodeEntry, message: Encodable) -> Broadcast:
+        """Spread a change, by gossip and in each later push/pull. Change the entry first."""
+        self._context.nodes.listing.put(entry.view())
         return self._context.queue.add(entry.name, encode(message))
 
 

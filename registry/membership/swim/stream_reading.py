@@ -8,8 +8,8 @@ A plain message does not start with its length:
     user        08, header map, bytes (the header has their number)
     others      type, map
 
-Decoding a long push/pull takes seconds. It needs only the keys and no other state of the core, so
-the shell may do it in a thread.
+Decoding a long push/pull may take seconds. It changes no state of the core, so the shell may
+do it in a thread.
 
 Source: gossip.md, sections 2.6, 2.7 and 7.
 """
@@ -24,6 +24,7 @@ from registry.membership.fields import Incomplete, ValueReader
 from registry.membership.swim.packets import GossipEnvelope
 from registry.membership.swim.wire import (
     STREAM_BYTES_MAX,
+    KnownNode,
     MessageType,
     StreamMessage,
     decode_stream_message,
@@ -82,8 +83,7 @@ class StreamBuffer:
         elif message_type == MessageType.PUSH_PULL:
             header = push_pull_header(first)
             tail_bytes = header.user_state_len
-            for _ in range(header.nodes):
-                yield from _when_complete(values.skip)
+            yield from _when_complete(lambda: values.ends(header.nodes))
         length = 1 + values.position + tail_bytes
         if length > self._bytes_max:
             raise RemoteProtocolError(f"a message of {length} bytes")
@@ -115,13 +115,15 @@ class NoReply(RemoteProtocolError):
 StreamResult: TypeAlias = StreamMessage | RemoteProtocolError
 
 
-def read_stream(envelope: GossipEnvelope, data: bytes | None) -> StreamResult:
+def read_stream(
+    envelope: GossipEnvelope, data: bytes | None, known: KnownNode = lambda _: None
+) -> StreamResult:
     """Decode `data`, which is b"" if no message came and None if the stream failed."""
     if data is None:
         return NoReply("no connection, or no answer in time")
     if not data:
         return NoReply("the peer closed without an answer; is that its port serf_lan or serf_wan?")
     try:
-        return decode_stream_message(envelope.decode_stream(data))
+        return decode_stream_message(envelope.decode_stream(data), known)
     except RemoteProtocolError as error:
         return error

@@ -9,7 +9,7 @@ Source: gossip.md, sections 2.1, 3 and 4.
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Annotated, Any, TypeAlias
 
@@ -263,6 +263,9 @@ PacketMessage: TypeAlias = Ping | IndirectPing | Ack | Nack | Suspect | Alive | 
 StreamMessage: TypeAlias = Ping | Ack | ErrorReply | UserMessage | PushPull
 Encodable: TypeAlias = Ping | IndirectPing | Ack | Nack | Suspect | Alive | Dead | ErrorReply
 
+#: Returns the node that is encoded to these bytes, or None if they must be decoded.
+KnownNode: TypeAlias = Callable[[bytes], SwimNode | None]
+
 
 def encode(message: Encodable) -> bytes:
     """Return the type byte and the map, with the field names in byte order."""
@@ -274,12 +277,19 @@ def encode_user(data: bytes) -> bytes:
     return bytes([MessageType.USER]) + data
 
 
+def encode_node(node: SwimNode) -> bytes:
+    return pack(to_map(node))
+
+
 def encode_push_pull(message: PushPull) -> bytes:
-    header = PushPullHeader(len(message.nodes), len(message.user_state), message.join)
-    parts = [bytes([MessageType.PUSH_PULL]), pack(to_map(header))]
-    parts += [pack(to_map(node)) for node in message.nodes]
-    parts.append(message.user_state)
-    return b"".join(parts)
+    nodes = list(map(encode_node, message.nodes))
+    return assemble_push_pull(nodes, message.user_state, join=message.join)
+
+
+def assemble_push_pull(nodes: Sequence[bytes], user_state: bytes, *, join: bool) -> bytes:
+    """Return a push/pull of nodes that are already encoded."""
+    header = pack(to_map(PushPullHeader(len(nodes), len(user_state), join)))
+    return b"".join([bytes([MessageType.PUSH_PULL]), header, *nodes, user_state])
 
 
 def decode_packet_message(data: bytes) -> PacketMessage:
@@ -304,14 +314,14 @@ def _decode_map(data: bytes) -> PacketMessage:
 _decode_cached = lru_cache(maxsize=1024)(_decode_map)
 
 
-def decode_stream_message(data: bytes) -> StreamMessage:
+def decode_stream_message(data: bytes, known: KnownNode = lambda _: None) -> StreamMessage:
     """Decode one message of a stream, without outer layers. Raises `RemoteProtocolError`."""
     if not data:
         raise RemoteProtocolError("empty message")
     if data[0] == MessageType.USER:
         return _decode_user_stream(data)
     if data[0] == MessageType.PUSH_PULL:
-        return _decode_push_pull(data)
+        return _decode_push_pull(data, known)
     if data[0] not in _IN_STREAMS:
         raise RemoteProtocolError(f"message type {data[0]} in a stream")
     message: StreamMessage = from_map(_IN_STREAMS[data[0]], unpack_prefix(data[1:])[0])
@@ -327,11 +337,13 @@ def _decode_user_stream(data: bytes) -> UserMessage:
     return UserMessage(data[start : start + length])
 
 
-def _decode_push_pull(data: bytes) -> PushPull:
+def _decode_push_pull(data: bytes, known: KnownNode) -> PushPull:
     values = ValueReader(memoryview(data)[1:])
     header = push_pull_header(values.next())
-    nodes = [from_map(SwimNode, values.next()) for _ in range(header.nodes)]
-    tail = 1 + values.position
+    nodes, tail = [], 1 + values.position
+    for end in values.ends(header.nodes):
+        raw, tail = data[tail : 1 + end], 1 + end
+        nodes.append(known(raw) or from_map(SwimNode, unpack_prefix(raw)[0]))
     if len(data) - tail < header.user_state_len:
         raise RemoteProtocolError("the tail of a push/pull is cut off")
     return PushPull(header.join, nodes, data[tail : tail + header.user_state_len])

@@ -6,14 +6,13 @@ from registry.membership.fields import pack
 from registry.membership.interfaces import StreamContent
 from registry.membership.pool_core import PoolCore
 from registry.membership.swim.core import SwimCore
-from registry.membership.swim.stream_reading import read_stream
 from registry.membership.swim.wire import MessageType
 
 
 def receive_stream_request(core: SwimCore | PoolCore, data: bytes, now_ms: float) -> bytes | None:
     """Handle a request; returns the response or None."""
     swim = _swim_at(core, now_ms)
-    steps = swim.handle_request(read_stream(swim.envelope, data))
+    steps = swim.handle_request(swim.read_stream(data))
     while True:
         try:
             next(steps)
@@ -25,7 +24,7 @@ def receive_stream_request(core: SwimCore | PoolCore, data: bytes, now_ms: float
 def stream_reply(core: SwimCore | PoolCore, token: int, data: bytes | None, now_ms: float) -> None:
     """Handle a reply, which is b"" if no message came and None if the stream failed."""
     swim = _swim_at(core, now_ms)
-    list(swim.handle_reply(token, read_stream(swim.envelope, data)))
+    list(swim.handle_reply(token, swim.read_stream(data)))
 
 
 def _swim_at(core: SwimCore | PoolCore, now_ms: float) -> SwimCore:

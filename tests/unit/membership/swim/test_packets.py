@@ -40,11 +40,9 @@ def test_a_packet_is_compressed_only_if_that_makes_it_shorter() -> None:
     assert envelope(compresses=False).encode_packet([LONG], with_crc=False) == LONG
 
 
-def test_a_stream_is_always_compressed() -> None:
-    encoded = envelope().encode_stream(NACK)
-    assert encoded[0] == 9
-    assert len(encoded) > len(NACK)
-    assert envelope(compresses=False).decode_stream(encoded) == NACK
+def test_a_stream_is_sent_uncompressed_and_may_arrive_compressed() -> None:
+    assert envelope().encode_stream(LONG) == LONG
+    assert envelope(compresses=False).decode_stream(packets.compress(NACK)) == NACK
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,53 @@
+"""The nodes in the form of a push/pull, kept current with each change.
+
+A node is encoded when it changes, not when it is sent. Other agents encode a node to the same
+bytes, so a received node that is already known needs neither decoding nor merging.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from registry.membership.swim.wire import NodeState, SwimNode, Versions, encode_node
+
+
+class Listing:
+    def __init__(self) -> None:
+        self._nodes: dict[str, SwimNode] = {}
+        #: By name, in the order of their first appearance: this node comes first.
+        self.encoded: dict[str, bytes] = {}
+        #: By their bytes. Any thread may call `get`, because an entry never becomes wrong.
+        self.decoded: dict[bytes, SwimNode] = {}
+        #: The number of nodes with each state and versions.
+        self.spoken = Counter[tuple[NodeState, Versions]]()
+        self.suspects: dict[str, None] = {}
+
+    def put(self, node: SwimNode) -> None:
+        if node.name in self._nodes:
+            self._unindex(node.name)
+        data = encode_node(node)
+        self._nodes[node.name], self.encoded[node.name], self.decoded[data] = node, data, node
+        self.spoken[node.state, node.versions] += 1
+        if node.state is NodeState.SUSPECT:
+            self.suspects[node.name] = None
+
+    def remove(self, name: str) -> None:
+        self._unindex(name)
+        del self._nodes[name], self.encoded[name]
+
+    def _unindex(self, name: str) -> None:
+        del self.decoded[self.encoded[name]]
+        self.suspects.pop(name, None)
+        kind = self._nodes[name].state, self._nodes[name].versions
+        self.spoken[kind] -= 1
+        if not self.spoken[kind]:
+            del self.spoken[kind]
+
+    def to_merge(self, nodes: Iterable[SwimNode], also: Iterable[str]) -> list[SwimNode]:
+        """Return the nodes that differ from ours, and those whose name is in `also`.
+
+        Suspects are returned too, because a second report confirms a suspicion.
+        """
+        ours, wanted = self._nodes.get, {*also, *self.suspects}
+        return [node for node in nodes if node != ours(node.name) or node.name in wanted]
