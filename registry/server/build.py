@@ -608,8 +608,8 @@ class _Cluster:
         network.rpc.connected.subscribe(self.liveness.agent_connected)
         members.changes.subscribe(self.liveness.member_changed)
         members.changes.subscribe(self.reconciler.member_changed)
-        members.changes.subscribe(lambda _: self.bootstrap.members_changed())
-        members.changes.subscribe(lambda _: self.rejoin.members_changed())
+        members.server_changes.subscribe(lambda _: self.bootstrap.members_changed())
+        members.server_changes.subscribe(lambda _: self.rejoin.members_changed())
 
 
 def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandlers:

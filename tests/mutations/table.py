@@ -4,6 +4,7 @@ from mutations.discovery_rules import DISCOVERY_RULES
 from mutations.disk_rules import DISK_RULES
 from mutations.engine_rules import ENGINE_RULES
 from mutations.member_rules import MEMBER_RULES
+from mutations.pool_rules import POOL_RULES
 from mutations.raft_rules import RAFT_RULES
 from mutations.release_rules import RELEASE_RULES
 from mutations.restore_rules import RESTORE_RULES
@@ -17,6 +18,7 @@ RULES = (
     | ENGINE_RULES
     | DISK_RULES
     | MEMBER_RULES
+    | POOL_RULES
     | RESTORE_RULES
     | STATE_RULES
     | DISCOVERY_RULES

@@ -72,6 +72,10 @@ RETURN_S = 60.0
 #: The pause between reviews while a node is spared, and while all absent nodes have failed.
 REVIEW_S, FAILED_REVIEW_S = 1.0, 10.0
 
+#: A review reads the whole pool and pings all absent nodes. For each full ten of those, the
+#: next one waits this long, up to `REVIEW_S`. So the failures of a rack share their reviews.
+REST_S = 0.1
+
 #: If a review ends this much later than it was due, this process has stood still.
 STALL_S = 4.0
 
@@ -247,6 +251,9 @@ class Liveness:
             while True:
                 pause_s = self._pause_s()
                 due_s = self.monotonic() + pause_s
+                if tens := (len(self._absent) + len(self._returning)) // 10:
+                    await asyncio.sleep(rest_s := min(REVIEW_S, tens * REST_S))
+                    pause_s -= rest_s
                 await (
                     self._wake.wait() if math.isinf(pause_s) else is_set_within(self._wake, pause_s)
                 )

@@ -11,7 +11,7 @@ every minute, because events can be lost: the queue is bounded, and no leader ha
 between two leaderships.
 
     pool ──events─> queue ┐
-                          ├─> plan (what differs from the state?) ──> proposals, one by one
+                          ├─> plan (what differs from the state?) ──> proposals, in batches
     pool ──members every minute─┘
 
 `catalog_command` and `raft_change` are the rules, as pure functions. `Reconciler` performs them.
@@ -25,7 +25,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -36,7 +36,7 @@ from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client
 from registry.membership.merge_rules import ForeignServers
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration
-from registry.runtime.tasks import is_set_within
+from registry.runtime.tasks import is_set_within, task_group
 from registry.server.cluster.liveness import ORPHAN_GRACE_S, Liveness
 from registry.server.consensus import ClusterConsensus
 from registry.server.long_reads import read_on_snapshot
@@ -81,9 +81,9 @@ FIRST_CLIENT_WAIT_S = 30 * 60.0
 
 #: How many members may have unhandled events. Events beyond it are dropped, and the next pass
 #: handles those members.
-EVENTS_MAX = 256
+EVENTS_MAX = 4096
 
-#: A pass handles this many members, then lets other tasks run. Most members need no change.
+#: This many client agents are handled at the same time, so that their proposals share a commit.
 _MEMBERS_AT_ONCE = 64
 
 
@@ -323,6 +323,26 @@ def orphan_member(node: Node, facts: LocalServerFacts) -> Member:
     return Member(node.node, node.address, 0, tags, MemberStatus.REAPED)
 
 
+def batches(members: Iterable[Member]) -> Iterator[list[Member]]:
+    """Divide the members, in order, into groups whose changes do not depend on each other.
+
+    A server is alone, because Raft takes one change at a time. Members with the same id, or names
+    that differ only in case, concern the same node.
+    """
+    batch: list[Member] = []
+    taken: set[str] = set()
+    for member in members:
+        keys = {fold(member.name), fold(member.tags.get("id") or member.name)}
+        fits = is_client(member.tags) and len(batch) < _MEMBERS_AT_ONCE and not keys & taken
+        if batch and not (fits and is_client(batch[0].tags)):
+            yield batch
+            batch, taken = [], set()
+        batch.append(member)
+        taken |= keys
+    if batch:
+        yield batch
+
+
 # Performing the changes
 
 
@@ -403,11 +423,13 @@ class Reconciler:
         while not self._is_pass_due and loop.time() < until:
             self._wake.clear()
             while self._events:
-                member = self._events.pop(next(iter(self._events)))
+                batch = next(batches(self._events.values()))
+                for member in batch:
+                    del self._events[member.name]
                 awaits_client = self._awaits_switch or self._no_client_since is not None
-                if awaits_client and is_client(member.tags):
+                if awaits_client and is_client(batch[0].tags):
                     self.request_pass()
-                if not await self.handle(member):
+                if not await self._handle_all(batch):
                     until = min(until, loop.time() + self.retry_s)
             if not await is_set_within(self._wake, until - loop.time()):
                 break
@@ -424,12 +446,16 @@ class Reconciler:
         members = self.pool.members()
         for member in members:
             self.liveness.member_changed(member)
-        is_done = True
-        for position, member in enumerate(members):
-            if position % _MEMBERS_AT_ONCE == 0:
-                await asyncio.sleep(0)
-            is_done &= await self.handle(member)
+        is_done = await self._handle_all(members)
         return await self._reap_orphans() and is_done
+
+    async def _handle_all(self, members: Iterable[Member]) -> bool:
+        is_done = True
+        for batch in batches(members):
+            async with task_group() as group:
+                tasks = [group.create_task(self.handle(member)) for member in batch]
+            is_done &= all(task.result() for task in tasks)
+        return is_done
 
     async def _reap_orphans(self) -> bool:
         """Pass the nodes that are not members to `liveness`, and follow its verdicts.
@@ -460,8 +486,7 @@ class Reconciler:
         missing = [orphan_member(n, self.facts) for n in unknown if fold(n.node) not in known]
         at_once = {node.node for node in old_servers if has_switched}
         self.liveness.set_orphans([member for member in missing if member.name not in at_once])
-        results = [await self.handle(member) for member in missing]
-        return all(results)
+        return await self._handle_all(missing)
 
     def _awaits_first_client(self, missing: int, now: float) -> bool:
         """`missing` is the number of clients in the catalog if the pool has none, else 0."""

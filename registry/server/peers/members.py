@@ -14,7 +14,7 @@ import msgspec
 from registry import COMPATIBLE_VERSION
 from registry.errors import ServerTooOld
 from registry.membership.addresses import format_address
-from registry.membership.agent_tags import AgentTags, ServerTags, read_server
+from registry.membership.agent_tags import AgentTags, ServerTags, is_server, read_server
 from registry.raft.messages import Peer
 from registry.state.level import FEATURE_LEVEL
 from registry.values.levels import Need
@@ -61,11 +61,19 @@ class Members:
         self.pool = pool
         #: Each member that has changed. REAPED means that the pool has forgotten it.
         self.changes = Publisher[Member]()
+        #: Those of them that are servers, or were until this change.
+        self.server_changes = Publisher[Member]()
+        self._server_names: set[str] = set()
         self._datacenter, self._own = datacenter, {own_id: own_name}
         self._servers: list[ServerMember] | None = None
 
     def member_changed(self, member: Member) -> None:
-        self._servers = None
+        if is_server(member.tags) or member.name in self._server_names:
+            self._server_names.discard(member.name)
+            if is_server(member.tags) and member.status is not MemberStatus.REAPED:
+                self._server_names.add(member.name)
+            self._servers = None
+            self.server_changes.publish(member)
         self.changes.publish(member)
 
     def servers(self) -> list[ServerMember]:
@@ -98,7 +106,7 @@ def server_of(member: Member) -> ServerMember | None:
 
 def servers_of(members: Iterable[Member], datacenter: str) -> list[ServerMember]:
     """The servers of a datacenter, whatever their status, without those in network segments."""
-    found = (server_of(member) for member in members)
+    found = (server_of(member) for member in members if is_server(member.tags))
     return [s for s in found if s is not None and s.datacenter == datacenter and not s.segment]
 
 

@@ -27,9 +27,9 @@ class FeatureLevels:
     ) -> None:
         self._consensus, self._reader, self._members, self._own = consensus, reader, members, own
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
-        #: all members, so it is cached until one of them changes.
+        #: all members, so it is cached until a server changes.
         self._level_found: tuple[int, Configuration] | None = None
-        members.changes.subscribe(self._forget)
+        members.server_changes.subscribe(self._forget)
 
     def _forget(self, member: Member) -> None:
         self._level_found = None

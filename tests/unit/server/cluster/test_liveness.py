@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
 from registry.raft.shell.reports import FollowerView
 from registry.server.cluster.liveness import Liveness
 from registry.values.members import Member, MemberStatus
+from support.agents.local_agent import running
 from support.gossip.pool import FakePool, client_member, server_member
 
 ALIVE, LEFT = MemberStatus.ALIVE, MemberStatus.LEFT
@@ -183,3 +185,16 @@ async def test_a_return_needs_more_than_an_old_report(
     for _ in range(2):  # each pass repeats it
         member = fleet.report("a", ALIVE, ft_level=level, **news)
     assert await fleet.seconds_until(member, ALIVE) == seconds
+
+
+async def test_the_failures_of_a_rack_share_their_reviews(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for pause in ("REST_S", "REVIEW_S"):
+        monkeypatch.setattr(f"{Liveness.__module__}.{pause}", 3600)
+    fleet.liveness.ping = ping = AsyncMock(return_value={})
+    async with running(fleet.liveness):
+        for number in range(100):
+            fleet.report(f"rack{number}", FAILED)
+            await asyncio.sleep(0)
+    assert ping.call_count == 2 * 10  # only the first ten had a review each

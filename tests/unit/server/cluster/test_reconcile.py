@@ -34,7 +34,7 @@ from registry.server.cluster.reconcile import (
 from registry.server.peers.members import servers_of
 from registry.server.restores import replace_state
 from registry.state.backup.dump import write_dump
-from registry.state.base import Command
+from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_node, get_service
@@ -716,3 +716,19 @@ class TestAfterConsul:
         clock[0] += ORPHAN_GRACE_S
         await reconciler.pass_over_all()
         assert restored.nodes() == ["a", client]
+
+
+async def test_independent_clients_share_a_commit(cluster: Cluster) -> None:
+    members = [*map(client_member, "cdeCf"), client_member("g", id=server_id("f"))]
+    reconciler = cluster.reconciler(FakePool(*members, server_member("a"), client_member("h")))
+    commits = [""]
+
+    async def propose(command: Any) -> Refused:
+        commits[-1] += command.node
+        await asyncio.sleep(0)
+        commits.append("")
+        return Refused("only counted")
+
+    reconciler.propose = propose
+    await reconciler.pass_over_all()
+    assert list(filter(None, commits)) == ["cde", "Cf", "g", "a", "h"]

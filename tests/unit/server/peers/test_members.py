@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from registry.membership.agent_tags import is_client
-from registry.server.peers.members import server_of, servers_of
+from registry.server.peers.members import Members, server_of, servers_of
 from registry.values.members import MemberStatus
-from support.gossip.pool import client_member, server_id, server_member
+from support.gossip.pool import FakePool, client_member, server_id, server_member
 
 
 def test_a_server_is_read_from_its_tags() -> None:
@@ -41,3 +41,13 @@ def test_clients_are_recognized_by_their_role() -> None:
     assert is_client(client_member("c").tags)
     assert not is_client(server_member("s").tags)
     assert not is_client(client_member("x", role="other").tags)
+
+
+def test_only_changes_of_servers_cause_a_search_of_the_pool() -> None:
+    members = Members(pool := FakePool(), "dc1", server_id("a"), "a")
+    members.member_changed(pool.put(server_member("b")))
+    found = members.cached_servers()
+    members.member_changed(pool.put(client_member("c")))
+    assert members.cached_servers() is found
+    members.member_changed(pool.put(client_member("b")))
+    assert (len(found), members.cached_servers()) == (1, [])
