@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
@@ -128,7 +129,7 @@ async def _measure(side: Side) -> Figures:
 
 async def _in_groups(steps: Sequence[_Step]) -> None:
     for start in range(0, len(steps), _STARTING_MAX):
-        await asyncio.gather(*(step() for step in steps[start : start + _STARTING_MAX]))
+        await pool.paced(steps[start : start + _STARTING_MAX], math.inf)
 
 
 async def _timed(step: _Step) -> float:

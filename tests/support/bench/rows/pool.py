@@ -17,6 +17,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from registry.membership.swim.wire import Dead, PushPull
+from registry.runtime.tasks import task_group
 from support.bench import data, scenes
 from support.bench.agents import cpu_seconds, poll
 from support.bench.crowd import PORT, Crowd, CrowdMember, as_stream
@@ -215,7 +216,9 @@ async def paced(steps: Sequence[Callable[[], Awaitable[_T]]], rate: float) -> li
         await asyncio.sleep(number / rate)
         return await steps[number]()
 
-    return await asyncio.gather(*map(run, range(len(steps))))
+    async with task_group() as group:
+        tasks = [group.create_task(run(number)) for number in range(len(steps))]
+    return [task.result() for task in tasks]
 
 
 def measured(work: Callable[[Side], list[float]], side: Side) -> Figures:
