@@ -101,6 +101,8 @@ class Answerer:
         except ValueError as error:
             raise ConfigError(str(error), field="domain") from error
         self.agent, self.rules = agent, rules
+        if rules.recursors:
+            recursors.load_transports()  # else the first question would wait for that
         #: By name in lower case, type and token.
         self._replies = Renderings[tuple[bytes, int, str], tuple[Reply, FromView]](REPLY_BYTES_MAX)
         extensions = agent.plugins.from_features(agent_hook, agent.config) if agent.plugins else []

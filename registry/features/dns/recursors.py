@@ -8,11 +8,11 @@ import random
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from functools import partial
+from importlib import import_module
+from types import ModuleType
 from typing import Any
 
 import dns.asyncbackend
-import dns.asyncquery
 import dns.exception
 import dns.flags
 import dns.message
@@ -39,10 +39,22 @@ _PAYLOAD = 1232
 
 _BACKEND = dns.asyncbackend.get_backend("asyncio")
 
-_over_tcp = partial(dns.asyncquery.tcp, backend=_BACKEND)
-_over_udp = partial(
-    dns.asyncquery.udp, ignore_unexpected=True, ignore_errors=True, backend=_BACKEND
-)
+
+def load_transports() -> ModuleType:
+    """Import them only for an agent with recursors: they load libraries for HTTP and QUIC."""
+    return import_module("dns.asyncquery")
+
+
+async def _over_tcp(*arguments: Any) -> Message:
+    answer: Message = await load_transports().tcp(*arguments, backend=_BACKEND)
+    return answer
+
+
+async def _over_udp(*arguments: Any, **options: bool) -> Message:
+    answer: Message = await load_transports().udp(
+        *arguments, ignore_unexpected=True, ignore_errors=True, backend=_BACKEND, **options
+    )
+    return answer
 
 
 async def _over_either(*arguments: Any) -> Message:

@@ -28,7 +28,7 @@ from registry.values.durations import SECOND
 from support.gossip.swim import SwimPool
 
 #: Large libraries that a server without security, checks and plugins does not need.
-UNUSED = {"cryptography", "grpc", "httpx", "jwt", "lark", "oauthlib", "re2"}
+UNUSED = {"cryptography", "dns.asyncquery", "grpc", "httpx", "jwt", "lark", "oauthlib", "re2"}
 
 
 def test_a_plain_agent_loads_no_large_library(tmp_path: Path) -> None:
