@@ -231,12 +231,18 @@ class ApiProtocol(asyncio.Protocol):
     def _take_packet(self, data: bytes) -> None:
         if self._postponed:
             self._postponed += data
-        elif self._farewell is not None or data.count(b"\n") <= _LINES_MAX:
+        elif self._farewell is not None or self._is_body(data) or data.count(b"\n") <= _LINES_MAX:
             self._parse_packet(data)
         else:
             self._postponed = data
             call_in_turn(len(data), self._parse_postponed)
             self._regulate_reading()
+
+    def _is_body(self, data: bytes) -> bool:
+        """Whether the packet lies within a body of known length, whose lines cost nothing."""
+        if (exchange := self._receiving) is None or not self._queue:
+            return False
+        return exchange.body_bytes + len(data) <= int(exchange.headers.get("content-length", 0))
 
     def _parse_postponed(self) -> None:
         data, self._postponed = self._postponed, b""

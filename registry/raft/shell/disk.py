@@ -508,11 +508,12 @@ def _key(index: int) -> bytes:
 
 def _put_entry(entry: Entry) -> tuple[int, bytes, bytes]:
     """The operation of a `Batch` that stores the entry."""
-    payload = _HEADER.pack(entry.term, entry.kind) + entry.data
+    header = _HEADER.pack(entry.term, entry.kind)
     # The checksum also covers the index, which is in the key, so that a misplaced record is
     # detected.
-    checksum = zlib.crc32(payload, entry.index & 0xFFFFFFFF)
-    return Batch.PUT, _LOG + encode_u64(entry.index), checksum.to_bytes(_CRC_BYTES) + payload
+    checksum = zlib.crc32(entry.data, zlib.crc32(header, entry.index & 0xFFFFFFFF))
+    value = checksum.to_bytes(_CRC_BYTES) + header + entry.data
+    return Batch.PUT, _LOG + encode_u64(entry.index), value
 
 
 def _decode_entry(key: bytes, value: bytes) -> Entry:
