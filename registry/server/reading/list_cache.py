@@ -39,9 +39,8 @@ from registry.values.bounded_dict import BoundedDict
 BYTES_MAX: Final = 4 * 1024 * 1024
 
 #: Limits of one list. It is sent in one step of the event loop, so longer lists need pages.
-LIST_BYTES_MAX: Final = 1024 * 1024
-KEYS_MAX: Final = 4096
-INSTANCES_MAX: Final = 512
+LIST_BYTES_MAX: Final = 2 * 1024 * 1024
+ROWS_MAX: Final = 4096
 
 #: A list that was too long is tried again after this number of reads. It may have become shorter.
 SKIPPED_READS: Final = 100
@@ -135,12 +134,8 @@ class _CachedList:
             self.skips = SKIPPED_READS
         return not self.skips
 
-    @property
-    def _rows_max(self) -> int:
-        return KEYS_MAX if self.part.kind == "prefix" else INSTANCES_MAX
-
     def _is_too_long(self) -> bool:
-        return len(self.rows) > self._rows_max or self.size > LIST_BYTES_MAX
+        return len(self.rows) > ROWS_MAX or self.size > LIST_BYTES_MAX
 
     def _note_changes(self, machine: StateMachine) -> None:
         """Add to `changed`, or start over if that is cheaper or the changes are not known."""
@@ -158,13 +153,13 @@ class _CachedList:
 
     def _read_rest(self, query: _CachedQuery, reader: Reader, start: bytes) -> None:
         self._replace(start, ())  # the last slice may have ended among the rows of this name
-        rows, rows_max = self.rows, self._rows_max
+        rows = self.rows
         for name, row in query.named_rows(reader, start, None):
             size = _ROW_BYTES + len(_encode(row))
             rows.append(CachedRow(name, row, size))
             self.size += size
             self.unread = name
-            if len(rows) > rows_max or self.size > LIST_BYTES_MAX:
+            if len(rows) > ROWS_MAX or self.size > LIST_BYTES_MAX:
                 return
         self.unread = None
 

@@ -46,7 +46,7 @@ def large_service(size: int) -> Row:
         return side.load(times=size, count=1, conns=1, **job)
 
     return Row(
-        lambda side: median([read(side) for _ in range(9)]),
+        lambda side: median([read(side) for _ in range(31)]),
         lambda side: data.services(side, "l", 1, size, data.NODES),
     )
 
