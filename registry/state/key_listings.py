@@ -17,6 +17,9 @@ from registry.state.tables import rows_under
 from registry.state.topics import Topic, kv_prefix_topic
 from registry.storage.store import Reader, prefix_stop
 
+#: A listing skips the rest of a folder after this many of its keys. A new scan costs about as much.
+_SKIP_AFTER = 8
+
 
 class _EntryIndex(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The first field of a `KvEntry`. Decoding only this field does not copy the value."""
@@ -38,11 +41,11 @@ def _shown_index(
     return table_index(reader) if may_hide_all else prefix_index(reader, prefix, highest)
 
 
-def _rows_after(reader: Reader, folder: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """The keys after all those that start with `folder`, each with its encoded entry."""
+def _rows_after(reader: Reader, prefix: bytes, folder: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """The keys with `prefix` after all those in `folder`, each with its encoded entry."""
     start = prefix_stop(ENTRIES + folder)
     assert start is not None
-    for stored, raw in reader.scan(start, prefix_stop(ENTRIES)):
+    for stored, raw in reader.scan(start, prefix_stop(ENTRIES + prefix)):
         yield stored[len(ENTRIES) :], raw
 
 
@@ -140,22 +143,28 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
     def rows(self, reader: Reader) -> Generator[bytes, None, int]:
         return self.rows_as(ALL_PERMISSIONS, reader)
 
-    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[bytes, None, int]:
+    def rows_as(
+        self, permissions: Permissions, reader: Reader, highest: int | None = None
+    ) -> Generator[bytes, None, int]:
+        """`highest` is the index of the last change below the prefix, if the caller knows it."""
         if permissions.hides_all("key", self.prefix):
             return _shown_index(permissions, reader, self.prefix, 0, sees_any=False)
+        needs_entries = highest is None and bool(self.prefix)  # the root has the table's index
         last: bytes | None = None
-        highest, reads_all = 0, permissions.allows_all("key", "read")
+        highest, repeats, reads_all = highest or 0, 0, permissions.allows_all("key", "read")
         rows = rows_under(reader, ENTRIES, self.prefix)
         while row := next(rows, None):
             key, raw = row
-            highest = max(highest, _decode_entry_index(raw).modify_index)
             name = self._cut(key)
-            # The index of the root does not depend on its entries, and no key is hidden.
-            if name == last and reads_all and not self.prefix:
-                rows = _rows_after(reader, name)
-            elif (reads_all or permissions.allows("key", key, "read")) and name != last:
+            if (reads_all or permissions.allows("key", key, "read")) and name != last:
                 yield name
-                last = name
+                last, repeats = name, 0
+            if needs_entries:
+                highest = max(highest, _decode_entry_index(raw).modify_index)
+            elif name == last != key:
+                repeats += 1
+                if repeats == _SKIP_AFTER and not permissions.hides_some("key", name):
+                    rows = _rows_after(reader, self.prefix, name)
         return _shown_index(
             permissions, reader, self.prefix, highest, reads_all or last is not None
         )

@@ -221,6 +221,14 @@ def prefix_index(reader: Reader, prefix: bytes, highest_entry: int) -> int:
     return max(highest or _unknown_index(reader), _trees_index(reader, prefix))
 
 
+def last_change_index(reader: Reader, key: bytes) -> int:
+    """The index of the key's entry or else of its tombstone; 0 if it has neither."""
+    if (entry := get_entry(reader, key)) is not None:
+        return entry.modify_index
+    raw = reader.get(_TOMBSTONES + key)
+    return 0 if raw is None else _decode_tombstone(raw).index
+
+
 def _missing_index(reader: Reader, key: bytes) -> int:
     """The index of a key that does not exist."""
     raw = reader.get(_TOMBSTONES + key)

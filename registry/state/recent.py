@@ -109,8 +109,10 @@ class _LastIndexes:
 
     def after(self, index: int) -> Iterator[Any]:
         """The names that changed after `index`, latest first."""
-        latest = reversed(self._rows.items())
-        return (name for name, _ in takewhile(lambda row: row[1] > index, latest))
+        return (name for name, _ in takewhile(lambda row: row[1] > index, self.latest()))
+
+    def latest(self) -> Iterator[tuple[Any, int]]:
+        return reversed(self._rows.items())
 
 
 class RecentChanges:
@@ -157,6 +159,14 @@ class RecentChanges:
             return None
         names = {name for last in tables for name in islice(last.after(index), count_max + 1)}
         return names if len(names) <= count_max else None
+
+    @property
+    def keys_since(self) -> int:
+        return self._last[_KEY].since
+
+    def latest_keys(self) -> Iterator[tuple[bytes, int]]:
+        """The keys that changed after `keys_since`, latest first, with their batch's last index."""
+        return self._last[_KEY].latest()
 
     def has_more_after(self, index: int, part: Followed, count: int) -> bool:
         """Whether over `count` items of the part's kind changed after `index`, in any part."""

@@ -40,7 +40,7 @@ import threading
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import closing
-from itertools import count, islice
+from itertools import chain, count, islice, repeat
 from pathlib import Path
 from typing import Any
 from weakref import WeakSet
@@ -99,8 +99,8 @@ _OPEN_FILES_MAX = 256
 _RANGE_DELETIONS_MAX = 64
 
 # Limits of one run that a snapshot's scan reads from the shared cursor. A run costs one seek (4
-# µs), and an unused pair 0.4 µs.
-_RUN_PAIRS_MAX, _RUN_BYTES_MAX = 128, MIB
+# µs), and an unused pair 0.4 µs. Many callers need only the first pairs, so the first run is short.
+_FIRST_RUN_PAIRS, _RUN_PAIRS_MAX, _RUN_BYTES_MAX = 8, 128, MIB
 
 # After this number of pairs, a scan without a limit changes to a faster iterator. The change costs
 # two more seeks.
@@ -414,15 +414,17 @@ class RocksSnapshot:
             self._values = self._cursor = None
 
     def _pairs(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[_Pair]:
-        while True:
-            run, is_last = self._run(start, stop, reverse)
+        for pairs_max in chain([_FIRST_RUN_PAIRS], repeat(_RUN_PAIRS_MAX)):
+            run, is_last = self._run(start, stop, reverse, pairs_max)
             yield from run
             if is_last:
                 return
             last_key = run[-1][0]
             start, stop = (start, last_key) if reverse else (last_key + b"\x00", stop)
 
-    def _run(self, start: bytes, stop: bytes | None, reverse: bool) -> tuple[list[_Pair], bool]:
+    def _run(
+        self, start: bytes, stop: bytes | None, reverse: bool, pairs_max: int
+    ) -> tuple[list[_Pair], bool]:
         """The first pairs of a range (the last ones if `reverse`), and whether they are all."""
         with self._lock:
             cursor = self._cursor
@@ -437,7 +439,7 @@ class RocksSnapshot:
                     key = cursor.key()
                     if key < start if reverse else stop is not None and key >= stop:
                         return run, True
-                    if len(run) == _RUN_PAIRS_MAX or size >= _RUN_BYTES_MAX:
+                    if len(run) == pairs_max or size >= _RUN_BYTES_MAX:
                         return run, False
                     value = cursor.value()
                     run.append((key, value))

@@ -31,6 +31,7 @@ class ThrottledReader:
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
+        self.throttle.step()  # many short scans are long work too
         pairs = self._snapshot.scan(start, stop, reverse=reverse, limit=limit)
         return self.through(pairs)
 

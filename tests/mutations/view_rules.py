@@ -6,6 +6,7 @@ from registry.agent.result_cache import ResultCache
 from registry.agent.views.remote import RemoteViews
 from registry.agent.views.renderings import Renderings
 from registry.http.cache.validity import FromState
+from registry.server.reading.folder_listings import FolderListings
 from registry.server.views.results import SharedResults
 from registry.server.views.subscriptions import Subscriptions, _Subscription
 
@@ -37,6 +38,11 @@ VIEW_RULES = {
         "a DNS reply or a response is sent although its result has changed",
         [(Renderings.find, "entry.source is None or entry.source.use()", "True")],
         _KEPT,
+    ),
+    "folder-index": Rule(
+        "the index of a listing of folders lacks a change that the server has forgotten",
+        [(FolderListings._highest_index, "highest >= recent.keys_since", "True")],
+        "server/reading/test_folder_listings.py::test_answers_equal_those_of_the_store[2]",
     ),
     "kept-fetched": Rule(
         "a token gets the result of a prepared query after it has lost a permission",

@@ -27,6 +27,7 @@ from registry.server.catalog_trust import CatalogTrust
 from registry.server.consensus import Consensus
 from registry.server.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
+from registry.server.reading.folder_listings import FolderListings
 from registry.server.reading.list_cache import ListCache
 from registry.server.reading.query_cache import QueryCache
 from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
@@ -101,7 +102,8 @@ class Reads:
         self._machine = machine
         self._first_slice = FirstSlice(machine.reader)
         lists = ListCache(machine, self._first_slice)
-        own_caches = lists, NodeList(machine), CheckLists(machine), ServiceList(machine)
+        catalog = NodeList(machine), CheckLists(machine), ServiceList(machine)
+        own_caches = lists, FolderListings(machine), *catalog
         self._caches = {kind: cache for cache in (*own_caches, *caches) for kind in cache.kinds}
         self._woken = SingleFlight()
         self._consensus = consensus

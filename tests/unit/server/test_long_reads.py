@@ -78,6 +78,7 @@ async def test_a_long_read_returns_the_same_as_a_short_one(
     cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(paged_cache, "PAGE_BYTES", 1000)  # a single page is returned as a list
+    monkeypatch.setattr("registry.state.pages.PAGE_BYTES", 100)
     leader = await cluster.leader()
     for query in QUERIES:
         short = await leader.server.read(query, ReadOptions())

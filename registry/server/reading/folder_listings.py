@@ -1,0 +1,56 @@
+"""Lists large folders of keys without reading all their entries.
+
+The names need only one key of each subfolder. The index needs the newest entry below the prefix,
+and `registry.state.recent` knows which keys can have it. So nothing is stored here.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from registry.acl.permissions import Permissions
+from registry.server.long_reads import FirstSlice, TakesLong, read_on_snapshot
+from registry.server.reading.query_cache import QueryCache
+from registry.state.base import Rows
+from registry.state.key_listings import KvKeys
+from registry.state.kv import last_change_index
+from registry.state.machine import StateMachine
+from registry.state.pages import Pages, encode_pages
+from registry.storage.store import Reader
+
+
+class FolderListings(QueryCache):
+    """Answers `KvKeys` with a separator, if a key below its prefix has changed recently."""
+
+    kind = KvKeys
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine, self._reader = machine, FirstSlice(machine.reader)
+
+    def covers(self, query: KvKeys, permissions: Permissions) -> bool:
+        return bool(query.separator and query.prefix)
+
+    async def find(self, query: KvKeys, permissions: Permissions) -> tuple[int, Any]:
+        self._reader.begin()
+        with suppress(TakesLong):
+            return query.run_as(permissions, self._reader)
+        highest = self._highest_index(query.prefix)
+
+        def read(reader: Reader) -> tuple[int, Pages]:
+            rows = Rows(query.rows_as(permissions, reader, highest))
+            pages = Pages(KvKeys, encode_pages(rows))
+            return rows.index, pages
+
+        return await read_on_snapshot(self._machine.snapshot(), read)
+
+    def _highest_index(self, prefix: bytes) -> int | None:
+        """The index of the last change below the prefix, or None. Raises `TakesLong`."""
+        self._reader.begin()
+        recent, highest = self._machine.recent, 0
+        for key, batch_index in self._reader.through(recent.latest_keys()):
+            if highest >= batch_index:
+                break
+            if key.startswith(prefix):
+                highest = max(highest, last_change_index(self._reader, key))
+        return highest if highest >= recent.keys_since else None

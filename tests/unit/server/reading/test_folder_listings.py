@@ -1,0 +1,66 @@
+"""Listings that skip entries give the same answers as those that read all of them."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from registry.acl.filtering import FilteringPermissions
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.rules import AclRule
+from registry.server import long_reads
+from registry.server.long_reads import FirstSlice, TakesLong
+from registry.server.reading.folder_listings import FolderListings
+from registry.state import key_listings, kv, recent
+from registry.state.base import Command
+from registry.state.key_listings import KvKeys
+from registry.state.kv import KvDelete, KvDeleteTree, KvReap, KvSet
+from support.agents.state import Replica
+
+SOME_PERMISSIONS = Permissions([AclRule("key", "a/b/c", True, "deny")], "allow")
+
+
+async def long_listing(replica: Replica, query: KvKeys, permissions: Permissions) -> Any:
+    with (
+        patch.object(FirstSlice, "scan", side_effect=TakesLong),
+        patch.object(long_reads, "FIRST_SLICE_S", 1000.0),
+    ):
+        index, pages = await FolderListings(replica.machine).find(query, permissions)
+    return index, list(pages.rows())
+
+
+def any_change(rng: random.Random) -> Command:
+    key = "/".join(rng.choices("abc", k=rng.choice((2, 3, 3, 3)))).encode()
+    write, tree = KvSet(key=key, flags=rng.randrange(2)), key[: rng.randrange(5)]
+    changes = [write, KvDelete(key=key), KvDeleteTree(prefix=tree), KvReap()]
+    return rng.choices(changes, (20, 5, 1, 3))[0]
+
+
+@pytest.mark.parametrize("remembered", [2, 100])
+async def test_answers_equal_those_of_the_store(
+    remembered: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recent, "ROWS_MAX", remembered)
+    monkeypatch.setattr(kv, "TREE_KEYS_MAX", 3)
+    monkeypatch.setattr(key_listings, "_SKIP_AFTER", 1)
+    rng, replica, query = random.Random(1), Replica(), KvKeys(prefix=b"a/", separator=b"/")
+    for step in range(150):
+        replica.now_ms += kv.TOMBSTONE_TTL_MS // 2
+        replica.apply_all([any_change(rng) for _ in range(rng.randint(1, 5))])
+        permissions = rng.choice((ALL_PERMISSIONS, SOME_PERMISSIONS))
+        skipping, reading = FilteringPermissions(permissions), FilteringPermissions(permissions)
+        expected = query.run_as(reading, replica.machine.reader)
+        assert await long_listing(replica, query, skipping) == expected, step
+        assert skipping.has_hidden == reading.has_hidden, step
+
+
+async def test_few_keys_of_each_folder_are_read() -> None:
+    replica, query = Replica(), KvKeys(prefix=b"a/", separator=b"/")
+    replica.apply_all([KvSet(key=b"a/%d/%d" % (n % 2, n)) for n in range(200)])
+    with patch.object(KvKeys, "_cut", autospec=True, side_effect=KvKeys._cut) as cut:
+        found = await long_listing(replica, query, ALL_PERMISSIONS)
+    assert found == (replica.index, [b"a/0/", b"a/1/"])
+    assert cut.call_count == 2 * key_listings._SKIP_AFTER
