@@ -108,6 +108,11 @@ DISCOVERY_RULES = {
         [(WarmUp.agent_called, "not hello.server_id", "False")],
         with_fault("emptied_servers", servers=1),
     ),
+    "warm-up-first-call": Rule(
+        "blank servers that elect a leader before any agent calls deny all services",
+        [(WarmUp._warm_up, "await self._wait_for_first_call()", "pass")],
+        "server/cluster/test_warm_up.py::test_a_blank_leader_waits_for_a_first_call",
+    ),
     "warm-up-syncs": Rule(
         "a warm-up ends before the agents have synced",
         [(WarmUp._lead, "not any(self._unsynced())", "True")],

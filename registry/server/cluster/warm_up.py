@@ -51,6 +51,9 @@ AFTER_START_S, AFTER_LOSS_S = 5.0, 15.0
 #: An agent that has no server finds a returned one within this time.
 ARRIVAL_S = 3.0
 
+#: The first agent of a former cluster calls within this time after a server's start.
+FIRST_CALL_S = OUTAGE.max_s + 0.25
+
 #: Agents of Consul and of 1.0 report nothing. They get this time after a hint by gossip.
 HINTED_S = 4.0
 
@@ -86,6 +89,7 @@ class WarmUp:
         self._was_blank = not self._cluster()
         self._rebuild_ends_s = time.monotonic() + REBUILD_S if self._was_blank else -math.inf
         self._former_cluster, self._has_restored = "", False
+        self._started_s = -math.inf
         #: The live members that report, and those of them that have not yet.
         self._reporting, self._awaited = {self.node_name}, {self.node_name}
         #: The healthy nodes of the catalog that gossip has not found yet.
@@ -211,6 +215,7 @@ class WarmUp:
         self.trust.resets_until_s = time.monotonic() + max(seconds, self._resets_s())
 
     async def run(self) -> None:
+        self._started_s = time.monotonic()
         self._is_due.set()
         while True:
             await self._is_due.wait()
@@ -267,6 +272,16 @@ class WarmUp:
         while self._machine.index < warm.index:
             self._changed.clear()
             await is_set_within(self._changed, _RETRY_S)  # not every entry has a topic
+        await self._wait_for_first_call()
+
+    async def _wait_for_first_call(self) -> None:
+        """Blank servers can elect a leader before any agent has named their former cluster.
+
+        A single server, as in development, does not delay its start for that.
+        """
+        has_peers = len(self.consensus.configuration.servers) > 1
+        if self._was_blank and has_peers and self.consensus.is_leader:
+            await asyncio.sleep(self._started_s + FIRST_CALL_S - time.monotonic())
 
     async def _lead(self) -> Warm:
         """Wait for the agents. Raises `NotLeader`."""
