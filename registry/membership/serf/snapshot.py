@@ -39,7 +39,7 @@ class SnapshotState:
 
     alive: dict[str, str] = field(default_factory=dict)  # name -> "ip:port"
     clocks: dict[str, int] = field(default_factory=lambda: dict.fromkeys(CLOCKS, 0))
-    #: The one with which the agent has left for a restart, or 0.
+    #: The one with which the agent has left, or 0.
     incarnation: int = 0
 
     def as_file(self) -> SnapshotWrite:
@@ -112,16 +112,15 @@ class SnapshotLog:
             self._add(f"not-alive: {name}", now_ms)
 
     def clock(self, name: str, time: int, now_ms: int) -> None:
-        """Record a clock. The member clock is the only fact that is recorded after a leave."""
+        """Record a clock. The member clock is the only one that is recorded after a leave."""
         if time > self.state.clocks[name] and (name == MEMBER_CLOCK or not self._left):
             self.state.clocks[name] = time
             self._add(f"{name}: {time}", now_ms)
 
     def incarnation(self, number: int, now_ms: int) -> None:
         """The next run starts above it, so that late news of this leave cannot remove that run."""
-        if not self._left:
-            self.state.incarnation = number
-            self._add(f"{_INCARNATION} {number}", now_ms)
+        self.state.incarnation = number
+        self._add(f"{_INCARNATION} {number}", now_ms)
 
     def leave(self, now_ms: int) -> None:
         """Record that this agent leaves on purpose, so that its next start does not rejoin."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import pytest
+
 from registry.membership.agent_tags import RESTART_TAG
 from registry.membership.serf.snapshot import SnapshotLog, replay
 from registry.membership.settings import PoolSettings
@@ -19,9 +21,10 @@ def started(text: str) -> tuple[LiveCore, SnapshotLog]:
     return live, snapshot
 
 
-def test_an_agent_returns_above_the_incarnation_of_its_leave() -> None:
+@pytest.mark.parametrize("tags", [{RESTART_TAG: "30"}, {}])
+def test_an_agent_returns_above_the_incarnation_of_its_leave(tags: dict[str, str]) -> None:
     first, snapshot = started("")
-    first.running.serf.set_tags({RESTART_TAG: "30"})
+    first.running.serf.set_tags(tags)
     first.running.serf.leaving.begin()
     appended = snapshot.take_write(1 << 60)
     assert appended
