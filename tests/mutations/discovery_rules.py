@@ -58,6 +58,11 @@ DISCOVERY_RULES = {
         [(LiveCore.begin, "former.incarnation", "0")],
         "membership/shell/test_restarts.py::test_an_agent_returns_above_the_incarnation_of_its_leave",
     ),
+    "late-write-repair": Rule(
+        "a write that was given up undoes a newer one for minutes",
+        [(AntiEntropy._write, "self._rechecks = RECHECKS", "pass")],
+        "agent/local/test_anti_entropy.py::test_a_write_that_arrives_late_is_undone_soon",
+    ),
     "absent-ping": Rule(
         "a node fails although its agent answers the servers",
         [(Liveness.review, "each.answered(now)", "pass")],

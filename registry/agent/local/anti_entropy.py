@@ -52,6 +52,7 @@ from registry.calls.syncs import (
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from registry.errors import (
+    OutcomeUnknown,
     PermissionDenied,
     RegistryError,
     Rejected,
@@ -84,6 +85,9 @@ CatalogWrite = Callable[[], Awaitable[None]]
 #: Time from a denial to the next full sync, doubled while denials continue. It starts short because
 #: tokens are often created a moment after the agent has started.
 AFTER_DENIAL = Backoff(1.0, 30.0)
+#: A write with an unknown outcome may take effect late, as when a frozen server wakes, and undo
+#: newer ones. So this many full syncs follow it at a shorter interval.
+RECHECKS, RECHECK_INTERVAL_S = 10, 5.0
 #: Shortest time between two full syncs if a hint requested the second one.
 HINT_INTERVAL_S = 1.0
 #: Time from an edit of the files to the next full sync; further edits in this time share it.
@@ -173,6 +177,7 @@ class AntiEntropy:
         #: Set at the end of the next full sync that begins.
         self._next_full: list[asyncio.Event] = []
         self._denied_syncs = 0  # full syncs in a row that followed a denial
+        self._rechecks = 0  # that are left; see `RECHECKS`
         self._announce, self._is_outdated = announce, False
         #: Set once the catalog has no healthy state that this agent lost at its start.
         self.has_caught_up = has_caught_up
@@ -266,12 +271,15 @@ class AntiEntropy:
         now = self._clock.monotonic()
         if now >= self._full_due:
             interval = self._local.config.ae_interval_ns / SECOND
+            if self._rechecks:
+                interval = min(interval, RECHECK_INTERVAL_S)
             interval *= scale_factor(self._cluster_size())
             # Set before the sync, so that a request that arrives during it is not lost.
             self._full_began, self._full_due = now, now + interval * self._rng.uniform(1.0, 2.0)
             waiting = len(self._next_full)
             try:
                 await self.sync_full()
+                self._rechecks = max(0, self._rechecks - 1)
             except RegistryError as error:
                 self._full_due = now
                 if isinstance(error, Unavailable):
@@ -631,6 +639,9 @@ class AntiEntropy:
             async with asyncio.timeout(None) as write:
                 self._in_flight.add(write)
                 result: Any = await backend.write(command)
+        except (OutcomeUnknown, asyncio.CancelledError):
+            self._rechecks = RECHECKS
+            raise
         except TimeoutError as error:
             if write.expired():
                 raise Unavailable(STOPPED) from error

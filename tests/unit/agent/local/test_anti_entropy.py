@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -11,7 +12,7 @@ from msgspec.structs import replace
 from registry.agent.local.anti_entropy import AFTER_EDIT_S, AntiEntropy, scale_factor
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
-from registry.errors import NoLeader, RegistryError, ServerTooOld
+from registry.errors import NoLeader, OutcomeUnknown, RegistryError, ServerTooOld
 from registry.features.overrides.state import SetOverride
 from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
@@ -199,6 +200,27 @@ async def test_a_service_registered_again_before_its_removal_was_synced(
     await sync.flush()
     assert list(await catalog.services()) == ["web"]
     assert list(await catalog.checks()) == ["b"]
+
+
+async def test_a_write_that_arrives_late_is_undone_soon(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog, clock: ManualClock
+) -> None:
+    await local.add_check(ttl("c", 10_000, status="passing"))
+    async with running(local, sync):
+        await clock.advance(1)
+        with patch.object(catalog, "write", side_effect=OutcomeUnknown("no answer")) as lost:
+            local.update_ttl("c", "critical", "")
+            await clock.settle()
+        local.update_ttl("c", "passing", "")
+        await clock.advance(30)
+        await catalog.write(*lost.call_args.args)
+        assert (await catalog.checks())["c"].status == "critical"
+        await clock.advance(10)
+        assert (await catalog.checks())["c"].status == "passing"
+        await clock.advance(70)
+        with patch.object(sync, "sync_full") as full:
+            await clock.advance(50)
+        assert full.call_count <= 1
 
 
 async def test_a_restless_output_is_written_later(clock: ManualClock, catalog: Catalog) -> None:
