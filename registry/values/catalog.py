@@ -104,6 +104,7 @@ class Adjustment(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     add_tags: tuple[str, ...] = ()
     remove_tags: tuple[str, ...] = ()
     meta: dict[str, str] = {}
+    drain_label: str = ""
 
 
 class Overridden(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

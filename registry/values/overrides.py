@@ -53,6 +53,8 @@ class Override(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_default
 
     target: Target
     drained: bool = False
+    #: A program labels its drain, as in "eureka:DOWN", and ends no other. An operator's has none.
+    drain_label: str = ""
     weight: int | None = None
     add_tags: tuple[str, ...] = ()
     remove_tags: tuple[str, ...] = ()

@@ -9,6 +9,7 @@ import msgspec
 
 from registry.values.catalog import CRITICAL, PORT_MAX, InstanceHealth, is_maintenance_id
 from registry.values.leases import LAPSED, lease_check_id, lease_node
+from registry.values.overrides import adjustment_of
 from registry.values.traffic import locality_of
 
 from . import drains, local
@@ -92,10 +93,11 @@ def _has_lapsed(row: InstanceHealth) -> bool:
 def _statuses(row: InstanceHealth, instance: Instance) -> tuple[str, str]:
     """Return the status and the override, which does not hide that an instance cannot serve."""
     failing = [each for each in row.checks if each.status == CRITICAL]
-    reasons = [each.notes for each in failing if is_maintenance_id(each.check_id)]
+    is_out = any(is_maintenance_id(each.check_id) for each in failing)
     override: str = instance.overridden_status
-    if reasons or _weight(row) == 0:  # Spring takes the weight 0 for 1
-        override = next(filter(None, map(drains.status_in, reasons)), "OUT_OF_SERVICE")
+    if is_out or _weight(row) == 0:  # Spring takes the weight 0 for 1
+        by = adjustment_of(row.service)
+        override = drains.STATUSES.get(by.drain_label if by else "", "OUT_OF_SERVICE")
     if instance.status != "UP":
         return instance.status, override
     if override not in ("UP", "UNKNOWN"):

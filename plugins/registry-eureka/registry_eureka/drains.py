@@ -1,8 +1,7 @@
-"""Eureka's overrides of a status are drains. The end of a drain's reason names the status."""
+"""Eureka's overrides of a status are drains. The label of such a drain names the status."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 
 from msgspec.structs import replace
@@ -13,31 +12,23 @@ from registry.plugin_api import Api
 from registry.values.leases import lease_node
 from registry.values.overrides import Override, Target
 
-_MARK = re.compile(r"(?:; )?Eureka status (DOWN|STARTING|OUT_OF_SERVICE)$")
+_LABELS = {status: f"eureka:{status}" for status in ("DOWN", "STARTING", "OUT_OF_SERVICE")}
+#: By the label of a drain that was set through Eureka's API.
+STATUSES = {label: status for status, label in _LABELS.items()}
 #: A write is repeated only if another one has changed the same record.
 _TRIES = 8
-#: With this much of an earlier reason, the mark fits into the limit of a reason.
-_REASON_LENGTH_MAX = 990
-
-
-def status_in(reason: str) -> str | None:
-    """The status, if the drain with this reason was set through Eureka's API."""
-    found = _MARK.search(reason)
-    return found[1] if found else None
 
 
 async def set_status(api: Api, target: Target, status: str) -> None:
-    """Drain an instance, or with UP or UNKNOWN end its drain. Weights and tags stay."""
+    """Drain an instance, or with UP or UNKNOWN end that drain. What an operator has set stays."""
 
     def drained(old: Override) -> Override:
-        if old.drained and not status_in(old.reason):
-            return old  # it stays the operator's drain, which no cancellation ends
-        reason = f"{_lifted(old).reason[:_REASON_LENGTH_MAX]}; Eureka status {status}"
-        return replace(old, drained=True, reason=reason.removeprefix("; "))
+        if _lifted(old).drained:
+            return old
+        return replace(old, drained=True, drain_label=_LABELS[status])
 
-    if status in ("UP", "UNKNOWN"):
-        for each in _targets(target):
-            await _change(api, each, _lifted)
+    if status not in _LABELS:
+        await end_own(api, target)
         return
     for each in _targets(target):
         if not ((old := await api.overrides.get(each)) and old.expires_ms):
@@ -49,7 +40,7 @@ async def set_status(api: Api, target: Target, status: str) -> None:
 async def end_own(api: Api, target: Target) -> None:
     """End a drain only if it was set through Eureka's API."""
     for each in _targets(target):
-        await _change(api, each, lambda old: _lifted(old) if status_in(old.reason) else old)
+        await _change(api, each, _lifted)
 
 
 def _targets(target: Target) -> list[Target]:
@@ -58,7 +49,7 @@ def _targets(target: Target) -> list[Target]:
 
 
 def _lifted(old: Override) -> Override:
-    return replace(old, drained=False, reason=_MARK.sub("", old.reason))
+    return replace(old, drained=False, drain_label="") if old.drain_label in STATUSES else old
 
 
 async def _change(api: Api, target: Target, change: Callable[[Override], Override]) -> None:

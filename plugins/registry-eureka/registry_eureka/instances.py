@@ -170,8 +170,6 @@ def to_catalog(app: str, registration: Registration) -> tuple[Service, str]:
         (meta if is_valid and len(meta) < _META_PAIRS_MAX else rest)[key] = value
     names = {_VIP: instance.vip_address, _SECURE_VIP: instance.secure_vip_address}
     zone = meta.get("zone") or instance.data_center_info.metadata.get("availability-zone")
-    weight = meta.get("weight", "")
-    has_weight = weight.isdecimal() and 0 < int(weight) <= WEIGHT_MAX
     service = Service(
         id=instance.id,
         name=app,
@@ -179,7 +177,7 @@ def to_catalog(app: str, registration: Registration) -> tuple[Service, str]:
         port=instance.usual_port,
         meta=meta | {key: value for key, value in names.items() if value},
         locality=Locality(meta.get("region", ""), zone) if zone else None,
-        weights=Weights(int(weight)) if has_weight else None,
+        weights=weights_of(meta.get("weight", "")),
     )
     instance = replace(
         instance,
@@ -189,6 +187,12 @@ def to_catalog(app: str, registration: Registration) -> tuple[Service, str]:
         overridden_status="UNKNOWN",
     )
     return service, msgspec.json.encode(replace(registration, instance=instance)).decode()
+
+
+def weights_of(text: str) -> Weights | None:
+    """Return None if a registration cannot have this weight."""
+    is_valid = text.isdecimal() and len(text) < 10 and 0 < int(text) <= WEIGHT_MAX
+    return Weights(int(text)) if is_valid else None
 
 
 def _by_importance(pair: tuple[str, str]) -> tuple[bool, str]:

@@ -21,7 +21,7 @@ from registry.values.overrides import Target
 
 from . import drains, formats, local
 from .documents import is_leased, registration_of
-from .instances import Registration, Status, from_catalog, read_instance, to_catalog
+from .instances import Registration, Status, from_catalog, read_instance, to_catalog, weights_of
 from .settings import SERVERS, Settings
 
 #: How long a heartbeat waits once an outage is known. If Java's client times out instead, it
@@ -49,6 +49,7 @@ async def register(request: Request) -> Response:
         with suppress(ServerTooOld):
             await drains.end_own(api, Target(service=app, service_id=instance.id))
     await _store(api, app, new, old)
+    _warn_of_weight(request, app, new, old)
     if old is None and not _FIT_FOR_DNS.fullmatch(app):
         request.state.context.logger.warning("service name %r may not be found in DNS", app)
     return Response(status_code=204)
@@ -133,8 +134,19 @@ async def update_metadata(request: Request) -> Response:
     if old is None:
         raise HTTPException(404, _UNKNOWN)
     given = {key: value for key, value in request.query_params.items() if key != "token"}
-    await _store(api, app, old.with_metadata(given), old)
+    await _store(api, app, new := old.with_metadata(given), old)
+    _warn_of_weight(request, app, new, old)
     return Response()
+
+
+def _warn_of_weight(
+    request: Request, app: str, new: Registration, old: Registration | None
+) -> None:
+    """Eureka takes any metadata, and a client's own balancer may understand it."""
+    weight, former = (it.instance.metadata.get("weight") if it else None for it in (new, old))
+    if weight and weight != former and not weights_of(weight):
+        text = "a weight that is no integer from 1 to 65535 counts as 1: service=%r weight=%.20r"
+        request.state.context.logger.warning(text, app, weight)
 
 
 def _app(request: Request) -> str:

@@ -146,6 +146,29 @@ async def test_a_cancellation_ends_only_a_drain_by_eureka(
     assert [each["Reason"] for each in (await agent.http.get("/v1/overrides")).json()] == ["slow"]
 
 
+async def test_a_program_ends_its_own_drain_and_no_other(agent: InProcessAgent) -> None:
+    target = {"Service": "shop", "ServiceID": SERVICE_ID}
+    for method, path in (("PUT", "/status?value=UP"), ("DELETE", "/status"), ("DELETE", "")):
+        for by_operator in (False, True):
+            await register(agent)
+            await agent.http.put(f"{ONE}/status?value=DOWN")
+            (own,) = (await agent.http.get("/v1/overrides")).json()
+            edit = target | {"Drained": True} if by_operator else own | {"Weight": 5}
+            await agent.http.put("/v1/overrides?force", json=edit | {"Reason": "canary"})
+            (await agent.http.request(method, ONE + path)).raise_for_status()
+            await register(agent)
+            assert (await get(agent, ONE))["status"] == (OUT if by_operator else "UP"), path
+            await agent.http.put("/v1/overrides", json=target)
+
+
+async def test_a_weight_that_does_not_count_gets_one_warning(
+    agent: InProcessAgent, caplog: pytest.LogCaptureFixture
+) -> None:
+    for weight in ("5", "0", "0", "0.5"):
+        assert await register(agent, metadata={"weight": weight}) == 204
+    assert caplog.text.count("counts as 1") == 2
+
+
 async def test_a_status_ends_with_its_lease(agent: InProcessAgent) -> None:
     await register(agent)
     await agent.http.put(f"{ONE}/status?value=DOWN")

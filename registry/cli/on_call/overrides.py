@@ -57,8 +57,9 @@ def _zone(*rows: Any) -> str:
 
 def effect_text(override: Any) -> str:
     """Return what an override sets, such as "drained, weight 5, +canary"; "" for nothing."""
+    drain = f"drained as {label}" if (label := override.get("DrainLabel")) else "drained"
     parts = [
-        "drained" if override.get("Drained") else "",
+        drain if override.get("Drained") else "",
         "" if override.get("Weight") is None else f"weight {override['Weight']}",
         *(f"+{tag}" for tag in sorted(override.get("AddTags", ()))),
         *(f"-{tag}" for tag in sorted(override.get("RemoveTags", ()))),

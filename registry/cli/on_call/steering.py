@@ -64,7 +64,7 @@ def drain(call: Invocation) -> int:
     $ registry drain web -id=web-1 -reason="Heap dump" -ttl=1h
     $ registry drain -zone=eu-1a
     """
-    return _set(call, lambda old: old | {"Drained": True, "Reason": ""})
+    return _set(call, lambda old: old | {"Drained": True, "DrainLabel": "", "Reason": ""})
 
 
 @command("undrain [options] [SERVICE]", *_TARGET, _REASON, flags_anywhere=True)

@@ -36,13 +36,15 @@ PATH: Final = "/v1/overrides"
 
 
 class InstanceOverrideObject(ApiObject, frozen=True):
-    """The first four fields are its target. `ExpiresAt` is "" for never."""
+    """The first four fields are its target. `ExpiresAt` is "" for never. The program that has set
+    a `DrainLabel` may end that drain."""
 
     service: str
     service_id: str
     node: str
     zone: str
     drained: bool
+    drain_label: str
     weight: int | None
     add_tags: tuple[str, ...]
     remove_tags: tuple[str, ...]

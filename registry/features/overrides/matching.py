@@ -57,11 +57,12 @@ def _is_server(service: Service) -> bool:
 
 def _combined(overrides: Sequence[Override]) -> Adjustment:
     """A later override wins for the weight, for each tag and for each key. Any drain drains."""
-    drain, weight, meta = "", None, dict[str, str]()
+    drain, label, weight, meta = "", "", None, dict[str, str]()
     tags: dict[str, tuple[str, bool]] = {}
     for each in overrides:
         if each.drained:
-            drain = f"drained ({each.target})" + (each.reason and f": {each.reason}")
+            label = each.drain_label
+            drain = ": ".join(filter(None, (f"drained ({each.target})", label or each.reason)))
         if each.weight is not None:
             weight, meta[_WEIGHT_KEY] = each.weight, str(each.weight)
         meta |= each.meta
@@ -69,4 +70,4 @@ def _combined(overrides: Sequence[Override]) -> Adjustment:
         tags |= {fold(tag): (tag, False) for tag in each.remove_tags}
     added = tuple(tag for tag, is_added in tags.values() if is_added)
     removed = tuple(tag for tag, is_added in tags.values() if not is_added)
-    return Adjustment(drain, weight, added, removed, meta)
+    return Adjustment(drain, weight, added, removed, meta, label)

@@ -101,6 +101,8 @@ class SetOverride(Command, tag="override-set", frozen=True, kw_only=True):
     def apply(self, tx: Transaction) -> Outcome | Refused:
         new = replace(self.override, target=_as_stored(tx, self.override.target))
         old = get_override(tx, new.target)
+        if not new.drained:
+            new = replace(new, drain_label="")
         if self.ttl_ms:
             new = replace(new, expires_ms=tx.now_ms + self.ttl_ms)
         if error := storage.override_error(new):
@@ -184,6 +186,8 @@ def _store(tx: Transaction, new: Override, action: str) -> None:
 def _summary(override: Override) -> Iterator[str]:
     if override.target.zone:
         yield f"zone {override.target.zone}"
+    if override.drain_label:
+        yield override.drain_label
     if override.weight is not None:
         yield f"weight {override.weight}"
     yield from (f"+{each}" for each in override.add_tags)
@@ -199,7 +203,8 @@ def _make_room(tx: Transaction, target: Target) -> bool:
     used = {key_of(each) for instance in instances for each in matcher.targets(instance)}
     group = (each.override for each in OVERRIDES.scan(tx, *storage.group_of(target)))
     unused = (it for it in group if it.target.service_id and key_of(it.target) not in used)
-    if oldest := min(unused, key=lambda each: each.modify_index, default=None):
+    # The drains that programs leave behind go first, or they would push out an operator's.
+    if oldest := min(unused, key=lambda it: (not it.drain_label, it.modify_index), default=None):
         _store(tx, Override(target=oldest.target, reason="too many overrides"), "removed")
     return oldest is not None
 

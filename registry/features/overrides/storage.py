@@ -26,6 +26,7 @@ GROUP_MAX: Final = 1024
 #: The tags and metadata of one override, and its reason. Each of its instances stores a copy.
 VALUES_BYTES_MAX: Final = 4096
 REASON_MAX: Final = 1024
+LABEL_MAX: Final = 64
 
 INDEX: Final = "overrides"
 TOPIC: Final = table_topic("overrides")
@@ -70,6 +71,8 @@ def override_error(override: Override) -> str | None:
         return f"tags and metadata may have {VALUES_BYTES_MAX} bytes together"
     if len(override.reason) > REASON_MAX:
         return f"the reason may have {REASON_MAX} characters"
+    if len(override.drain_label) > LABEL_MAX:
+        return f"the label of a drain may have {LABEL_MAX} characters"
     if meta.keys() & ALIAS_KEYS:  # they would take the traffic of another service
         return f"only a registration can set {' and '.join(ALIAS_KEYS)}"
     return metadata_error(meta) or shares_error(meta)

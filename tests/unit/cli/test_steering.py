@@ -220,3 +220,17 @@ def test_a_restore_names_the_drains_that_it_changes(cli: RunCommand, tmp_path: P
         ended, back = cli("snapshot", "restore", address, file).err.splitlines()
     assert "has ended the override of service new: drained" in ended
     assert "brought back the override of service old: drained" in back
+
+
+def test_only_drain_takes_over_the_drain_of_a_program(run: RunCommand, client: Client) -> None:
+    own = {
+        "Service": "web",
+        "ServiceID": "web-a",
+        "Drained": True,
+        "DrainLabel": "job",
+        "Weight": 2,
+    }
+    for line, label in {"override set -weight=5": "job", "drain": "", "undrain": ""}.items():
+        client.put(PATH, json_body=own)
+        assert ("drained as job" in run(f"{line} web -id=web-a -reason=why").out) == bool(label)
+        assert [each["DrainLabel"] for each in client.get(PATH).json()] == [label]

@@ -27,6 +27,7 @@ INVALID: tuple[dict[str, Any], ...] = (
     {"Meta": {"eureka-vipAddress": "db"}},
     {"Meta": {"registry-fail-open": "half"}},
     {"Reason": "a" * 1025},
+    {"DrainLabel": "a" * 65},
     {"TTL": "-1s"},
     {"TTL": 60},
     {"ExpiresAt": "1h"},

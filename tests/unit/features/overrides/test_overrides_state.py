@@ -249,3 +249,13 @@ def test_a_full_service_loses_only_ids_that_have_gone(
     assert put(replica, FIRST, weight=3).written
     targets = [each.override.target for each in replica.ask(ReadOverrides(service="web"))]
     assert targets == [FIRST, Target("web", zone="z")]
+
+
+def test_the_drains_of_programs_do_not_push_out_that_of_an_operator(
+    replica: Replica, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(storage, "GROUP_MAX", 2)
+    for name, label in {"broken": "", "first": "job", "second": "job"}.items():
+        put(replica, Target("web", name), drained=True, drain_label=label)
+    left = [each.override.target.service_id for each in replica.ask(ReadOverrides())]
+    assert left == ["broken", "second"]
