@@ -407,20 +407,20 @@ class RequestPipeline:
             await self._finish(request, response)
         return response
 
-    async def _handle(
+    def _handle(
         self, request: ApiRequest, incoming: IncomingRequest, endpoint: RoutedPattern
-    ) -> ApiResponse:
+    ) -> Awaitable[ApiResponse]:
         method = request.method
         if request.subjects is not None:
             request.subjects.validate([Subject(request.path)])
         handler = endpoint.handlers.get(method)
         if handler is None:
             if method == "OPTIONS":
-                return ApiResponse(headers=[("Allow", endpoint.allow)])
+                return _options(endpoint)
             raise HttpError(405, f"method {method} not allowed", (("Allow", endpoint.allow),))
         if self._writers and method not in READING and not incoming.is_from_agent:
             self._validate_writer(request.client[0])
-        return await handler(resolve(request, endpoint.operations[method]))
+        return handler(resolve(request, endpoint.operations[method]))
 
     def _validate_writer(self, address: str) -> None:
         """Raise `HttpError` 403 unless the client is in an allowed network.
@@ -446,6 +446,10 @@ class RequestPipeline:
         if is_denied_read and request.pattern.startswith(_INDEXED_DENIALS):
             response.headers.extend(NOTHING_READ)
         return response
+
+
+async def _options(endpoint: RoutedPattern) -> ApiResponse:
+    return ApiResponse(headers=[("Allow", endpoint.allow)])
 
 
 def sent_token(query: Parameters, incoming: IncomingRequest) -> str:

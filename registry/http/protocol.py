@@ -158,7 +158,6 @@ class ApiProtocol(asyncio.Protocol):
         self._postponed = b""  # packets with many lines; reading pauses until they are parsed
         self._head_bytes = 0  # received since the end of a head, or the last part of a body
         self._header_bytes = self._header_count = 0  # of this request, with its trailers
-        self._expects_continue = False
         #: The request whose body is being parsed.
         self._receiving: _Exchange | None = None
         self._unread_bytes = 0
@@ -319,7 +318,7 @@ class ApiProtocol(asyncio.Protocol):
     def on_message_begin(self) -> None:
         if self._url and self._farewell is None:  # the first head counts from `connection_made`
             self.deadline_s = self._loop.time() + self._deadlines.head_s
-        self._url, self._headers, self._expects_continue = b"", [], False
+        self._url, self._headers = b"", []
         self._is_parsing, self._header_bytes, self._header_count = True, 0, 0
 
     def on_url(self, url: bytes) -> None:
@@ -341,12 +340,8 @@ class ApiProtocol(asyncio.Protocol):
             self._stop_parsing(431, self._head_limit)
         if self._receiving is not None:
             return  # a trailer must not become a header (RFC 9110, section 6.5.1)
-        name, value = name.lower(), value.rstrip(b" \t")
-        if name == b"content-length":
-            value = value.lstrip(b"0") or b"0"  # `int` rejects thousands of digits
-        elif name == b"expect" and value.lower() == b"100-continue":
-            self._expects_continue = True
-        self._headers.append((name.decode(), value.decode("utf-8", "surrogateescape")))
+        text = value.rstrip(b" \t").decode("utf-8", "surrogateescape")
+        self._headers.append((name.lower().decode(), text))
 
     def on_headers_complete(self) -> None:
         if not self._is_counted:
@@ -369,9 +364,10 @@ class ApiProtocol(asyncio.Protocol):
             self._reject(400, f"400 Bad Request: {error}")
             return
         keep_alive = version == "1.1" and method != "CONNECT" and parser.should_keep_alive()
-        self._receiving = _Exchange(
-            method, self._url, version, headers, keep_alive, self._expects_continue
-        )
+        if length := headers.get("content-length"):
+            headers["content-length"] = length.lstrip("0") or "0"  # `int` rejects very many digits
+        continues = "expect" in headers and headers["expect"].lower() == "100-continue"
+        self._receiving = _Exchange(method, self._url, version, headers, keep_alive, continues)
         self._queue.append(self._receiving)
         if self._head_bytes > FREE_BYTES:  # the packet may have had much more than this head
             self._head_bytes = len(self._url) + sum(len(a) + len(b) for a, b in self._headers)

@@ -190,6 +190,8 @@ class SessionExpiry:
         began_s = time.perf_counter()
         has_lease = self._consensus.try_lease_read()
         session = find_session(self._machine.reader, command.id)
+        if isinstance(session, Refused):
+            return session
         if not has_lease or (isinstance(session, Session) and session.id in self._expiring):
             return await proceed(write)
         self._restart_timer(session)

@@ -270,6 +270,7 @@ class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):
 
     rpc_name, timer = "Session.Renew", "session.renew"
     repeatable = True
+    has_size_limits = False  # only a UUID reaches the log
     authorize = _writes_session
 
     def apply(self, tx: Transaction) -> Session | Refused | None:

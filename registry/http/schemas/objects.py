@@ -16,8 +16,10 @@ class ApiObject(msgspec.Struct, frozen=True, gc=False, rename=api_name):
     @classmethod
     def of(cls, source: object, **stated: Any) -> Self:
         """Return the object with these fields; all others are the attributes of `source`."""
-        others = (name for name in cls.__struct_fields__ if name not in stated)
-        return cls(**{name: getattr(source, name) for name in others}, **stated)
+        for name in cls.__struct_fields__:
+            if name not in stated:
+                stated[name] = getattr(source, name)
+        return cls(**stated)
 
 
 _Object = TypeVar("_Object", bound=ApiObject)
